@@ -20,7 +20,6 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use rustix::process::{getpgrp, getpid};
 use vaylix_client::protocol as client;
 use vaylix_proto::text::{Joiner, Line, parse_line};
 use vaylix_settings::Context;
@@ -91,9 +90,8 @@ fn run() -> Result<ExitCode, Error> {
             "the current context of vaylixctl is {name}, but this client connects to {server}: choose with \
              --context {name}, or with --host"
         );
-        // Scripts have always reached the local server this way. They inherit the terminal, but only a command that
-        // a user types leads its own process group.
-        if io::stdin().is_terminal() && io::stdout().is_terminal() && getpgrp() == getpid() {
+        // Scripts have always reached the local server this way. They may run at a terminal, but use no prompt.
+        if options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal() {
             return Err(client::Error::Configuration(problem).into());
         }
         settings.warnings.push(problem);

@@ -1,11 +1,14 @@
 //! Tells the placeholders for secrets in a file from new values, for an apply that is to keep secrets.
+//!
+//! Such an apply never removes a secret. A list is one value, and nothing tells which of its new items continues which
+//! old one. So a changed list must repeat each of its secrets, or have a new one in the very same place.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use serde_json::{Map, Value, json};
 
 /// How references begin to a secret in 1Password, in Vault, and in the stores of `vals`.
-const SECRET_STORES: [&str; 3] = ["op://", "vault:secret/", "ref+"];
+const SECRET_STORES: [&str; 4] = ["op://", "vault:secret/", "ref+", "secretref+"];
 
 /// How references begin and end in shells, Spring, Helm, Kubernetes, Symfony and ERB.
 const BRACKETS: [(&str, &str); 5] = [("${", "}"), ("{{", "}}"), ("$(", ")"), ("%env(", ")%"), ("<%", "%>")];
@@ -17,7 +20,7 @@ pub(super) enum Meaning {
     Value,
     /// It is the present value, with placeholders for its secrets.
     Unchanged,
-    /// It has a placeholder or omits a secret, and no present secret fits in that place.
+    /// It has a placeholder for a new secret, or would remove a present one.
     Incomplete,
 }
 
@@ -25,32 +28,35 @@ pub(super) enum Meaning {
 pub(super) fn meaning(old: Option<&[u8]>, new: &[u8], masks: &dyn Fn(&[u8]) -> bool) -> Meaning {
     let secrets = Secrets(masks);
     let new_tree = tree(new);
+    let new_secrets = secrets.of(&new_tree);
     let Some(old) = old else {
-        let has_reference = secrets.count(&new_tree, &is_reference) > 0;
-        return if has_reference { Meaning::Incomplete } else { Meaning::Value };
+        return if new_secrets.into_iter().any(is_reference) { Meaning::Incomplete } else { Meaning::Value };
     };
     let old_tree = tree(old);
-    if old == new || secrets.count(&old_tree, &|text| vagueness(text) != Vagueness::Whole) == 0 {
+    let old_secrets = secrets.of(&old_tree);
+    if old == new || !is_any_gone(&old_secrets, &new_secrets) {
         return Meaning::Value;
     }
-    let placeholders = |tree| secrets.count(tree, &is_placeholder);
-    let real = |tree| secrets.count(tree, &|text| !is_placeholder(text));
-    // A source that has some secrets leaves another one out in order to remove it, or by mistake.
-    let may_omit = real(&new_tree) == 0;
-    if stands_for(&old_tree, &new_tree)
-        || old_tree != new_tree && secrets.only_lacks(&old_tree, &new_tree, may_omit)
-    {
+    // A source that has some secrets may leave another one out in order to remove it.
+    let may_omit = new_secrets.iter().all(|secret| is_placeholder(secret));
+    if stands_for(&old_tree, &new_tree) || secrets.only_lacks(&old_tree, &new_tree, may_omit) {
         return Meaning::Unchanged;
     }
-    // A key that is a secret as a whole has no other settings, so its file is meant to have all of it.
-    let loses_secret = !secrets.masks(&json!(0))
-        && real(&new_tree) < real(&old_tree)
-        && secrets.lacks_any(&old_tree, &new_tree);
-    if loses_secret || placeholders(&new_tree) > placeholders(&old_tree) {
-        Meaning::Incomplete
-    } else {
+    // A key that is a secret as a whole has no other settings, so a file with real values has all of it.
+    let is_whole = secrets.masks(&json!(0)) && !new_secrets.iter().any(|secret| is_placeholder(secret));
+    if is_whole || secrets.replaces_in_place(&old_tree, &new_tree) {
         Meaning::Value
+    } else {
+        Meaning::Incomplete
     }
+}
+
+/// Whether a real secret occurs less often among the `new` ones than among the `old` ones.
+fn is_any_gone(old: &[&Value], new: &[&Value]) -> bool {
+    let mut balance: HashMap<&Value, i64> = HashMap::new();
+    old.iter().for_each(|secret| *balance.entry(secret).or_default() += 1);
+    new.iter().for_each(|secret| *balance.entry(secret).or_default() -= 1);
+    balance.into_iter().any(|(secret, surplus)| surplus > 0 && vagueness(secret) != Vagueness::Whole)
 }
 
 /// A list or a map as JSON, and any other value as one string.
@@ -71,24 +77,34 @@ enum Vagueness {
 }
 
 fn vagueness(value: &Value) -> Vagueness {
-    let Some(text) = value.as_str() else {
+    // A file of a directory ends with a line break.
+    let Some(text) = value.as_str().map(str::trim) else {
         return if value.is_null() { Vagueness::Whole } else { Vagueness::Parts(0) };
-    };
-    let is_name = |name: &str| {
-        name.starts_with(|c: char| c.is_ascii_uppercase())
-            && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
     };
     let is_enclosed =
         |(open, close)| text.starts_with(open) && text.ends_with(close) && text.matches(open).count() == 1;
     if text.is_empty()
         || BRACKETS.into_iter().any(is_enclosed)
-        || text.strip_prefix('$').is_some_and(is_name)
+        || text.strip_prefix('$').is_some_and(is_variable)
         || SECRET_STORES.iter().any(|scheme| text.starts_with(scheme))
+        // Without the name of a field, it is a text that Vault has encrypted.
+        || text.starts_with("vault:") && text.contains('#')
     {
         return Vagueness::Whole;
     }
-    let count = |(open, close)| text.split(open).skip(1).filter(|rest: &&str| rest.contains(close)).count();
+    let count = |(open, close): (&str, &str)| {
+        let enclosed = text.split(open).skip(1).filter_map(|rest| Some(rest.split_once(close)?.0));
+        // Generated passwords often have these two characters.
+        enclosed.filter(|inner| open != "$(" || is_variable(inner)).count()
+    };
     Vagueness::Parts(BRACKETS.into_iter().map(count).sum())
+}
+
+/// `PW` and `db_password` are names of variables. `ecret` is rather the rest of a password.
+fn is_variable(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        && (name == name.to_ascii_uppercase() || name.contains('_') && name == name.to_ascii_lowercase())
 }
 
 fn is_placeholder(value: &Value) -> bool {
@@ -96,7 +112,7 @@ fn is_placeholder(value: &Value) -> bool {
 }
 
 fn is_reference(value: &Value) -> bool {
-    is_placeholder(value) && value.as_str().is_some_and(|text| !text.is_empty())
+    is_placeholder(value) && value.as_str().is_some_and(|text| !text.trim().is_empty())
 }
 
 /// Whether `new` has a placeholder where `old` has text. A real secret may contain a reference too.
@@ -120,18 +136,18 @@ impl Secrets<'_> {
         }
     }
 
-    /// How many secrets of a value pass a test.
-    fn count(&self, value: &Value, test: &dyn Fn(&Value) -> bool) -> usize {
+    /// The secrets in a value, and the placeholders for them.
+    fn of<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
         match value {
-            Value::Array(items) => items.iter().map(|item| self.count(item, test)).sum(),
+            Value::Array(items) => items.iter().flat_map(|item| self.of(item)).collect(),
             Value::Object(map) => {
-                let each = map.iter().map(|(name, member)| match self.has_member(map, name) {
-                    true => ALL.count(member, test),
-                    false => self.count(member, test),
+                let each = map.iter().flat_map(|(name, member)| match self.has_member(map, name) {
+                    true => ALL.of(member),
+                    false => self.of(member),
                 });
-                each.sum()
+                each.collect()
             }
-            scalar => usize::from(self.masks(&json!([scalar])) && test(scalar)),
+            scalar => Vec::from_iter(self.masks(&json!([scalar])).then_some(scalar)),
         }
     }
 
@@ -155,22 +171,24 @@ impl Secrets<'_> {
         }
     }
 
-    /// Whether a map of `new` leaves out a secret that `old` has in the same place, or has a placeholder for it.
-    fn lacks_any(&self, old: &Value, new: &Value) -> bool {
+    /// Whether `new` has a value, and no placeholder, in the place of each secret of `old`.
+    fn replaces_in_place(&self, old: &Value, new: &Value) -> bool {
+        let has_no_secret = || self.of(old).into_iter().all(|secret| vagueness(secret) == Vagueness::Whole);
         match (old, new) {
-            (Value::Array(old), Value::Array(new)) => {
-                // An item that only has moved is no new version of the one that had its place.
-                let known: HashSet<_> = old.iter().collect();
-                old.iter().zip(new).any(|(old, new)| !known.contains(new) && self.lacks_any(old, new))
+            (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
+                old.iter().zip(new).all(|(old, new)| self.replaces_in_place(old, new))
             }
-            (Value::Object(old_map), Value::Object(new_map)) => {
-                old_map.iter().any(|(name, old)| match (self.has_member(old_map, name), new_map.get(name)) {
-                    (true, new) => stands_for(old, new.unwrap_or(&Value::Null)),
-                    (false, Some(new)) => self.lacks_any(old, new),
-                    (false, None) => false,
+            // Another name tells that another item has moved here.
+            (Value::Object(old_map), Value::Object(new_map))
+                if old_map.get("name") == new_map.get("name") =>
+            {
+                old_map.iter().all(|(name, old)| {
+                    let inner = if self.has_member(old_map, name) { &ALL } else { self };
+                    inner.replaces_in_place(old, new_map.get(name).unwrap_or(&Value::Null))
                 })
             }
-            _ => false,
+            (Value::Array(_) | Value::Object(_), _) => has_no_secret(),
+            _ => has_no_secret() || !stands_for(old, new) && self.masks(&json!([new])),
         }
     }
 }
@@ -186,14 +204,27 @@ mod tests {
     #[test]
     fn a_secret_key_stays_for_a_placeholder_and_takes_any_other_value() {
         let of = |old: Option<&str>, new: &str| meaning(old.map(str::as_bytes), new.as_bytes(), &|_| true);
-        for new in ["", "$PW", "${PW:a}", "a:${PW}@b", "{{ pw }}", "$(PW)", "%env(PW)%", "op://a/b"] {
+        for new in [
+            "",
+            "$PW",
+            "${PW:a}",
+            "a:${PW}@b",
+            "{{ pw }}",
+            "$(PW)",
+            "%env(PW)%",
+            "op://a/b",
+            "vault:kv/a#b",
+            "$db_password",
+            "${PW}\n",
+        ] {
             assert_eq!(of(Some("real"), new), Unchanged, "{new}");
             assert_eq!(of(Some("${OLD}"), new), Value, "{new}");
             assert_eq!(of(None, new), if new.is_empty() { Value } else { Incomplete }, "{new}");
         }
-        for new in ["other", "pa$$word", "$2b$12$abc"] {
+        for new in ["other", "pa$$word", "$2b$12$abc", "x7$(Kq9)zP2", "$ecret", "vault:v1:abc"] {
             assert_eq!([of(Some("real"), new), of(None, new)], [Value, Value], "{new}");
         }
+        assert_eq!(of(Some("real"), "\n"), Unchanged);
         assert_eq!(of(Some(r#"["a","b"]"#), r#"["",""]"#), Unchanged);
         assert_eq!(of(Some(r#"{"ann":"a","bob":"b"}"#), r#"{"ann":"a"}"#), Value);
     }
@@ -208,23 +239,45 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_list_does_not_lose_the_secrets_that_it_leaves_out() {
+    fn a_changed_list_loses_no_secret() {
         let masks = |value: &[u8]| vaylix_settings::names_in_json(value).any(|name| name == b"pw");
-        for (new, expected) in [
-            (r#"[{"host":"a"}]"#, Unchanged),
-            (r#"[{"host":"b"}]"#, Incomplete),
-            (r#"[{"host":"a"},{"host":"b"}]"#, Incomplete),
-            (r#"[{"host":"b"},{"host":"a","pw":"x"}]"#, Value),
-            ("[]", Value),
+        let one = r#"[{"host":"a","pw":"x"}]"#;
+        for (old, new, expected) in [
+            (one, r#"[{"host":"a"}]"#, Unchanged),
+            (one, r#"[{"host":"b"}]"#, Incomplete),
+            (one, r#"[{"host":"a"},{"host":"b","pw":"y"}]"#, Incomplete),
+            (one, r#"[{"host":"b","pw":"y"},{"host":"a"}]"#, Incomplete),
+            (one, "[]", Incomplete),
+            (one, r#"[{"host":"b","pw":"y"}]"#, Value),
+            (one, r#"[{"host":"b","pw":""},{"host":"a","pw":"x"}]"#, Value),
+            (r#"[{"host":"c"},{"host":"a","pw":"x"}]"#, r#"[{"host":"a"}]"#, Incomplete),
+            (r#"[{"pw":"x"},{"pw":""}]"#, r#"[{"pw":"${A}"},{"pw":"y"}]"#, Incomplete),
+            (r#"[{"pw":"x"},{"pw":"x"}]"#, r#"[{"pw":"x"},{"host":"b"}]"#, Incomplete),
+            (r#"[{"name":"pw","value":"x"}]"#, r#"[{"name":"zone","value":"UTC"}]"#, Incomplete),
         ] {
-            assert_eq!(
-                meaning(Some(br#"[{"host":"a","pw":"x"}]"#), new.as_bytes(), &masks),
-                expected,
-                "{new}"
-            );
+            assert_eq!(meaning(Some(old.as_bytes()), new.as_bytes(), &masks), expected, "{old} to {new}");
         }
-        let variables = br#"[{"name":"pw","value":"x"},{"name":"debug","value":""}]"#;
-        assert_eq!(meaning(Some(variables), br#"[{"name":"debug","value":""}]"#, &masks), Value);
+    }
+
+    /// Tries every pair of lists with up to two items.
+    #[test]
+    fn no_list_is_stored_that_has_fewer_passwords() {
+        let masks = |value: &[u8]| vaylix_settings::names_in_json(value).any(|name| name == b"pw");
+        let passwords = ["", r#","pw":"""#, r#","pw":"${PW}""#, r#","pw":"real-1""#, r#","pw":"real-2""#];
+        let items = ["a", "b"].map(|host| passwords.map(|pw| format!(r#"{{"host":"{host}"{pw}}}"#))).concat();
+        let pairs =
+            items.iter().flat_map(|first| items.iter().map(move |second| format!("{first},{second}")));
+        let lists: Vec<_> =
+            pairs.chain(items.clone()).chain([String::new()]).map(|items| format!("[{items}]")).collect();
+        let count = |list: &str| list.matches("real").count();
+        for old in &lists {
+            for new in &lists {
+                match meaning(Some(old.as_bytes()), new.as_bytes(), &masks) {
+                    Value => assert!(count(new) >= count(old), "{old} to {new}"),
+                    Unchanged | Incomplete => assert!(count(old) > 0, "{old} to {new}"),
+                }
+            }
+        }
     }
 
     #[test]
@@ -244,12 +297,11 @@ mod tests {
             (r#""pw":"a""#, r#""pw":"new""#, Value),
             (r#""note":"""#, r#""note":"{{ .Alert }}""#, Value),
             (r#""user":"ann""#, r#""user":"""#, Value),
-            (r#"{"user":"ann","pw":"a","note":""},"#, "", Value),
+            (r#"{"user":"ann","pw":"a","note":""},"#, "", Incomplete),
             (r#""ann","pw":"a""#, r#""bob","pw":"${PW}""#, Incomplete),
         ] {
             assert_eq!(changed(from, to), expected, "{from} to {to}");
         }
-        assert_eq!(meaning(Some(old), b"[]", &masks), Value);
         assert_eq!(meaning(None, br#"[{"pw":"a","text":"{{ .Alert }}"}]"#, &masks), Value);
         assert_eq!(meaning(None, br#"[{"pw":"${PW}"}]"#, &masks), Incomplete);
     }

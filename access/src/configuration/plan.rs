@@ -335,8 +335,9 @@ impl<'a> Planner<'a> {
                     // A program would take it for its password, and the mask would hide that from the reviewer.
                     Meaning::Incomplete => {
                         return Err(invalid(format_args!(
-                            "the source has a placeholder in the secret {key:?} or omits a part of it, and the cluster \
-                             has no value that fits: write that key with `vaylixctl key put` first"
+                            "the source has a placeholder in the secret {key:?} or lacks a part of it, and the cluster \
+                             has no value that fits: write that key with `vaylixctl key put` first, or apply without \
+                             --skip-secrets"
                         )));
                     }
                     Meaning::Value if old.is_some_and(|old| old != value) => wanted.changed_secrets.push(key),

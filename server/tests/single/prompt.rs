@@ -4,10 +4,9 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::process::Stdio;
 
 use serde_json::json;
-use vaylix_testkit::process::isolated;
 use vaylix_testkit::{Server, session, skip};
 
-use crate::support::{at_terminal, get, run, run_under};
+use crate::support::{at_terminal, get, run};
 
 /// Types lines at a terminal, each at a new prompt, and ends the client.
 fn type_lines(server: &Server, lines: &[&str]) {
@@ -159,7 +158,7 @@ fn a_range_can_be_an_object_for_each_key() {
 }
 
 #[test]
-fn another_current_context_stops_a_typed_command_and_no_script() {
+fn another_current_context_stops_the_prompt_and_no_command() {
     if !skip::can_run(skip::TERMINAL) {
         return;
     }
@@ -170,18 +169,14 @@ fn another_current_context_stops_a_typed_command_and_no_script() {
     std::fs::write(folder.join("client.toml"), format!("port = {}\n", server.address().port())).unwrap();
     let contexts = "current = \"prod\"\n[contexts.prod]\nendpoints = [\"db.example.com:9174\"]\n";
     std::fs::write(folder.join("ctl.toml"), contexts).unwrap();
-    let mut client = session::command(&["set", "k", "v"]).unwrap();
-    client.env("XDG_CONFIG_HOME", home.path());
-    let run_in_shell = |options: &str| {
-        let mut shell = isolated("sh");
-        shell.args([options, r#""$@"; exit $?"#, "sh"]);
-        let mut terminal = at_terminal(&run_under(shell, &client));
-        let output = terminal.stdin(Stdio::piped()).output().unwrap();
+    let succeeds = |arguments: &[&str]| {
+        let mut client = session::command(arguments).unwrap();
+        client.env("XDG_CONFIG_HOME", home.path());
+        let output = at_terminal(&client).stdin(Stdio::piped()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(said.contains("the current context of vaylixctl is prod"), "{said}");
         output.status.success()
     };
-    // With job control, as in an interactive shell.
-    assert!(!run_in_shell("-mc") && get(&server, "k").is_none());
-    assert!(run_in_shell("-c") && get(&server, "k").is_some());
+    assert!(!succeeds(&[]));
+    assert!(succeeds(&["set", "k", "v"]) && get(&server, "k").is_some());
 }

@@ -3,6 +3,7 @@
 use super::places::Places;
 use crate::files::export::Values;
 use crate::files::passwords::{is_placeholder, looks_like_password};
+use crate::files::tree::Node;
 
 /// A shorter text stands in other places by chance.
 const DISTINCT_BYTES_MIN: usize = 6;
@@ -18,10 +19,12 @@ pub(super) fn check_repeated(
     secrets: &[String],
     warnings: &mut Vec<String>,
 ) -> Result<(), String> {
-    for (secret, place) in secrets.iter().filter_map(|name| document.get_key_value(name)) {
-        let Some(text) = place.node.text().filter(|text| is_distinct(text) && export.contains(text)) else {
-            continue;
-        };
+    let places = secrets.iter().filter_map(|name| document.get_key_value(name));
+    let texts = places.flat_map(|(secret, place)| {
+        let texts = place.node.text().map_or_else(|| passwords_in("", &place.node), |text| vec![text]);
+        texts.into_iter().map(move |text| (secret, text))
+    });
+    for (secret, text) in texts.filter(|(_, text)| is_distinct(text) && export.contains(text)) {
         let has_text = |value: &[u8]| str::from_utf8(value).is_ok_and(|value| value.contains(text));
         match values.iter().find(|(_, value)| has_text(value)) {
             Some((name, _)) => warnings.push(format!(
@@ -38,19 +41,47 @@ pub(super) fn check_repeated(
     Ok(())
 }
 
-/// Warns of settings with a password that are commented out.
+/// Warns of settings with a password that stand in comments.
 pub(super) fn check_comments(export: &str, warnings: &mut Vec<String>) {
+    let trimmed = |text: &'_ str| text.trim_matches([' ', '\t', '"', '\'', ',', '-']).to_owned();
+    // A variable of Kubernetes has its name in the line before its value.
+    let mut variable = String::new();
     for (number, line) in (1..).zip(export.lines()) {
-        let Some(comment) = ["#", "//", "!"].iter().find_map(|mark| line.trim_start().strip_prefix(mark))
-        else {
-            continue;
-        };
-        let Some((name, value)) = comment.trim_start_matches('#').split_once([':', '=']) else { continue };
-        let value = value.trim_matches([' ', '\t', '"', '\'', ',']);
-        // A sentence describes the setting.
-        if !value.contains(' ') && looks_like_password(name.trim_matches([' ', '\t', '"']), value) {
-            warnings.push(format!("the comment in line {number} seems to hold a password, and is copied"));
+        let whole = ["#", "//", "!"].iter().find_map(|mark| line.trim_start().strip_prefix(mark));
+        let Some(comment) = whole.or_else(|| Some(line.split_once(" #")?.1)) else { continue };
+        for (name, value) in comment.split('#').filter_map(|part| part.split_once([':', '='])) {
+            let value = trimmed(value);
+            let name = match &*trimmed(name) {
+                "name" => {
+                    variable = value;
+                    continue;
+                }
+                "value" => std::mem::take(&mut variable),
+                name => name.to_owned(),
+            };
+            // A sentence describes the setting.
+            if !value.contains(' ') && looks_like_password(&name, &value) {
+                warnings
+                    .push(format!("the comment in line {number} seems to hold a password, and is copied"));
+            }
         }
+    }
+}
+
+/// The texts in the value of this name that look like passwords.
+pub(super) fn passwords_in<'n>(name: &str, node: &'n Node) -> Vec<&'n str> {
+    match node {
+        Node::List(items) => items.iter().flat_map(|item| passwords_in(name, item)).collect(),
+        Node::Map(members) => {
+            let variable = members.iter().find(|member| &*member.name == "name");
+            let variable = variable.and_then(|member| member.value.text());
+            let each = members.iter().flat_map(|member| match variable {
+                Some(variable) if &*member.name == "value" => passwords_in(variable, &member.value),
+                _ => passwords_in(&member.name, &member.value),
+            });
+            each.collect()
+        }
+        scalar => Vec::from_iter(scalar.text().filter(|text| looks_like_password(name, text))),
     }
 }
 

@@ -25,7 +25,7 @@ use self::places::{Places, places};
 use self::retype::Retyping;
 use super::documents::{Choice, Chosen, Document, Part};
 use super::export::Values;
-use super::passwords::{is_placeholder, looks_like_password};
+use super::passwords::is_placeholder;
 use super::tree::{Node, check_names, compact_json};
 use super::{Format, read_bytes};
 
@@ -168,13 +168,17 @@ impl Model {
         let others = documents.iter().enumerate().filter(|(index, _)| !is_written(*index));
         let roots = others.filter_map(|(_, document)| document.root.as_ref().ok());
         for (name, place) in roots.flat_map(|root| places(root, separator)) {
-            let text = place.node.text();
-            if secrets.contains(&name) && !text.is_some_and(is_placeholder) {
+            if !place.node.members().is_empty() {
+                continue;
+            }
+            let has_password = !leaks::passwords_in(&name, &place.node).is_empty();
+            let has_value = place.node.text().map_or(has_password, |text| !is_placeholder(text));
+            if secrets.contains(&name) && has_value {
                 return Err(format!(
                     "another document of the file has a value for the secret {name}, and the export would copy it: \
                      export into that file with --replace"
                 ));
-            } else if text.is_some_and(|text| looks_like_password(&name, text)) {
+            } else if has_password {
                 warnings.push(format!("{name} of another document seems to hold a password, and is copied"));
             }
         }
@@ -233,8 +237,7 @@ impl Model {
         Ok(revisions)
     }
 
-    /// The secrets that keep the text of the file. A reference such as `${DB_PASSWORD}` gives nothing away. A list with
-    /// a password inside has other settings too, which its own file must not lose.
+    /// The secrets that keep the text of the file. A reference such as `${DB_PASSWORD}` gives nothing away.
     fn staying_secrets(
         &self,
         places: &Places,
@@ -257,11 +260,14 @@ impl Model {
         staying
     }
 
-    /// Whether a secret stays in the file, because it has other settings inside.
+    /// Whether a secret stays as the file has it: a switch, or a list with other settings. A password in that list
+    /// may be outdated, and an apply would bring it back.
     fn keeps_whole(&self, secret: &Node) -> bool {
-        self.is_replaced
-            && compact_json(secret, 0)
-                .is_ok_and(|json| vaylix_settings::names_in_json(json.as_bytes()).next().is_some())
+        let has_names = |json: String| vaylix_settings::names_in_json(json.as_bytes()).next().is_some();
+        matches!(secret.text(), Some("true" | "false"))
+            || self.is_replaced
+                && compact_json(secret, 0).is_ok_and(has_names)
+                && leaks::passwords_in("", secret).is_empty()
     }
 
     /// Whether a text has the new trees.
@@ -275,7 +281,7 @@ impl Model {
     }
 }
 
-/// Whether an apply with `--skip-secrets` keeps a secret for which the file has this. It would store `[]` and `false`.
+/// Whether an apply with `--skip-secrets` keeps a secret for which the file has this. It would store `[]`.
 fn is_reference(node: &Node) -> bool {
     matches!(node, Node::Null(_)) || node.text().is_some_and(vaylix_settings::is_reference)
 }

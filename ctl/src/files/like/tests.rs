@@ -67,6 +67,14 @@ fn an_export_copies_no_secret_from_its_model_unnoticed() {
     let remarks = without_secret("db:\n  # password: earlier1\n  host: a\n  password: hunter2\n").unwrap();
     assert!(remarks.contains("the comment in line 2 seems to hold a password"), "{remarks}");
 
+    for comment in
+        ["a: 1 # password: x1", "# OLD_PASSWORD=x1 # until May", "# - name: PASSWORD\n#   value: x1"]
+    {
+        let remarks = without_secret(&format!("{comment}\ndb:\n  host: a\n  password: b\n")).unwrap();
+        assert!(remarks.contains("seems to hold a password"), "{comment}: {remarks}");
+    }
+    without_secret("# hunter2\ndb:\n  host: a\n  password: [{token: hunter2}]\n").unwrap_err();
+
     let harmless =
         "# See postgres.\ndb:\n  # password: that of the user\n  user: postgres\n  password: postgres\n";
     let remarks = without_secret(harmless).unwrap();
@@ -232,10 +240,12 @@ fn the_file_of_an_environment_gets_only_what_differs_from_its_base() {
 fn skipped_secrets_keep_their_references_and_lose_their_passwords() {
     let folder = tempfile::tempdir().unwrap();
     let model = folder.path().join("a.yaml");
-    let list = "env:\n  - {name: DB_PASSWORD, value: hunter2}\n";
-    std::fs::write(&model, format!("a: 1\nb: ${{B}}\nc: hunter2\n{list}")).unwrap();
+    let list = "env:\n  - {name: DB_PASSWORD, value: '${PW}'}\n";
+    // An apply would write this password back, also after a rotation.
+    let passwords = "c: hunter2\npools: [{host: a, password: hunter2}]\n";
+    std::fs::write(&model, format!("a: 1\nb: ${{B}}\n{passwords}{list}")).unwrap();
     let values = Values::from([("a".to_owned(), b"1".to_vec())]);
-    let skipped = ["b", "c", "env"].map(str::to_owned);
+    let skipped = ["b", "c", "env", "pools"].map(str::to_owned);
     for (name, rest) in [("copy.yaml", ""), ("a.yaml", list)] {
         let path = folder.path().join(name);
         let target = Target::new(&path, None, "/", true).unwrap();
