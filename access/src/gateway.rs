@@ -161,6 +161,7 @@ impl Gateway {
                 token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
                 token_creations: Buckets::new(TOKEN_CREATIONS),
                 has_applied_administrator: AtomicBool::new(false),
+                unsettled_administrator: tokio::sync::watch::Sender::new(None),
             },
             rules: AccessRules::default(),
             work: WorkLimits::default(),
@@ -196,6 +197,9 @@ impl Gateway {
         match administrator {
             Some(administrator) if gateway.0.node.rpc_handler().is_some() => {
                 let is_changed = gateway.is_administrator_changed(&administrator).await?;
+                if is_changed && !gateway.0.node.is_initialized() {
+                    gateway.0.auth.unsettled_administrator.send_replace(Some(administrator.user.clone()));
+                }
                 gateway.spawn(gateway.clone().settle_administrator(administrator, is_changed));
             }
             Some(administrator) => gateway.bootstrap(&administrator).await?,

@@ -142,6 +142,9 @@ pub enum MembershipError {
     /// It cannot be done, or not now.
     #[error("{0}")]
     Refused(String),
+    /// It has not happened yet, and may still happen.
+    #[error("{0}")]
+    OutcomeUnknown(String),
 }
 
 /// Why a node did not start.

@@ -650,7 +650,10 @@ impl Node {
                 Some(name) => cluster.transfer_leadership_to(name).await.map(|()| name.to_owned()),
                 None => cluster.transfer_leadership().await,
             };
-            done.map_err(refused)
+            done.map_err(|error| match error {
+                ClusterError::TransferUnanswered { .. } => MembershipError::OutcomeUnknown(error.to_string()),
+                error => refused(error),
+            })
         })
     }
 

@@ -145,7 +145,7 @@ fn unreachable_message(failures: &[FailedEndpoint]) -> String {
 pub(crate) struct ServerError {
     /// The stable code; empty when the server gave none.
     pub(crate) code: String,
-    message: String,
+    pub(crate) message: String,
     /// The address of the leader's control plane.
     pub(crate) leader: Option<String>,
     /// The code of gRPC, which tells missing objects and conflicts from other errors with the same stable code.

@@ -7,9 +7,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout};
 use vaylix_consensus::{Node, host};
 use vaylix_engine::{FeatureLevel, StorageError};
-use vaylix_proto::ErrorReply;
+use vaylix_proto::{ErrorReply, Text};
 
 use crate::audit::{Event, SuppressionKind};
 use crate::convert::now_ms;
@@ -24,6 +25,10 @@ use crate::write::{Attempt, Authority, WriteError};
 
 /// How often a node looks whether its administrator is in force, or can be stored.
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
+/// How long a rebuilt node holds back the logins of its administrator at most. The leader may have another pair.
+const UNSETTLED_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long one of these logins waits.
+const LOGIN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Whether this user exists and is no administrator. Opening the gateway reports a record that cannot be read.
 #[must_use]
@@ -65,12 +70,32 @@ impl Gateway {
         Ok(!self.is_pair_of(administrator, &known).await?)
     }
 
+    /// Delays the login of a user whose restored password is about to be replaced: that password may have leaked.
+    ///
+    /// # Errors
+    /// If the client has to try again.
+    pub(super) async fn await_administrator(&self, user: &str) -> Result<(), ErrorReply> {
+        let mut unsettled = self.0.auth.unsettled_administrator.subscribe();
+        let is_free = |name: &Option<Text>| name.as_deref() != Some(user);
+        let wait = if self.policy()?.users.is_empty() { Duration::ZERO } else { LOGIN_WAIT_MAX };
+        let is_settled = timeout(wait, unsettled.wait_for(is_free)).await.is_ok();
+        if is_settled { Ok(()) } else { Err(errors::users_unknown()) }
+    }
+
     /// Waits until the configured pair is in force, or has no effect. This node applies it when it leads, which may
     /// never happen.
     pub(crate) async fn settle_administrator(self, administrator: Administrator, is_changed: bool) {
         let mut differing = None;
+        let mut differs_since = None;
         loop {
-            match self.try_to_settle(&administrator, is_changed, &mut differing).await {
+            let settled = self.try_to_settle(&administrator, is_changed, &mut differing).await;
+            let is_overdue = differing.is_some()
+                && differs_since.get_or_insert_with(Instant::now).elapsed() > UNSETTLED_TIME_MAX;
+            // A leader that cannot store the pair, as on a full disk, must not lock its administrator out.
+            if is_overdue || !matches!(settled, Ok(false)) {
+                self.0.auth.unsettled_administrator.send_replace(None);
+            }
+            match settled {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => tracing::warn!(%error, "failed to create configured administrator; retrying"),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use tokio::sync::watch;
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{ErrorReply, Opcode, Reply, Text, api_token};
@@ -45,6 +46,8 @@ pub(crate) struct Authenticator {
     pub(crate) token_creations: Buckets,
     /// Whether the configured administrator was created, or got the configured password, since the gateway was opened.
     pub(crate) has_applied_administrator: AtomicBool,
+    /// The administrator of a cluster that is being rebuilt, while it may still have the password of the archive.
+    pub(crate) unsettled_administrator: watch::Sender<Option<Text>>,
 }
 
 impl Gateway {
@@ -161,6 +164,7 @@ impl Gateway {
             // A user who could log in before may have been disabled or removed since.
             return Err(errors::users_unknown());
         }
+        self.await_administrator(user).await?;
         // A lockout is about one password, and ends when the user gets another one.
         let locked_hash = self.policy()?.password_hash(user).map(str::to_owned);
         let attempt = self.0.auth.failures.attempt(user, locked_hash.as_deref(), peer.ip());

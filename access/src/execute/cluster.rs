@@ -73,6 +73,10 @@ pub(crate) fn membership_error(
         MembershipError::Alone => errors::standalone(),
         MembershipError::NotLeader { leader } => errors::not_leader(leader.as_ref()),
         MembershipError::Refused(reason) => refused(reason),
+        MembershipError::OutcomeUnknown(reason) => {
+            let unknown = errors::outcome_unknown();
+            ErrorReply { message: format!("{}: {reason}", unknown.message).into(), ..unknown }
+        }
     }
 }
 

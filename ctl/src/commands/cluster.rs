@@ -1,6 +1,7 @@
 //! The cluster: its status, its members and its leader.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use vaylix_admin_proto::health::HealthListRequest;
@@ -22,6 +23,12 @@ const DATA_SERVICE: &str = "vaylix.data";
 
 /// A member that has not answered for longer counts as down, as in the console.
 const SILENCE_MS_MAX: u64 = 1000;
+
+/// How the leader's refusal ends while it adds or removes another member. Its code is that of any wrong argument.
+const CHANGE_IN_PROGRESS: &str = "another membership change is in progress";
+/// How long `member add` waits for that change, and how often it asks.
+const CHANGE_WAIT_MAX: Duration = Duration::from_secs(30);
+const CHANGE_RETRY_EVERY: Duration = Duration::from_millis(250);
 
 /// Headings and widths of `status --watch`.
 const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY", "VOTERS", "REASON"];
@@ -242,9 +249,9 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
                 return session.show_plan(&planning, &effect);
             }
             print_status(&format!("at {}:\n{effect}", session.cluster()))?;
+            // Nobody confirms this plan, so a node that joins by itself meanwhile does not outdate it.
             message.validate_only = false;
-            message.expected_config_version = plan.config_version;
-            let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
+            let answer = add_member(&mut session.client, message).await?;
             session.ui.show(&answer, &format!("{name} is a member and has caught up"))
         }
         MemberVerb::Remove { name, plan: only_plan } => {
@@ -277,14 +284,31 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
     }
 }
 
+/// Adds a member as soon as the leader has finished other changes, such as that of a node which joins by itself.
+async fn add_member(client: &mut Client, message: AddMemberRequest) -> Result<AddMemberResponse, Error> {
+    let begun = Instant::now();
+    loop {
+        match client.call(Kind::LONG_CHANGE, message.clone()).await {
+            Err(Error::Refused(refusal))
+                if refusal.message.ends_with(CHANGE_IN_PROGRESS) && begun.elapsed() < CHANGE_WAIT_MAX =>
+            {
+                tokio::time::sleep(CHANGE_RETRY_EVERY).await;
+            }
+            answer => return answer,
+        }
+    }
+}
+
 pub(super) async fn transfer(mut session: Session, to: Option<&str>) -> Result<(), Error> {
-    let status = get_status(&mut session.client).await?.status.unwrap_or_default();
     let mut message = TransferLeadershipRequest {
         to: to.unwrap_or_default().to_owned(),
         validate_only: true,
-        expected_config_version: status.config_version,
+        expected_config_version: 0,
     };
     let planning = session.client.call(Kind::READ, message.clone()).await?;
+    // After the plan, which waits for a working leader. An earlier status may name one that is frozen.
+    let status = get_status(&mut session.client).await?.status.unwrap_or_default();
+    message.expected_config_version = status.config_version;
     if to.is_some_and(|target| target == leader(&status)) {
         print_status("already the leader: nothing to do")?;
         return session.ui.show(&planning, &format!("{} is the leader", leader(&status)));

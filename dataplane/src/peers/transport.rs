@@ -206,9 +206,11 @@ impl Transport {
         {
             let is_silent = connection.is_silent_since(begun);
             if (was_late || channel != Channel::Control) && is_silent {
-                // Responses that are due on this connection will not come.
-                let mut link = slot.link.lock().await;
-                if matches!(&*link, Link::Open(current) if Arc::ptr_eq(current, &connection)) {
+                // Responses that are due on this connection will not come. Another call may hold the lock for a whole
+                // handshake, and has then replaced the connection already.
+                if let Ok(mut link) = slot.link.try_lock()
+                    && matches!(&*link, Link::Open(current) if Arc::ptr_eq(current, &connection))
+                {
                     *link = Link::Closed;
                     *slot.open.lock() = Weak::new();
                 }

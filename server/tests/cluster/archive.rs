@@ -257,6 +257,8 @@ fn an_archive_leaves_room_on_its_disk() {
         Some(ctl(&server, &["archive", "flush"])).filter(|(status, _)| *status != Some(0))
     });
     assert!(refusal.unwrap().1.contains("nearly full"));
+    let (status, said) = ctl(&server, &["archive", "drill"]);
+    assert!(status == Some(1) && said.contains("only an earlier state"), "{said}");
     fs::write(mount.ballast(), vec![0; 200_000]).unwrap();
 }
 
@@ -320,8 +322,10 @@ fn a_rebuilt_cluster_takes_the_password_of_its_settings() {
     let mut new = Cluster::prepare(3, &[&place.flags()[..], &rebuild].concat());
     new.start_all();
     for node in &new.nodes {
-        until("the new password holds", || node.try_login_as("vaylix", "the-new-password"));
-        assert!(node.try_login().is_none());
+        until("the new password holds", || {
+            assert!(node.try_login().is_none(), "the password of the archive never works");
+            node.try_login_as("vaylix", "the-new-password")
+        });
     }
 }
 

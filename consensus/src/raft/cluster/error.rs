@@ -41,6 +41,7 @@ pub(crate) enum ClusterError {
     TooOld { address: String, supported: FeatureLevel, current: FeatureLevel },
     #[error("there is no member called {0}")]
     UnknownMember(String),
+    /// `vaylixctl` matches this text.
     #[error("another membership change is in progress")]
     ChangeInProgress,
     #[error("leadership lost during the change; the next leader finishes or undoes it")]
@@ -81,6 +82,8 @@ pub(crate) enum ClusterError {
     TransferRefused { to: String, reason: String },
     #[error("{to}: {error}")]
     TransferCall { to: String, error: RpcError },
+    #[error("{to} may still take over, because it has not answered the request: {error}")]
+    TransferUnanswered { to: String, error: RpcError },
     #[error("{0} was not elected")]
     NotElected(String),
 

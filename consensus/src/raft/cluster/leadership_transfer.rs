@@ -168,18 +168,22 @@ pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Re
     let mut metrics = inner.raft.server_metrics();
     // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
     let election_time = inner.timing.lease() + inner.timing.election_max;
+    let mut may_have_arrived = false;
     while begun.elapsed() < TRANSFER_TIME_MAX || !cluster.is_elected() && begun.elapsed() < election_time {
         let to = listed.member.name.clone();
         // Writes are paused, so this request has a shorter timeout than others.
-        let failure = match cluster.call(&at, PeerCall::Ask, &request, inner.timing.election_max).await {
+        let response = cluster.call(&at, PeerCall::Ask, &request, inner.timing.election_max).await;
+        may_have_arrived |= !matches!(&response, Err(RpcError::Unreachable(error)) if error.is_unsent);
+        let failure = match response {
             Ok(ClusterResponse::Done) => None,
             Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
             Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
             // The connection may date from before a restart of the target. Asking twice does no harm.
-            Err(_) if begun.elapsed() < inner.timing.election_min / 2 => {
+            Err(_) if begun.elapsed() < inner.timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
+            Err(error) if may_have_arrived => Some(ClusterError::TransferUnanswered { to, error }),
             Err(error) => Some(ClusterError::TransferCall { to, error }),
         };
         // A target that an earlier request has made leader refuses the next one. So once this node has lost its

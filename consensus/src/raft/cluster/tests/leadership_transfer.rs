@@ -2,6 +2,7 @@
 
 use super::super::rpc::{ClusterRequest, ClusterResponse, decode, encode};
 use super::trio::{CALM, Trio};
+use crate::MembershipError;
 use crate::transport::PeerCall;
 
 /// The leader repeats its request until it hears of its successor, which may have won by then.
@@ -26,4 +27,14 @@ async fn a_target_that_has_won_confirms_a_repeated_request() {
     assert!(matches!(answer, ClusterResponse::Done), "{answer:?}");
     let answer = answer_of(other).await;
     assert!(matches!(&answer, ClusterResponse::Rejected(reason) if reason == "stale term"), "{answer:?}");
+}
+
+/// A frozen target acts on the request when it runs again.
+#[tokio::test]
+async fn a_request_without_an_answer_has_an_unknown_outcome() {
+    let trio = Trio::start([CALM; 3]).await;
+    trio.await_applied(0).await;
+    trio.block(0, 1);
+    let result = trio.node(0).transfer(Some("n1")).await;
+    assert!(matches!(result, Err(MembershipError::OutcomeUnknown(_))), "{result:?}");
 }
