@@ -34,17 +34,24 @@ pub(super) fn meaning(old: Option<&[u8]>, new: &[u8], masks: &dyn Fn(&[u8]) -> b
     };
     let old_tree = tree(old);
     let old_secrets = secrets.of(&old_tree);
-    if old == new || !is_any_gone(&old_secrets, &new_secrets) {
+    if old == new || old_secrets.iter().all(|secret| vagueness(secret) == Vagueness::Whole) {
         return Meaning::Value;
     }
+    let references = |secrets: &[&Value]| secrets.iter().filter(|secret| is_reference(secret)).count();
+    let adds_reference = references(&new_secrets) > references(&old_secrets);
+    if !is_any_gone(&old_secrets, &new_secrets) {
+        return if adds_reference { Meaning::Incomplete } else { Meaning::Value };
+    }
     // A source that has some secrets may leave another one out in order to remove it.
-    let may_omit = new_secrets.iter().all(|secret| is_placeholder(secret));
-    if stands_for(&old_tree, &new_tree) || secrets.only_lacks(&old_tree, &new_tree, may_omit) {
+    let has_no_secret = new_secrets.iter().all(|secret| is_placeholder(secret));
+    if stands_for(&old_tree, &new_tree) || secrets.only_lacks(&old_tree, &new_tree, has_no_secret) {
         return Meaning::Unchanged;
     }
     // A key that is a secret as a whole has no other settings, so a file with real values has all of it.
-    let is_whole = secrets.masks(&json!(0)) && !new_secrets.iter().any(|secret| is_placeholder(secret));
-    if is_whole || secrets.replaces_in_place(&old_tree, &new_tree) {
+    let is_whole = secrets.masks(&json!(0))
+        && !has_no_secret
+        && !new_secrets.iter().any(|secret| is_placeholder(secret));
+    if is_whole || !adds_reference && secrets.replaces_in_place(&old_tree, &new_tree) {
         Meaning::Value
     } else {
         Meaning::Incomplete
@@ -95,7 +102,7 @@ fn vagueness(value: &Value) -> Vagueness {
     let count = |(open, close): (&str, &str)| {
         let enclosed = text.split(open).skip(1).filter_map(|rest| Some(rest.split_once(close)?.0));
         // Generated passwords often have these two characters.
-        enclosed.filter(|inner| open != "$(" || is_variable(inner)).count()
+        enclosed.filter(|inner| open != "$(" || is_variable(inner) || is_pipeline_variable(inner)).count()
     };
     Vagueness::Parts(BRACKETS.into_iter().map(count).sum())
 }
@@ -105,6 +112,11 @@ fn is_variable(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         && (name == name.to_ascii_uppercase() || name.contains('_') && name == name.to_ascii_lowercase())
+}
+
+/// Azure Pipelines also has names such as `dbPassword` and `db.password`.
+fn is_pipeline_variable(name: &str) -> bool {
+    name.len() > 3 && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
 }
 
 fn is_placeholder(value: &Value) -> bool {
@@ -213,6 +225,7 @@ mod tests {
             "$(PW)",
             "%env(PW)%",
             "op://a/b",
+            "Password=$(db.password);",
             "vault:kv/a#b",
             "$db_password",
             "${PW}\n",
@@ -225,6 +238,7 @@ mod tests {
             assert_eq!([of(Some("real"), new), of(None, new)], [Value, Value], "{new}");
         }
         assert_eq!(of(Some("real"), "\n"), Unchanged);
+        assert_eq!(of(Some(r#"["a","b"]"#), "[]"), Incomplete);
         assert_eq!(of(Some(r#"["a","b"]"#), r#"["",""]"#), Unchanged);
         assert_eq!(of(Some(r#"{"ann":"a","bob":"b"}"#), r#"{"ann":"a"}"#), Value);
     }
@@ -248,6 +262,7 @@ mod tests {
             (one, r#"[{"host":"a"},{"host":"b","pw":"y"}]"#, Incomplete),
             (one, r#"[{"host":"b","pw":"y"},{"host":"a"}]"#, Incomplete),
             (one, "[]", Incomplete),
+            (one, r#"[{"host":"a","pw":"x"},{"host":"b","pw":"${PW}"}]"#, Incomplete),
             (one, r#"[{"host":"b","pw":"y"}]"#, Value),
             (one, r#"[{"host":"b","pw":""},{"host":"a","pw":"x"}]"#, Value),
             (r#"[{"host":"c"},{"host":"a","pw":"x"}]"#, r#"[{"host":"a"}]"#, Incomplete),

@@ -68,6 +68,22 @@ pub(super) fn check_comments(export: &str, warnings: &mut Vec<String>) {
     }
 }
 
+/// Whether the value of a masked key may have a secret. Only a list of maps with placeholders shows that it has none.
+pub(super) fn may_hold_secret(node: &Node) -> bool {
+    fn has_reference(node: &Node) -> bool {
+        node.text().is_some_and(vaylix_settings::is_reference)
+            || node.members().iter().any(|member| has_reference(&member.value))
+    }
+    match node {
+        Node::Null(_) => false,
+        Node::List(items) if items.iter().all(|item| matches!(item, Node::Map(_))) => {
+            !passwords_in("", node).is_empty() || !items.is_empty() && !items.iter().any(has_reference)
+        }
+        Node::List(items) => items.iter().any(may_hold_secret),
+        other => !other.text().is_some_and(is_placeholder),
+    }
+}
+
 /// The texts in the value of this name that look like passwords.
 pub(super) fn passwords_in<'n>(name: &str, node: &'n Node) -> Vec<&'n str> {
     match node {

@@ -25,7 +25,6 @@ use self::places::{Places, places};
 use self::retype::Retyping;
 use super::documents::{Choice, Chosen, Document, Part};
 use super::export::Values;
-use super::passwords::is_placeholder;
 use super::tree::{Node, check_names, compact_json};
 use super::{Format, read_bytes};
 
@@ -171,14 +170,12 @@ impl Model {
             if !place.node.members().is_empty() {
                 continue;
             }
-            let has_password = !leaks::passwords_in(&name, &place.node).is_empty();
-            let has_value = place.node.text().map_or(has_password, |text| !is_placeholder(text));
-            if secrets.contains(&name) && has_value {
+            if secrets.contains(&name) && leaks::may_hold_secret(&place.node) {
                 return Err(format!(
                     "another document of the file has a value for the secret {name}, and the export would copy it: \
                      export into that file with --replace"
                 ));
-            } else if has_password {
+            } else if !leaks::passwords_in(&name, &place.node).is_empty() {
                 warnings.push(format!("{name} of another document seems to hold a password, and is copied"));
             }
         }

@@ -82,6 +82,26 @@ fn an_export_copies_no_secret_from_its_model_unnoticed() {
 }
 
 #[test]
+fn a_secret_list_of_another_document_is_copied_only_with_placeholders() {
+    let folder = tempfile::tempdir().unwrap();
+    let like = folder.path().join("model.yaml");
+    for (list, is_copied) in [
+        ("[abc123]", false),
+        ("[{dsn: abc123}]", false),
+        ("[{host: a, password: '${PW}'}]", true),
+        ("[]", true),
+    ] {
+        std::fs::write(&like, format!("a: 1\n---\ntokens: {list}\n")).unwrap();
+        let to = folder.path().join("new.yaml");
+        let choice = Choice { numbers: &[1], profiles: &[] };
+        let target =
+            Target::new(&to, None, "/", true).unwrap().like(std::slice::from_ref(&like), choice).unwrap();
+        let values = Values::from([("a".to_owned(), b"1".to_vec())]);
+        assert_eq!(target.write(&values, &["tokens".to_owned()], false).is_ok(), is_copied, "{list}");
+    }
+}
+
+#[test]
 fn a_dollar_sign_that_begins_no_reference_is_quoted() {
     check("a.env", "A=${A}\nB=$HOST/x\n", "A=$2y$10$abc|B=$HOST/y", "A='$2y$10$abc'\nB=$HOST/y\n");
 }
