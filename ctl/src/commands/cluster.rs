@@ -249,7 +249,8 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
                 return session.show_plan(&planning, &effect);
             }
             print_status(&format!("at {}:\n{effect}", session.cluster()))?;
-            // Nobody confirms this plan, so a node that joins by itself meanwhile does not outdate it.
+            // The operator does not confirm this plan, so the client sends no config version. The leader then
+            // accepts the request even if another node has joined meanwhile.
             message.validate_only = false;
             let answer = add_member(&mut session.client, message).await?;
             session.ui.show(&answer, &format!("{name} is a member and has caught up"))
