@@ -6,7 +6,7 @@
 #
 #   PROFILE         of Cargo: release, or dist, which optimises across crates and takes longer
 #   GIT_SHA         the revision that `vaylix --version` and the labels of the image name
-#   BUILDER_IMAGE   Rust of the release that rust-toolchain.toml names, a C compiler, and Python 3.11 or later
+#   BUILDER_IMAGE   Rust of the release that .ci/rust-toolchain.toml names, a C compiler, and Python 3.11 or later
 #   RUNTIME_IMAGE   the C library, libgcc and the certificates of public authorities; nothing else is needed
 #   BINARIES        an image with the finished programs under /out, instead of building them
 #

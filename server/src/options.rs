@@ -37,7 +37,7 @@ use crate::value_parser::{
 #[derive(Parser)]
 #[command(
     name = "vaylix",
-    version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("VAYLIX_GIT_SHA"), ")"),
+    version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GIT_REVISION"), ")"),
     about = "Vaylix: a secure, consensus-backed key-value database for operational state",
     after_help = "Every option can also be given in the environment, for example VAYLIX_PORT for --port, and in the file \
                   that --config names, as port = 9173. The command line wins over the environment, and that over the file.\n\

@@ -236,7 +236,7 @@ impl Config {
         let options = &self.options;
         ServerInfo {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            git_sha: env!("VAYLIX_GIT_SHA").to_owned(),
+            git_sha: env!("GIT_REVISION").to_owned(),
             data_dir: options.data_dir.clone(),
             backup_dir: backups.path().to_owned(),
             node_id: cluster.map(|cluster| cluster.name.clone()).or_else(|| options.node_id.clone()),

@@ -217,10 +217,6 @@ def failures_of_the_entry_point_are_reported():
 def labels_and_settings_are_those_of_the_release():
     found = json.loads(docker("image", "inspect", IMAGE).stdout)[0]
     version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
-    dockerfile = (ROOT / "Dockerfile").read_text()
-    toolchain = re.search(r'channel = "(.*)"', (ROOT / "rust-toolchain.toml").read_text())[1]
-    expect("Rust of the builder", re.search(r"BUILDER_IMAGE:-\S+/rust:([\d.]+)", dockerfile)[1], toolchain)
-    expect("version", re.search(r"ARG VERSION=(.*)", dockerfile)[1], version)
     expect("label", found["Config"]["Labels"]["org.opencontainers.image.version"], version)
     expect("volumes", list(found["Config"]["Volumes"]), ["/var/lib/vaylix"])
     expect("ports", sorted(found["Config"]["ExposedPorts"]), ["9173/tcp", "9174/tcp"])

@@ -4,6 +4,7 @@
 //! [`Cluster::without_proxies`] reach each other directly, and more can be added.
 
 mod node;
+pub mod steady;
 
 use std::net::SocketAddr;
 use std::path::Path;

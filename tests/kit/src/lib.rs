@@ -20,11 +20,13 @@ pub mod http;
 pub mod measurement;
 pub mod mount;
 pub mod network;
+pub mod noise;
 pub mod port;
 pub mod process;
 pub mod reference;
 pub mod refusing;
 pub mod scratch;
+pub mod semaphore;
 pub mod server;
 pub mod session;
 pub mod skip;
@@ -36,10 +38,6 @@ pub mod watcher;
 pub mod wire;
 pub mod workload;
 pub mod workspace;
-
-/// Drives browsers. It is a dependency of this crate, because dependencies of tests alone would change the features of
-/// other crates, and builds and tests would compile nearly everything twice.
-pub use fantoccini;
 
 pub use clocks::Clocks;
 pub use cluster::Cluster;

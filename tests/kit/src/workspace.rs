@@ -9,6 +9,21 @@ use serde_json::Value;
 /// The root folder of the workspace.
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
+/// Cargo in the root folder, without the variables that only a running test has. Build scripts watch those,
+/// so a build with them would compile dependencies again, and so would the next build without them.
+#[must_use]
+pub fn cargo() -> Command {
+    const TEST_VARIABLES: [&str; 4] = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR", "RUSTC_BOOTSTRAP"];
+    let mut cargo = Command::new(env!("CARGO"));
+    for (name, _) in std::env::vars_os() {
+        if TEST_VARIABLES.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+            cargo.env_remove(name);
+        }
+    }
+    cargo.current_dir(ROOT);
+    cargo
+}
+
 /// The direct normal dependencies of each crate. A crate of the workspace is named by its folder, such as
 /// `lib/tls`, and any other by its package name.
 #[derive(Debug)]
@@ -20,8 +35,8 @@ impl Crates {
     /// # Errors
     /// When Cargo cannot be run, or refuses the manifests.
     pub fn read() -> Result<Self> {
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["metadata", "--no-deps", "--offline", "--format-version", "1"]).current_dir(ROOT);
+        let mut cargo = cargo();
+        cargo.args(["metadata", "--no-deps", "--offline", "--format-version", "1"]);
         let output = cargo.output().context("cannot run cargo")?;
         ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
         Self::parse(&serde_json::from_slice(&output.stdout)?).context("cargo metadata lacks a field")

@@ -1,4 +1,4 @@
-"""Records etcd's answers, which server/tests/single/etcd_answers.rs replays without etcd.
+"""Records etcd's answers, which tests/system/single/etcd_answers.rs replays without etcd.
 
 The file is compressed with zstd. Each line is a step in JSON, with messages as etcd's gateway writes them:
 
@@ -24,7 +24,7 @@ from scenario import Options, needs, output
 
 from .pair import GATEWAY, Pair, Refusal, skip_revision, to_json
 
-RECORDING = Path(__file__).resolve().parents[4] / "server/tests/data/etcd-answers.jsonl.zst"
+RECORDING = Path(__file__).resolve().parents[4] / "tests/system/data/etcd-answers.jsonl.zst"
 
 
 class Recorder(Pair):

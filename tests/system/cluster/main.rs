@@ -1,0 +1,23 @@
+//! Real servers that form a cluster: what was acknowledged is there, whatever happens to one of them.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::print_stdout, reason = "what the servers said is of use when a test fails")]
+
+mod archive;
+mod coordination;
+mod disks;
+mod etcd;
+mod etcd_monitors;
+mod failover;
+mod feature_flags;
+mod followers;
+mod forming;
+mod forwarding;
+mod membership;
+mod programming;
+mod setup;
+mod support;
+mod time;
+mod tls;
+mod transfer;
+mod watches;

@@ -1,0 +1,352 @@
+//! Clusters from `vaylix init`, `invite` and `join`, with automatic TLS.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::process::{Output, Stdio};
+
+use tempfile::TempDir;
+use vaylix_testkit::binary::{CLIENT, CTL, Program, SERVER};
+use vaylix_testkit::cluster::steady::CLUSTERS;
+use vaylix_testkit::process::Process;
+use vaylix_testkit::scratch;
+use vaylix_testkit::semaphore::Permit;
+
+use crate::support::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS, free_port, until};
+
+/// A machine: a folder, and two neighbouring ports.
+struct Host {
+    home: TempDir,
+    address: SocketAddr,
+    server: Option<Process>,
+    log: Vec<String>,
+}
+
+impl Host {
+    fn new() -> Self {
+        let address = until("two ports", || {
+            let first = free_port();
+            let second = free_port();
+            (second.port() == first.port() + 1).then_some(first)
+        });
+        Self { home: scratch::directory().unwrap(), address, server: None, log: Vec::new() }
+    }
+
+    /// The tools find their settings here.
+    fn file(&self, name: &str) -> PathBuf {
+        self.home.path().join("vaylix").join(name)
+    }
+
+    fn text(&self, name: &str) -> String {
+        fs::read_to_string(self.file(name)).unwrap()
+    }
+
+    fn name(&self) -> String {
+        self.text("vaylix.toml")
+            .lines()
+            .find_map(|line| line.strip_prefix("node-id = "))
+            .unwrap()
+            .replace('"', "")
+    }
+
+    fn run(&self, program: &Program, arguments: &[&str], input: &str) -> Output {
+        let mut command = program.command().unwrap();
+        command.args(arguments).env("XDG_CONFIG_HOME", self.home.path());
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        child.wait_with_output().unwrap()
+    }
+
+    fn set_up(&self, arguments: &[&str], input: &str) -> Result<String, String> {
+        let dir = self.file("");
+        outcome(&self.run(&SERVER, &[arguments, &["--dir", dir.to_str().unwrap()]].concat(), input))
+    }
+
+    fn join(&self, inviter: &Self, options: &[&str]) -> String {
+        let invitation = inviter.set_up(&["invite"], "").unwrap();
+        self.set_up(&[&["join", &self.address.to_string()], options].concat(), &invitation).unwrap()
+    }
+
+    fn start(&mut self) {
+        let mut command = SERVER.command().unwrap();
+        let host = self.address.ip().to_string();
+        command.arg("--config").arg(self.file("vaylix.toml")).args(["--bind", &host, "--admin-bind", &host]);
+        command.args(STABLE_ELECTIONS).args(LONG_ACK_TIMEOUT);
+        self.log.clear();
+        self.server = Some(Process::spawn(command).unwrap());
+        self.await_log("listener ready");
+    }
+
+    fn stop(&mut self) {
+        let mut server = self.server.take().unwrap();
+        server.signal("TERM").unwrap();
+        assert!(server.wait().unwrap().success());
+    }
+
+    fn await_log(&mut self, text: &str) {
+        while !self.log.iter().any(|line| line.contains(text)) {
+            let line = self.server.as_ref().unwrap().next_line();
+            self.log.push(line.ok().flatten().unwrap_or_else(|| panic!("no {text:?} in {:#?}", self.log)));
+        }
+    }
+
+    fn endpoint(&self) -> String {
+        format!("{}:{}", self.address.ip(), self.address.port() + 1)
+    }
+
+    fn ctl_with(&self, password: &str, arguments: &[&str]) -> Result<String, String> {
+        let options = ["--endpoint", &self.endpoint(), "--password-stdin", "--yes"];
+        outcome(&self.run(&CTL, &[&options, arguments].concat(), password))
+    }
+
+    fn ctl(&self, arguments: &[&str]) -> Result<String, String> {
+        self.ctl_with(&self.text("password"), arguments)
+    }
+
+    fn await_voters(&self, count: usize) {
+        let is_voter = |line: &&str| line.contains(" voter ") || line.contains(" leader ");
+        until(&format!("{count} voters"), || {
+            let members = self.ctl(&["members"]).ok()?;
+            (members.lines().count() == count + 1 && members.lines().filter(is_voter).count() == count)
+                .then_some(())
+        });
+    }
+
+    fn take_leadership(&self, password: &str) {
+        let name = self.name();
+        until("it leads", || self.ctl_with(password, &["leader", "transfer", &name]).ok());
+    }
+}
+
+fn outcome(output: &Output) -> Result<String, String> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn found_cluster() -> (Permit, [Host; 3]) {
+    let permit = CLUSTERS.acquire();
+    let mut hosts = [(); 3].map(|()| Host::new());
+    let addresses = hosts.each_ref().map(|host| host.address.to_string());
+    hosts[0].set_up(&["init", &addresses[0], &addresses[1], &addresses[2]], "").unwrap();
+    hosts[1].join(&hosts[0], &[]);
+    hosts[2].join(&hosts[1], &[]);
+    hosts.iter_mut().for_each(Host::start);
+    hosts.iter().for_each(|host| host.await_voters(3));
+    (permit, hosts)
+}
+
+/// Writes with nothing but the URL.
+fn write_with(url: &str) -> Result<(), String> {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let written = runtime.block_on(async { vaylix_client::connect(url).await?.set("shop/k", "v").await });
+    written.map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn clients_need_nothing_but_a_printed_url_or_an_exported_context() {
+    let (_permit, hosts) = found_cluster();
+    for host in &hosts {
+        assert_eq!(host.text("data/ca.pem"), hosts[0].text("ca.pem"));
+        let address = host.address.to_string();
+        let password = host.file("password");
+        let options = ["--host", &address, "--password-file", password.to_str().unwrap(), "set", "k", "v"];
+        assert_eq!(outcome(&host.run(&CLIENT, &options, "")).unwrap(), "OK", "a follower passes writes on");
+        let secret = host.text("cluster-secret");
+        assert!(!host.log.iter().any(|line| line.contains(secret.trim())), "{:#?}", host.log);
+    }
+    let url = hosts[0].ctl(&["app", "create", "shop", "--write", "shop/"]).unwrap();
+    write_with(&url).unwrap();
+    let laptop = Host::new();
+    assert_eq!(outcome(&laptop.run(&CLIENT, &["--url", &url, "get", "shop/k"], "")).unwrap(), "v");
+    assert!(write_with(&url[..url.len() - 4]).unwrap_err().contains("cut off"));
+
+    let export = hosts[1].ctl(&["context", "export"]).unwrap();
+    assert!(
+        hosts.iter().all(|host| export.contains(&host.endpoint())) && !export.contains("PRIVATE"),
+        "{export}"
+    );
+    outcome(&laptop.run(&CTL, &["context", "import", "prod"], &format!("Welcome\n{export}\n"))).unwrap();
+    let password = hosts[0].file("password");
+    outcome(&laptop.run(
+        &CTL,
+        &["context", "set", "prod", "--password-file", password.to_str().unwrap()],
+        "",
+    ))
+    .unwrap();
+    assert_eq!(outcome(&laptop.run(&CTL, &["key", "get", "shop/k", "--raw"], "")).unwrap(), "v");
+}
+
+#[test]
+fn a_new_node_joins_by_itself_and_a_removed_one_stays_out() {
+    let (_permit, mut hosts) = found_cluster();
+    let mut fourth = Host::new();
+    assert!(fourth.join(&hosts[2], &[]).contains("joins at its first start"));
+    fourth.start();
+    fourth.await_voters(4);
+
+    until("it is removed", || hosts[0].ctl(&["member", "remove", &fourth.name()]).ok());
+    fourth.stop();
+    fourth.start();
+    fourth.await_log("was removed from its cluster");
+    hosts[0].await_voters(3);
+
+    hosts[2].stop();
+    let mut replacement = Host::new();
+    replacement.join(&hosts[0], &["--replace", &hosts[2].name()]);
+    let as_further_node =
+        replacement.text("vaylix.toml").replace("cluster-join = false", "cluster-join = true");
+    fs::write(replacement.file("vaylix.toml"), as_further_node).unwrap();
+    replacement.start();
+    replacement.await_log("give this node another --node-id");
+    replacement.stop();
+    fs::remove_dir_all(replacement.file("data")).unwrap();
+    replacement.join(&hosts[0], &["--replace", &hosts[2].name()]);
+    replacement.start();
+    until("the member has moved", || {
+        let members = hosts[0].ctl(&["members"]).ok()?;
+        (!members.contains(&hosts[2].address.to_string())).then_some(())
+    });
+    replacement.await_voters(3);
+}
+
+#[test]
+fn only_a_password_that_was_changed_on_a_node_replaces_that_of_the_cluster() {
+    let (_permit, mut hosts) = found_cluster();
+    let first = hosts[0].text("password");
+    let mut fourth = Host::new();
+    fourth.join(&hosts[0], &[]);
+    fs::write(fourth.file("password"), "generated-on-the-new-host").unwrap();
+    fourth.start();
+    fourth.await_log("has no effect");
+    hosts[0].await_voters(4);
+    fourth.stop();
+    fourth.start();
+    fourth.take_leadership(&first);
+    fourth.await_log("has no effect");
+    fourth.ctl_with(&first, &["whoami"]).unwrap();
+
+    hosts[1].stop();
+    fs::write(hosts[1].file("password"), "the-second-password").unwrap();
+    hosts[1].start();
+    // The transfer may lose its login to the new password.
+    until("the new password holds", || {
+        drop(hosts[1].ctl_with(&first, &["leader", "transfer", &hosts[1].name()]));
+        let lines = hosts[1].server.as_ref().unwrap().take_lines();
+        hosts[1].log.extend(lines);
+        hosts[1].log.iter().any(|line| line.contains("administrator created or updated")).then_some(())
+    });
+    hosts[0].stop();
+    hosts[0].start();
+    hosts[0].take_leadership("the-second-password");
+    hosts[0].await_log("has no effect");
+    hosts[0].ctl_with("the-second-password", &["whoami"]).unwrap();
+}
+
+#[test]
+fn the_secret_changes_while_clients_of_both_authorities_write() {
+    let (_permit, mut hosts) = found_cluster();
+    let old_url = hosts[0].ctl(&["app", "create", "shop", "--write", "shop/"]).unwrap();
+    let settings = hosts.each_ref().map(|host| host.text("vaylix.toml"));
+    let mut roll = |names: &[&str], url: &str| {
+        for (host, settings) in hosts.iter_mut().zip(&settings) {
+            fs::write(host.file("new"), "the new secret, of at least 32 bytes").unwrap();
+            let files: Vec<_> = names.iter().map(|name| host.file(name)).collect();
+            let others = settings.lines().filter(|line| !line.starts_with("cluster-secret-file"));
+            let text =
+                format!("{}\ncluster-secret-file = {files:?}\n", others.collect::<Vec<_>>().join("\n"));
+            fs::write(host.file("vaylix.toml"), text).unwrap();
+            host.stop();
+            host.start();
+            fs::copy(host.file("data/ca.pem"), host.file("ca.pem")).unwrap();
+            // The write needs this node to reach its leader, and the next stop needs its vote.
+            until("it writes", || host.ctl(&["key", "put", "k", "v"]).ok());
+            write_with(url).unwrap();
+        }
+        hosts[0].ctl(&["token", "create", "shop", "--print-url"]).unwrap()
+    };
+    roll(&["cluster-secret", "new"], &old_url);
+    let new_url = roll(&["new", "cluster-secret"], &old_url);
+    roll(&["new"], &new_url);
+    let refusal = write_with(&old_url).unwrap_err();
+    assert!(refusal.contains("not issued by an authority that is trusted"), "{refusal}");
+
+    let mut stranger = Host::new();
+    stranger.join(&hosts[0], &[]);
+    fs::copy(hosts[0].file("cluster-secret"), stranger.file("cluster-secret")).unwrap();
+    stranger.start();
+    stranger.await_log("do not have the same cluster secret");
+}
+
+#[test]
+fn a_repetition_changes_nothing_and_data_is_not_touched() {
+    let mut host = Host::new();
+    let address = host.address.to_string();
+    let kek = host.file("kek");
+    let init = ["init", &address, "--kek-file", kek.to_str().unwrap()];
+    fs::create_dir(host.file("")).unwrap();
+    fs::write(host.file("vaylix.toml"), "max-connections = 300\n").unwrap();
+    assert!(host.set_up(&init, "").unwrap().starts_with("wrote"));
+    assert_eq!(host.text("vaylix.toml.before"), "max-connections = 300\n");
+    let settings = host.text("vaylix.toml");
+    assert!(settings.contains("max-connections = 300"), "{settings}");
+    for secret in ["password", "cluster-secret", "kek"] {
+        assert_eq!(fs::metadata(host.file(secret)).unwrap().mode() & 0o027, 0, "{secret}");
+    }
+
+    host.start();
+    host.ctl(&["whoami"]).unwrap();
+    assert!(host.set_up(&init, "").unwrap().starts_with("nothing to change"));
+    assert!(host.set_up(&["init", &address, "127.0.0.1:1"], "").unwrap_err().contains("has data"));
+    assert!(host.set_up(&["invite"], "").unwrap_err().contains("run `vaylix init` with the hosts"));
+    assert!(host.set_up(&["join", &address], "").unwrap_err().contains("no invitation"));
+    assert_eq!(host.text("vaylix.toml"), settings);
+}
+
+#[test]
+fn a_single_server_without_a_secret_keeps_its_authority() {
+    let mut server = vaylix_testkit::Server::start(&["--tls-auto"]).unwrap();
+    let file = server.data_dir().join("ca.pem");
+    let copy = Host::new();
+    let kept = copy.home.path().join("ca.pem");
+    fs::copy(file, &kept).unwrap();
+    server.kill().unwrap();
+    server.restart().unwrap();
+    let options =
+        ["--host", &server.address().to_string(), "--ssl", "--tls-ca-cert", kept.to_str().unwrap(), "ping"];
+    assert_eq!(outcome(&copy.run(&CLIENT, &options, "")).unwrap(), "PONG");
+}
+
+#[test]
+fn an_invitation_has_only_what_suits_every_host() {
+    let [first, second] = [(); 2].map(|()| Host::new());
+    first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();
+    let settings =
+        first.text("vaylix.toml").replace("admin-bind = \"0.0.0.0\"", "admin-bind = \"127.0.0.1\"");
+    fs::write(first.file("vaylix.toml"), format!("{settings}etcd-bind = \"192.0.2.1\"\n")).unwrap();
+    let invitation = first.set_up(&["invite"], "").unwrap();
+    assert!(second.set_up(&["join", "db-2"], &invitation).unwrap_err().contains("at db-2.example.com:9173"));
+    second.set_up(&["join", "db-2.example.com"], &invitation).unwrap();
+    let joined = second.text("vaylix.toml");
+    assert!(joined.contains("admin-bind = \"127.0.0.1\"") && !joined.contains("192.0.2.1"), "{joined}");
+
+    let alone = settings.replace(", \"db-2@db-2.example.com:9173\"", "");
+    fs::write(first.file("vaylix.toml"), alone).unwrap();
+    assert!(first.set_up(&["invite"], "").unwrap_err().contains("a second cluster"));
+}
+
+#[test]
+fn a_host_keeps_its_private_addresses_and_its_tools_use_them() {
+    let [first, second] = [(); 2].map(|()| Host::new());
+    first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();
+    fs::create_dir(second.file("")).unwrap();
+    let binds = "bind = \"192.0.2.2\"\nadmin-bind = \"2001:db8::2\"\netcd-bind = \"192.0.2.2\"\n";
+    fs::write(second.file("vaylix.toml"), binds).unwrap();
+    second.set_up(&["join", "db-2.example.com"], &first.set_up(&["invite"], "").unwrap()).unwrap();
+    let joined = second.text("vaylix.toml");
+    assert!(binds.lines().all(|bind| joined.lines().any(|line| line == bind)), "{joined}");
+    assert!(second.text("client.toml").contains("host = \"192.0.2.2\""));
+    assert!(second.text("ctl.toml").contains("endpoints = [\"[2001:db8::2]:9174\"]"));
+}

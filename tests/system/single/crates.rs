@@ -1,0 +1,133 @@
+//! The crates of the workspace: their dependencies, and which of their tests Cargo runs.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use vaylix_testkit::workspace::{Crates, ROOT, cargo};
+
+const ARCHITECTURE: &str = include_str!("../../../ARCHITECTURE.md");
+
+#[test]
+fn vaylixctl_is_built_without_raft_and_the_engine() {
+    let crates = Crates::read().unwrap();
+    let (server, ctl) = (crates.parts_of("server"), crates.parts_of("ctl"));
+    assert!(ctl.contains("proto/admin"), "{ctl:?}");
+    for part in ["openraft", "engine"] {
+        assert!(server.contains(part) && !ctl.contains(part), "{part}: {ctl:?}");
+    }
+    assert!(!ctl.contains("tests/kit"), "{ctl:?}");
+}
+
+/// The lines of `cargo tree` with these arguments: each has a package, its version and its features.
+fn packages(arguments: &[&str]) -> BTreeSet<String> {
+    let tree = ["tree", "--locked", "--color=never", "--prefix=none", "--format={p} [{f}]"];
+    let output = cargo().args(tree).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let lines = String::from_utf8(output.stdout).unwrap();
+    lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
+    let Crates(crates) = Crates::read().unwrap();
+    // Build scripts and macros have their own copy of a package, whose features could hide a difference.
+    for edges in ["--edges=normal,dev,no-proc-macro", "--edges=normal,dev,build"] {
+        let compiled = packages(&["--workspace", edges]);
+        for folder in crates.keys() {
+            let needed = packages(&["--manifest-path", &format!("{folder}/Cargo.toml"), edges]);
+            let again: Vec<_> = needed.difference(&compiled).collect();
+            assert!(
+                again.is_empty(),
+                "the tests of {folder} compile these again; see tests/features: {again:#?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_programs_are_built_without_the_features_for_tests() {
+    let for_tests = |edges: &str| {
+        let packages = packages(&["--package=vaylix", "--package=vaylix-cli", "--package=vaylix-ctl", edges]);
+        ["[simulation]", ",test-util,"].map(|feature| packages.iter().any(|line| line.contains(feature)))
+    };
+    assert_eq!(for_tests("--edges=normal,dev"), [true, true]);
+    assert_eq!(for_tests("--edges=normal"), [false, false]);
+}
+
+/// Each crate of the server depends on the engine.
+#[test]
+fn an_edit_of_the_server_does_not_compile_these_tests_again() {
+    let has_engine = |package: &str| {
+        packages(&["--package", package]).iter().any(|line| line.starts_with("vaylix-engine "))
+    };
+    assert!(has_engine("vaylix"));
+    assert!(!has_engine(env!("CARGO_PKG_NAME")));
+}
+
+/// `test = false` and `doctest = false` save the time for a program without tests. Cargo says nothing when
+/// a test is added there later.
+#[test]
+fn no_library_has_tests_that_its_manifest_turns_off() {
+    for folder in Crates::read().unwrap().0.keys() {
+        let root = Path::new(ROOT).join(folder);
+        let manifest = fs::read_to_string(root.join("Cargo.toml")).unwrap();
+        let Some(library) = manifest.split("\n[").find(|table| table.starts_with("lib]")) else { continue };
+        let is_off = |kind: &str| library.lines().any(|line| line == format!("{kind} = false"));
+        for file in files_below(&root.join("src")) {
+            let source = fs::read_to_string(&file).unwrap();
+            let has_tests = source.contains("#[cfg(test)]") || source.contains("#[test]");
+            assert!(!(has_tests && is_off("test")), "{} has tests", file.display());
+            assert!(!(has_doctests(&source) && is_off("doctest")), "{} has doctests", file.display());
+        }
+    }
+}
+
+/// The files of Rust in a folder and in all folders below it.
+fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            files.extend(files_below(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Whether the documentation has a block of code that is not marked as text.
+fn has_doctests(source: &str) -> bool {
+    let lines = source.lines().map(str::trim_start);
+    let documentation = lines.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    let fences = documentation.filter_map(|line| line.trim_start().strip_prefix("```"));
+    // Every second fence ends a block.
+    fences.step_by(2).any(|language| language != "text")
+}
+
+/// The words in backticks.
+fn code(cell: &str) -> impl Iterator<Item = &str> {
+    cell.split('`').skip(1).step_by(2)
+}
+
+#[test]
+fn the_architecture_lists_every_crate_with_its_dependencies() {
+    let Crates(crates) = Crates::read().unwrap();
+    let section = ARCHITECTURE.split("\n## ").find(|section| section.starts_with("Crates\n")).unwrap();
+    let rows: Vec<Vec<&str>> = section
+        .lines()
+        .filter_map(|line| Some(line.strip_prefix('|')?.strip_suffix('|')?.split('|').collect()))
+        .collect();
+    for (folder, uses) in &crates {
+        let real: BTreeSet<_> =
+            uses.iter().map(String::as_str).filter(|used| crates.contains_key(*used)).collect();
+        let own = rows.iter().filter(|row| code(row[0]).any(|name| name == format!("{folder}/")));
+        let listed: Vec<BTreeSet<_>> = own.map(|row| code(row[row.len() - 1]).collect()).collect();
+        assert_eq!(
+            listed,
+            [real],
+            "ARCHITECTURE.md needs one row for `{folder}/` whose last column has what it uses"
+        );
+    }
+}
