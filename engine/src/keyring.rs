@@ -26,7 +26,7 @@
 //! | 32 each | secrets, in the same order, encrypted together with AES-256-GCM |
 //! | 16 | tag |
 //!
-//! The secrets are [encrypted](crate::seal) with counter 0 under `HKDF-SHA256(key-encryption key, salt, purpose)`, with
+//! The secrets are [encrypted](vaylix_seal) with counter 0 under `HKDF-SHA256(key-encryption key, salt, purpose)`, with
 //! everything before them as associated data, so no key can be renamed, moved or left out. Each write of the file uses
 //! a new salt and therefore a new key, so no nonce repeats under one key.
 //!
@@ -45,6 +45,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use uuid::Uuid;
 use vaylix_proto::Code;
+use vaylix_seal::{FileKey, SALT_BYTES, TAG_BYTES};
 use zeroize::Zeroizing;
 
 use crate::cursor::{Cursor, Truncated};
@@ -52,7 +53,6 @@ use crate::disk::read_small;
 use crate::error::{Result, StorageError, check_version};
 use crate::kek::{Kek, KekId};
 use crate::layout::DataDir;
-use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
 
 const MAGIC: &[u8; 8] = b"VXKEYRNG";
 const VERSION: u32 = 1;

@@ -32,7 +32,6 @@ pub mod quotas;
 #[path = "../../proto/tests/it/random.rs"]
 mod random;
 pub mod scrub;
-mod seal;
 mod sealed_file;
 pub mod sequence;
 pub mod snapshot;

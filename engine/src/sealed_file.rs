@@ -8,7 +8,7 @@
 //! | 16 | id of the storage key |
 //! | 32 | salt |
 //! | 4 | length of the payload, at most 1 MiB |
-//! | length | payload, [encrypted](crate::seal) with counter 0; the key is bound to the header, the 64 bytes above |
+//! | length | payload, [encrypted](vaylix_seal) with counter 0; the key is bound to the header, the 64 bytes above |
 //! | 16 | tag |
 //! | 4 | CRC-32 of everything before it (of every version) |
 //!
@@ -18,12 +18,12 @@ use std::path::Path;
 
 use uuid::Uuid;
 use vaylix_proto::Code;
+use vaylix_seal::{FileKey, SALT_BYTES, TAG_BYTES};
 
 use crate::cursor::{Cursor, Truncated};
 use crate::disk::{Disk, read_small};
 use crate::error::{Result, StorageError, check_version};
 use crate::keyring::{Keyring, random};
-use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
 
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 64;

@@ -9,13 +9,13 @@
 //! the same number, means that a file was exchanged or lost: loading fails.
 
 use vaylix_proto::Code;
+use vaylix_seal::SALT_BYTES;
 
 use super::stream::{Header, decode_last, encode_last};
 use crate::cursor::{Cursor, Truncated};
 use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
-use crate::seal::SALT_BYTES;
 use crate::sealed_file::Kind;
 use crate::wal::RecordId;
 

@@ -20,6 +20,7 @@ use std::io::{self, BufReader, Write};
 use std::path::Path;
 
 use vaylix_proto::Code;
+use vaylix_seal::FileKey;
 
 pub use content::{check_state, read_position, read_state};
 pub(crate) use manifest::KIND as MANIFEST;
@@ -31,7 +32,6 @@ use crate::disk::{Disk, temporary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
-use crate::seal::FileKey;
 use crate::wal::RecordId;
 use manifest::Manifest;
 use stream::{Header, Key, PURPOSE, Sink, Writer};

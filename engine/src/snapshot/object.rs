@@ -8,12 +8,12 @@ use std::path::Path;
 
 use uuid::Uuid;
 use vaylix_proto::Code;
+use vaylix_seal::FileKey;
 
 use super::stream::{Header, Key, Sink, Writer};
 use super::{Head, Info, Reader};
 use crate::error::{Result, StorageError};
 use crate::kek::{Kek, KekId};
-use crate::seal::FileKey;
 
 const PURPOSE: &[u8] = b"vaylix archive";
 

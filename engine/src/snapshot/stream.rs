@@ -31,12 +31,12 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 use vaylix_proto::Code;
+use vaylix_seal::{FileKey, SALT_BYTES, TAG_BYTES};
 
 use crate::cursor::{Cursor, Truncated};
 use crate::disk::DiskFile;
 use crate::error::{Result, StorageError, check_version};
 use crate::keyring::random;
-use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
 use crate::wal::RecordId;
 
 const MAGIC: &[u8; 8] = b"VXSNAPSH";

@@ -20,12 +20,12 @@
 
 use bytes::Bytes;
 use vaylix_proto::Code;
+use vaylix_seal::TAG_BYTES;
 
 use super::header::SegmentKey;
 use super::record::{Record, RecordId};
 use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES, SectorPosition};
 use crate::cursor::{Cursor, Truncated};
-use crate::seal::TAG_BYTES;
 
 const HEAD_BYTES: usize = 24;
 const RECORD_HEAD_BYTES: usize = 28;

@@ -27,13 +27,13 @@ use std::path::Path;
 
 use uuid::Uuid;
 use vaylix_proto::Code;
+use vaylix_seal::{FileKey, SALT_BYTES};
 
 use super::record::{ID_BYTES, RecordId};
 use super::sector::SECTOR_BYTES;
 use crate::cursor::{Cursor, Truncated};
 use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::{Keyring, random};
-use crate::seal::{FileKey, SALT_BYTES};
 
 const MAGIC: &[u8; 8] = b"VXWALSEG";
 const VERSION: u32 = 1;

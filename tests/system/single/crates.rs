@@ -21,7 +21,9 @@ fn vaylixctl_is_built_without_raft_and_the_engine() {
 
 /// The lines of `cargo tree` with these arguments: each has a package, its version and its features.
 fn packages(arguments: &[&str]) -> BTreeSet<String> {
-    let tree = ["tree", "--locked", "--color=never", "--prefix=none", "--format={p} [{f}]"];
+    // Without a target, Cargo omits the dependencies of a build script's package if the programs use that package too.
+    let tree =
+        ["tree", "--locked", "--target=host-tuple", "--color=never", "--prefix=none", "--format={p} [{f}]"];
     let output = cargo().args(tree).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).unwrap();

@@ -6,6 +6,9 @@
 //!
 //! The nonce is a counter within the file (4 zero bytes, 8 bytes big-endian). One writer encrypts a file from its
 //! creation on, and no other process continues it, so no nonce repeats under one key.
+//!
+//! The cipher is generic, so its code is generated here. As a crate of its own it is fully optimised in debug builds,
+//! while the engine compiles quickly.
 
 use aes_gcm::aead::inout::InOutBuf;
 use aes_gcm::{AeadInOut, Aes256Gcm, KeyInit, Nonce, Tag};
@@ -14,20 +17,20 @@ use sha2::Sha256;
 use zeroize::Zeroizing;
 
 /// Bytes of salt in the header of a file.
-pub(crate) const SALT_BYTES: usize = 32;
+pub const SALT_BYTES: usize = 32;
 /// Bytes that encryption adds to the plaintext.
-pub(crate) const TAG_BYTES: usize = 16;
+pub const TAG_BYTES: usize = 16;
 
 /// The bytes were not encrypted under this key, counter and associated data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NotAuthentic;
+pub struct NotAuthentic;
 
 /// The key of one file.
-pub(crate) struct FileKey(Aes256Gcm);
+pub struct FileKey(Aes256Gcm);
 
 impl FileKey {
     /// Derives the key of the file with this salt and header; `purpose` is the kind of file.
-    pub(crate) fn derive(secret: &[u8; 32], salt: &[u8; SALT_BYTES], purpose: &[u8], header: &[u8]) -> Self {
+    pub fn derive(secret: &[u8; 32], salt: &[u8; SALT_BYTES], purpose: &[u8], header: &[u8]) -> Self {
         let mut derived = Zeroizing::new([0; 32]);
         Hkdf::<Sha256>::new(Some(salt), secret)
             .expand_multi_info(&[purpose, header], &mut *derived)
@@ -36,7 +39,7 @@ impl FileKey {
     }
 
     /// Encrypts `buffer[from..]` in place and appends the tag. `counter` must be new for this file.
-    pub(crate) fn seal(&self, counter: u64, associated: &[u8], buffer: &mut Vec<u8>, from: usize) {
+    pub fn seal(&self, counter: u64, associated: &[u8], buffer: &mut Vec<u8>, from: usize) {
         let tag = self
             .0
             .encrypt_inout_detached(&nonce(counter), associated, InOutBuf::from(&mut buffer[from..]))
@@ -45,7 +48,7 @@ impl FileKey {
     }
 
     /// Decrypts a chunk in place and returns the plaintext.
-    pub(crate) fn open<'a>(
+    pub fn open<'a>(
         &self,
         counter: u64,
         associated: &[u8],
