@@ -33,17 +33,20 @@ fn packages(arguments: &[&str]) -> BTreeSet<String> {
 #[test]
 fn the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
     let Crates(crates) = Crates::read().unwrap();
-    // Build scripts and macros have their own copy of a package, whose features could hide a difference.
-    for edges in ["--edges=normal,dev,no-proc-macro", "--edges=normal,dev,build"] {
-        let compiled = packages(&["--workspace", edges]);
-        for folder in crates.keys() {
-            let needed = packages(&["--manifest-path", &format!("{folder}/Cargo.toml"), edges]);
-            let again: Vec<_> = needed.difference(&compiled).collect();
-            assert!(
-                again.is_empty(),
-                "the tests of {folder} compile these again; see tests/features: {again:#?}"
-            );
-        }
+    let edges = ["--edges=normal,dev,no-proc-macro", "--edges=normal,dev,build"];
+    let [all_linked, all_compiled] = edges.map(|edges| packages(&["--workspace", edges]));
+    for folder in crates.keys() {
+        let manifest = format!("{folder}/Cargo.toml");
+        let [linked, compiled] = edges.map(|edges| packages(&["--manifest-path", &manifest, edges]));
+        let mut again = &compiled - &all_compiled;
+        // Build scripts and macros have their own copy of a package, whose features could hide a difference.
+        again.extend(&linked - &all_linked);
+        // Cargo compiles a package with other options if only build scripts and macros use it.
+        again.extend(&(&compiled - &linked) & &all_linked);
+        assert!(
+            again.is_empty(),
+            "the tests of {folder} compile these again; see tests/features: {again:#?}"
+        );
     }
 }
 
