@@ -20,6 +20,8 @@ const REASONS = {
   removed: "removed from the cluster: stop it",
   state_diverged: "state diverged; repairing from the leader",
   disk_failing: "the disk fails",
+  awaiting_vote: "it has no vote yet",
+  audit_failing: "the audit log cannot be written",
   disk_full: "the disk is full",
   data_directory_gone: "the data directory is gone",
   certificate_expired: "the certificate has expired",
@@ -78,8 +80,8 @@ export const knowsAll = (status) =>
   status.role === "ROLE_LEADER" ||
   (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
 
-/** How many more voters may fail; an upper bound if the state of some is not known. */
-export const tolerance = (status) => `${knowsAll(status) ? "" : "up to "}${whole(status.failureTolerance)}`;
+/** How many more voters may fail; a lower bound if the state of some is not known. */
+export const tolerance = (status) => `${knowsAll(status) ? "" : "at least "}${whole(status.failureTolerance)}`;
 
 const named = (members) => new Intl.ListFormat("en").format(members.map((member) => visible(member.name)));
 

@@ -183,6 +183,10 @@ impl Gateway {
             reader: node.local().reader,
             node,
         }));
+        // The node outlives the gateway, and must not keep the audit log open.
+        let recorder = Arc::downgrade(&gateway.0.recorder);
+        let is_failing = move || recorder.upgrade().is_some_and(|recorder| recorder.audit.is_failing());
+        gateway.0.node.set_audit_check(Box::new(is_failing));
         gateway.watch_memory();
         gateway.find_last_backup();
         gateway.reload_policy()?;

@@ -95,7 +95,8 @@ pub use status::server_info::ServerInfo;
 pub use status::tls::Certificate;
 pub use status::usage::{PrefixUse, UsageReport, UserUse};
 pub use vaylix_consensus::{
-    BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberStatus, Role, Status,
+    BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberReport, MemberStatus, Role,
+    Status,
 };
 pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;

@@ -106,6 +106,8 @@ pub struct Status {
     pub damage: Vec<String>,
     /// Why the leader could not delete old objects.
     pub retention_error: Option<String>,
+    /// The archived writes that this cluster lacks, on the node that was restored from a disk and has led first.
+    pub missed_writes: Option<String>,
     /// The gaps that this process has found.
     pub gaps: u64,
     /// The last drill of the cluster.

@@ -5,6 +5,7 @@
 
 use vaylix_consensus::ClusterId;
 use vaylix_engine::progress::ProgressTracker;
+use vaylix_engine::wal::Record;
 
 use crate::error::{Error, Result};
 use crate::folder::{Archive, Folder, Object, RestoredFrom};
@@ -37,7 +38,7 @@ impl Life {
     pub(crate) fn has_followed(&self, other: &Self) -> bool {
         let Some(origin) = &self.origin else { return false };
         if origin.rebuilt_ms.is_none() {
-            // 0.12 does not record what it has found.
+            // Neither 0.12 nor a restore from a disk records what the archive had.
             return other.last_ms <= self.began_ms && other.parent() != Some(self.cluster);
         }
         let id = other.cluster.to_string();
@@ -196,7 +197,9 @@ impl Folder {
         let end = self.last_head(bases.last().map_or(0, |base| base.number))?;
         let mark = self.last_mark()?;
         let last_ms = end.iter().chain(&mark).map(|head| head.written_ms()).fold(newest_ms, u64::max);
-        let changed_ms = self.last_change_ms(bases.last().map_or(0, |base| base.number))?;
+        let changed_ms = self
+            .last_change(bases.last().map_or(0, |base| base.number))?
+            .map_or(0, |(uploaded_ms, _)| uploaded_ms);
         let origin = match heads.into_iter().flatten().last() {
             Some(head) => head.meta.origin,
             None => self.origin(&bases)?,
@@ -204,16 +207,20 @@ impl Folder {
         Ok(Life { cluster: self.cluster, origin, began_ms, changed_ms, last_ms })
     }
 
-    /// When the last of the last log objects was uploaded that has a change; 0 without one.
-    fn last_change_ms(&self, base: u64) -> Result<u64> {
+    /// The last change in the last log objects, with the time of its upload.
+    pub(crate) fn last_change(&self, base: u64) -> Result<Option<(u64, Record)>> {
         for object in self.tail(base)?.last.iter().rev() {
             match self.read_log(object) {
-                Ok((head, records)) if records.iter().any(is_change) => return Ok(head.written_ms()),
+                Ok((head, records)) => {
+                    if let Some(record) = records.into_iter().rfind(is_change) {
+                        return Ok(Some((head.written_ms(), record)));
+                    }
+                }
                 Err(error) if !error.is_of_object() => return Err(error),
-                _ => {}
+                Err(_) => {}
             }
         }
-        Ok(0)
+        Ok(None)
     }
 
     /// What the newest readable base says that its cluster was restored from.
@@ -301,6 +308,7 @@ mod tests {
         let origin = found.first().map(|(parent, _)| RestoredFrom {
             cluster: id(*parent).to_string(),
             time_ms: 0,
+            disk_index: None,
             rebuilt_ms: Some(began * MINUTE_MS),
             followed,
         });

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use vaylix_consensus::ClusterId;
+use vaylix_consensus::{ClusterId, offline};
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::state::StateView;
 use vaylix_settings::timestamp::now_ms;
@@ -11,7 +11,7 @@ use crate::archiver::Backoff;
 use crate::error::{Error, Result};
 use crate::fetch::Patience;
 use crate::folder::{Archive, Folder, RestoredFrom};
-use crate::location::Location;
+use crate::location::{Location, parse_cluster};
 use crate::moment::Moment;
 use crate::restore::Restored;
 use crate::shown_time;
@@ -115,17 +115,56 @@ impl NewCluster {
         let origin = RestoredFrom {
             cluster: cluster.to_string(),
             time_ms: restored.time_ms,
+            disk_index: None,
             rebuilt_ms: Some(now_ms()),
             followed,
         };
         // In the state, so that every later leader knows it.
-        restored
-            .state
-            .set_origin(rmp_serde::to_vec_named(&origin).expect("encoding into memory succeeds").into());
+        restored.state.set_origin(encode(&origin).into());
         self.restored_from.get_or_init(|| origin);
         self.tracker.begin("storing the restored state");
         Ok(restored.state)
     }
+}
+
+/// The origin of a state that was restored from the disk of a node of `cluster`.
+#[must_use]
+pub fn origin_on_disk(cluster: ClusterId, restored: &offline::Restored) -> Vec<u8> {
+    encode(&RestoredFrom {
+        cluster: cluster.to_string(),
+        time_ms: restored.time_ms,
+        disk_index: Some(restored.sequence),
+        rebuilt_ms: None,
+        followed: Vec::new(),
+    })
+}
+
+fn encode(origin: &RestoredFrom) -> Vec<u8> {
+    rmp_serde::to_vec_named(origin).expect("encoding into memory succeeds")
+}
+
+/// Describes the writes that the archive has, and that a state from the disk of a node lacks. `None` without any.
+pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<Option<String>> {
+    let (Some(restored), Ok(cluster)) = (origin.disk_index, parse_cluster(&origin.cluster)) else {
+        return Ok(None);
+    };
+    let folder = archive.folder(cluster);
+    let Some(base) = folder.bases()?.pop() else { return Ok(None) };
+    let (index, time_ms) = match folder.last_change(base.number)? {
+        Some((_, record)) => (record.id.index, record.time_ms),
+        None => (base.number, base.time_ms),
+    };
+    Ok((index > restored).then(|| {
+        format!(
+            "the archive has later writes than the node that this cluster was restored from: the log entries {} to \
+             {index}, from {} to {}. To get them, rebuild with --restore-from {} --restore-cluster {cluster} \
+             --archive-shared",
+            restored + 1,
+            shown_time(origin.time_ms),
+            shown_time(time_ms),
+            archive.location
+        )
+    }))
 }
 
 /// What the cluster with this state was restored from.
@@ -161,7 +200,7 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
         )));
     }
     for folder in folders.iter().filter(|folder| folder.cluster != restored.cluster) {
-        // A cluster from `pitr restore` names no origin, and a rehearsal names one.
+        // A cluster from `pitr restore` of release 0.13 names no origin, and a rehearsal names one.
         let other = folder.life()?;
         let is_later =
             other.has_followed(&life) || other.last_ms > life.last_ms && !life.has_followed(&other);

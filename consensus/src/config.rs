@@ -86,6 +86,9 @@ pub struct ClusterConfig {
     pub seeds: Vec<Seed>,
     /// Whether this node, if it has no log, asks an existing cluster to add it.
     pub joins: bool,
+    /// If set, this node founds an empty cluster only while that file exists, here or on another seed. Each node deletes
+    /// its file when it has a cluster.
+    pub founding_file: Option<PathBuf>,
     /// Which disks a write waits for.
     pub acknowledge: Acknowledge,
     /// How long a write waits for them.

@@ -9,6 +9,15 @@ pub(crate) fn end_process(reason: &str) -> ! {
     crate::host::abort()
 }
 
+/// The exit status of a node whose data must not be served. Another start would end in the same way.
+const REFUSED_DATA_STATUS: u8 = 3;
+
+/// Logs why the data directory must not be served, then exits at once.
+pub(crate) fn refuse_data(reason: &str) -> ! {
+    tracing::error!(reason, "fatal: ending the process");
+    crate::host::exit(REFUSED_DATA_STATUS)
+}
+
 /// Runs `work`, in which a panic ends the process: the node must not continue with work that is half done.
 pub(crate) fn no_panic<T>(name: &str, work: impl FnOnce() -> T) -> T {
     // Nothing outlives a panic here, so nothing can see what it left behind.

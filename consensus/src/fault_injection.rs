@@ -13,6 +13,20 @@ pub enum Fault {
     VoteNotStored,
     /// As long as it thinks that it leads, it answers reads without a ReadIndex confirmation.
     ReadsUnconfirmed,
+    /// Its read index is the last applied entry, and not the last committed one.
+    ReadIndexApplied,
+    /// It keeps its leadership although it is not ready.
+    UnreadyLeaderStays,
+    /// It is ready without a vote.
+    LearnerReady,
+    /// It founds a cluster without the founding file.
+    FoundingFileIgnored,
+    /// It does not compare what it has applied with the log of its leader.
+    HistoryUnchecked,
+    /// It counts entries as stored by a follower that has not answered.
+    AppendsUnconfirmed,
+    /// Its heartbeats tell each follower that all of its entries are committed.
+    UncommittedAnnounced,
     /// It says that it supports no feature level above the first.
     EarlierRelease,
     /// It stores a snapshot from the leader and gets no further, as if it had crashed there.

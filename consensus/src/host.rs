@@ -64,3 +64,13 @@ pub(crate) fn abort() -> ! {
     }
     std::process::abort()
 }
+
+/// Ends the process at once, with this exit status.
+pub(crate) fn exit(status: u8) -> ! {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = simulated::current() {
+        machine.exit();
+        std::panic::resume_unwind(Box::new("the simulated process has exited"));
+    }
+    std::process::exit(status.into())
+}

@@ -20,13 +20,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::entry_trace::EntryTraces;
 use crate::incoming_snapshot::IncomingSnapshot;
 use crate::leader_contact::LeaderContact;
 use crate::log_time::LogTime;
+use crate::readiness::Readiness;
 
 /// The leadership an entry or a vote belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,7 +39,7 @@ pub(crate) struct LeaderId {
 /// What a read must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Everything that any node acknowledged before the read.
+    /// Everything that any node has acknowledged or shown before the read.
     Linearizable,
     /// The same on the leader; on every other node what that node has applied.
     LinearizableOnLeader,
@@ -53,9 +54,9 @@ pub enum Consistency {
 pub(crate) enum MayRead {
     /// From what it has applied.
     Now,
-    /// Once a majority has confirmed that it leads.
+    /// Once a majority has confirmed that it leads, and it has applied what is committed now.
     AfterQuorum,
-    /// Once it has applied what the leader had when it was asked.
+    /// Once it has applied what the leader had committed when it was asked.
     AfterLeader,
     /// Once it has caught up with the leader that followed its own leadership.
     AfterStepDown,
@@ -105,6 +106,12 @@ pub(crate) struct LeadershipState {
     is_removed: AtomicBool,
     /// The last applied record, 0 before the first.
     applied_index: AtomicU64,
+    /// Notified after each change of `applied_index`.
+    applied: Notify,
+    /// See [`commit_index`](Self::commit_index).
+    commit_index: AtomicU64,
+    /// Whether the state is being replaced by a snapshot. A reader would block its thread until that is done.
+    is_loading: AtomicBool,
     /// The term of the last applied entry, and how often that has risen since this node caught up.
     applied_term: AtomicU64,
     leader_changes: AtomicU64,
@@ -113,6 +120,7 @@ pub(crate) struct LeadershipState {
     first_commit_index: OnceLock<u64>,
     raft_view: OnceLock<RaftView>,
     pub(crate) contact: LeaderContact,
+    pub(crate) readiness: Readiness,
     /// The number of leadership transfers in progress.
     write_pauses: watch::Sender<usize>,
     /// Held from the last look at the pauses until openraft has the entry.
@@ -160,11 +168,12 @@ impl LeadershipState {
 
     /// Whether this node may answer a read that begins now.
     pub(crate) fn may_read(&self, consistency: Consistency) -> MayRead {
-        if self.are_reads_open.load(Ordering::Acquire) {
-            return MayRead::Now;
-        }
         if self.raft_view.get().is_none() {
-            return MayRead::No(NoRead::Closed);
+            return if self.are_reads_open() { MayRead::Now } else { MayRead::No(NoRead::Closed) };
+        }
+        // The only voter may have a learner, which can apply a committed entry first.
+        if self.are_reads_open() && self.commit_index() <= self.applied_index() {
+            return MayRead::Now;
         }
         if self.is_quarantined() {
             return MayRead::No(NoRead::Quarantined);
@@ -182,7 +191,7 @@ impl LeadershipState {
             self.who_leads().map_or(MayRead::No(NoRead::NoLeader), |_| MayRead::AfterLeader)
         } else if consistency != Consistency::Stale && self.is_stale_after_step_down.load(Ordering::Acquire) {
             MayRead::AfterStepDown
-        } else if self.has_applied_first_commit_index() && self.log_time.is_known() {
+        } else if self.is_caught_up() && self.log_time.is_known() {
             MayRead::Now
         } else {
             MayRead::No(NoRead::NotCaughtUp)
@@ -240,6 +249,32 @@ impl LeadershipState {
 
     pub(crate) fn set_applied_index(&self, index: u64) {
         self.applied_index.store(index, Ordering::Release);
+        self.applied.notify_waiters();
+    }
+
+    /// Returns when this record is applied. openraft's metrics would say so only after the sync that it waits for.
+    pub(crate) async fn wait_until_applied(&self, index: u64) {
+        loop {
+            let changed = self.applied.notified();
+            if self.applied_index() >= index {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// The last record that this node has known to be committed since its start, 0 before the first. A follower may
+    /// lack that record. On a leader, the index rises before any node can apply the record.
+    pub(crate) fn commit_index(&self) -> u64 {
+        self.commit_index.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn advance_commit_index(&self, index: u64) {
+        self.commit_index.fetch_max(index, Ordering::AcqRel);
+    }
+
+    pub(crate) fn set_loading(&self, is_loading: bool) {
+        self.is_loading.store(is_loading, Ordering::Release);
     }
 
     /// A leader has reported this commit index. Only the first one decides when this node may answer reads: while clients
@@ -255,9 +290,10 @@ impl LeadershipState {
             || self.holds_leadership()
     }
 
-    /// The same; `false` for quarantined and removed nodes.
+    /// The same; `false` for quarantined and removed nodes, and while a snapshot is loaded.
     pub(crate) fn is_caught_up(&self) -> bool {
-        !self.is_quarantined() && !self.is_removed() && self.has_applied_first_commit_index()
+        let is_loading = self.is_loading.load(Ordering::Acquire);
+        !is_loading && !self.is_quarantined() && !self.is_removed() && self.has_applied_first_commit_index()
     }
 
     /// Whether a linearizable read may be answered now without asking a peer.
@@ -516,6 +552,19 @@ mod tests {
         state.log_time.learn(1, 1);
         assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
         assert_eq!(state.may_read(Linearizable), MayRead::AfterLeader);
+    }
+
+    #[test]
+    fn the_only_voter_reads_nothing_older_than_its_learner_may_show() {
+        let state = member(Some(ME));
+        state.record_membership(1, true);
+        state.record_vote(MINE);
+        state.record_applied(MINE);
+        state.advance_commit_index(5);
+        state.set_applied_index(4);
+        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::AfterQuorum);
+        state.set_applied_index(5);
+        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::Now);
     }
 
     #[test]

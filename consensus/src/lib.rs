@@ -14,6 +14,16 @@
 //! Absences: nothing here opens a socket (peers are reached through a [`PeerTransport`]) or touches a file
 //! (the engine does), and nothing knows users or permissions: an access revision is a number here.
 
+/// Whether a test has injected this fault into the node with this `LeadershipState`. Always false in the programs.
+macro_rules! has_fault {
+    ($state:expr, $fault:ident) => {
+        cfg_select! {
+            any(test, feature = "simulation") => $state.injected_fault.is($crate::fault_injection::Fault::$fault),
+            _ => false,
+        }
+    };
+}
+
 mod answer;
 mod clock;
 mod config;
@@ -40,6 +50,7 @@ mod parts;
 mod proposal;
 mod queue;
 mod raft;
+mod readiness;
 mod snapshots;
 mod status;
 mod sweeper;
@@ -61,6 +72,7 @@ pub use proposal::{Author, Payload, Proposal};
 pub use queue::{NODE_ITSELF, RestoreSession};
 pub use raft::cluster::{AppendQueue, RpcHandler};
 pub use raft::offline::RaftContent;
+pub use readiness::Obstacle;
 pub use status::{
     BatchStatus, ClusterStatus, KeyStatus, LeaderReport, MemberRelease, MemberReport, MemberStatus,
     PeerCounts, Phase, Recovery, Role, SlowDisk, SnapshotCounts, SnapshotStatus, StateCheckCounts, Status,

@@ -38,6 +38,7 @@ use crate::raft::cluster::{Cluster, ClusterError, RpcHandler};
 use crate::raft::offline::RaftContent;
 use crate::raft::start::start;
 use crate::raft::{self, Raft};
+use crate::readiness;
 use crate::snapshots::Snapshots;
 use crate::status::{LeaderReport, MemberRelease, Role, SnapshotStatus, Status};
 use crate::sweeper;
@@ -263,7 +264,7 @@ impl Node {
                 let cluster = self.0.cluster.as_ref().ok_or(ReadError::Closed);
                 match leadership_state.may_read(consistency) {
                     MayRead::Now => return Ok(self.local()),
-                    MayRead::AfterQuorum => match cluster?.confirm_leadership().await {
+                    MayRead::AfterQuorum => match cluster?.catch_up_as_leader().await {
                         Ok(()) => return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time)),
                         Err(ReadError::NotLeader { .. }) => {}
                         Err(error) => return Err(error),
@@ -657,6 +658,11 @@ impl Node {
         })
     }
 
+    /// Makes [`Obstacle::AuditFailing`](crate::Obstacle::AuditFailing) follow this check, which must not block.
+    pub fn set_audit_check(&self, is_failing: Box<dyn Fn() -> bool + Send>) {
+        self.0.node.leadership_state.readiness.set_audit_check(is_failing);
+    }
+
     /// Sets whether this node is drained. A drained node is no transfer target, and becomes a candidate only if the
     /// cluster has no leader for long. A restart ends it.
     pub fn set_drained(&self, drained: bool) {
@@ -744,6 +750,7 @@ impl Node {
             cluster: inner.cluster.as_ref().map(|cluster| cluster.status(&status)),
             // Without its directory, openraft cannot store that it has stepped down.
             role: if wal.is_directory_gone && !self.is_leader() { Role::Follower } else { status.role },
+            obstacle: readiness::obstacle(&wal, &inner.node.applied_state),
             term: status.term,
             leader: inner.cluster.as_ref().map_or(status.leader, Cluster::leader_id),
             leader_changes: inner.node.leadership_state.leader_changes(),
@@ -857,6 +864,10 @@ impl Node {
                  write is lost",
             );
         }
+        let _no_transfer = match &self.0.cluster {
+            Some(cluster) => Some(cluster.refuse_snapshots().await),
+            None => None,
+        };
         let snapshot = self.0.snapshots.take_at_shutdown().await;
         self.0.node.leadership_state.close();
         for task in &self.0.background {

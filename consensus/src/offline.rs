@@ -16,7 +16,8 @@ use vaylix_proto::Code;
 
 use crate::error::StartError;
 use crate::host;
-use crate::raft::offline::{RaftContent, write_restored};
+use crate::identity::ClusterId;
+use crate::raft::offline::{RaftContent, cluster_of, write_restored};
 
 /// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +64,8 @@ pub fn migrate(data_dir: &Path, kek: Option<Kek>) -> Result<Inspection, StorageE
 
 /// Makes a new data directory with the state as it was, users and roles included. The new node is a cluster of one,
 /// with the keyring of the source. It has a new identity, so that no node takes it for the old one, and its log
-/// continues after the restored entry.
+/// continues after the restored entry. `origin` gets the cluster of the source, and returns the
+/// [origin](vaylix_engine::state::StateView::set_origin) of the new state.
 ///
 /// # Errors
 /// `ENG-012` when the time is not within what is retained, `ENG-011` when the target cannot be used; otherwise as for
@@ -73,19 +75,27 @@ pub fn restore(
     target: &Path,
     kek: Option<Kek>,
     point: RecoveryTarget,
+    origin: impl FnOnce(ClusterId, &Restored) -> Vec<u8>,
 ) -> Result<Restored, StartError> {
     let (dir, keyring) = open(source, kek.clone(), LockMode::Shared)?;
     let target = pitr::Target::prepare(&dir, target)?;
-    let rebuilt = pitr::rebuild(&dir, &keyring, &RaftContent, point)?;
-    let keyring = Keyring::open_or_create_with(target.dir(), kek, host::wall_ms())?;
-    write_restored(target.dir(), keyring, &rebuilt)?;
-    target.publish()?;
-    Ok(Restored {
+    let mut rebuilt = pitr::rebuild(&dir, &keyring, &RaftContent, point)?;
+    let restored = Restored {
         sequence: rebuilt.last.index,
         time_ms: rebuilt.root.time_ms(),
         base_sequence: rebuilt.base.unwrap_or(0),
         replayed_entries: rebuilt.replayed,
-    })
+    };
+    match cluster_of(&dir, &keyring) {
+        Some(cluster) => rebuilt.root.set_origin(origin(cluster, &restored).into()),
+        None => tracing::warn!(
+            "the source has no readable vote, so the new node cannot compare its data with an archive"
+        ),
+    }
+    let keyring = Keyring::open_or_create_with(target.dir(), kek, host::wall_ms())?;
+    write_restored(target.dir(), keyring, &rebuilt)?;
+    target.publish()?;
+    Ok(restored)
 }
 
 fn open(data_dir: &Path, kek: Option<Kek>, lock_mode: LockMode) -> Result<(DataDir, Keyring), StorageError> {

@@ -99,6 +99,8 @@ pub enum Payload {
     },
     /// See [`Op::Forget`].
     Forget(Key),
+    /// See [`Op::RaiseRevision`].
+    RaiseRevision(u64),
 }
 
 /// A payload that can be written to the log.
@@ -144,6 +146,7 @@ impl Change {
             | Payload::GrantLease { .. }
             | Payload::Etcd(_)
             | Payload::Apply { .. }
+            | Payload::RaiseRevision(_)
             | Payload::Forget(_) => &[],
         };
         if commands.iter().all(|command| Op::from_command(command).is_some()) {
@@ -231,7 +234,10 @@ impl Change {
             Self::Sweep { .. } | Self::EndLeases(..) | Self::EndGrants(..) | Self::EndWriters(_) => true,
             // A new client could not delete anything otherwise.
             Self::Proposed(Payload::RegisterWriter { .. }, _) => true,
-            Self::Proposed(Payload::Restore(_) | Payload::GrantLease { .. }, _)
+            Self::Proposed(
+                Payload::Restore(_) | Payload::RaiseRevision(_) | Payload::GrantLease { .. },
+                _,
+            )
             | Self::RestorePart { .. }
             | Self::RestoreCommit { .. }
             | Self::Mark
@@ -259,7 +265,7 @@ impl Change {
             | Self::EndGrants(..)
             | Self::Mark
             | Self::Check(_) => true,
-            Self::Proposed(Payload::System { .. } | Payload::Restore(_), _)
+            Self::Proposed(Payload::System { .. } | Payload::Restore(_) | Payload::RaiseRevision(_), _)
             | Self::RestorePart { .. }
             | Self::RestoreCommit { .. }
             | Self::Activate(_)
@@ -314,6 +320,7 @@ impl Payload {
             Self::Apply { guard, writes } => {
                 Op::Apply { guard: guard.clone(), writes: writes.iter().map(KeyWrite::borrowed).collect() }
             }
+            Self::RaiseRevision(to) => Op::RaiseRevision { to: *to },
             Self::Forget(key) => Op::Forget { key: key.clone() },
         })
     }

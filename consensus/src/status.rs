@@ -7,6 +7,7 @@ use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
 use vaylix_engine::wal;
 
 use crate::identity::{Identity, NodeId};
+use crate::readiness::Obstacle;
 use crate::transport::Connections;
 
 /// The role of a node in its cluster.
@@ -31,6 +32,8 @@ pub struct Status {
     pub identity: Identity,
     /// The role of this node.
     pub role: Role,
+    /// Why this node is no voter that can write.
+    pub obstacle: Option<Obstacle>,
     /// The term of the last vote.
     pub term: u64,
     /// The leader, when one is known.
@@ -147,6 +150,17 @@ pub struct MemberStatus {
     pub matched_index: Option<u64>,
     /// On a leader: time since the member's last response.
     pub since_last_contact: Option<Duration>,
+    /// On a leader: whether the member has reported a full or failing disk.
+    pub has_bad_disk: bool,
+}
+
+impl MemberStatus {
+    /// Its progress, as a leader reports it.
+    #[must_use]
+    pub fn report(&self) -> MemberReport {
+        let Self { node, matched_index, since_last_contact, has_bad_disk, .. } = *self;
+        MemberReport { node, matched_index, since_last_contact, has_bad_disk }
+    }
 }
 
 /// The release of a member of the cluster.
@@ -180,6 +194,8 @@ pub struct MemberReport {
     pub matched_index: Option<u64>,
     /// Time since the member's last response; `None` for the leader itself.
     pub since_last_contact: Option<Duration>,
+    /// Whether the member has reported a full or failing disk.
+    pub has_bad_disk: bool,
 }
 
 /// How far a node has caught up with its cluster.

@@ -76,8 +76,8 @@ fn checks(lifecycle: &Lifecycle) -> [(&'static str, Option<&'static str>); 6] {
     let known = health.as_ref();
     let cluster = match known {
         None => Some("the node has not started"),
-        // The disk has a check of its own.
-        Some(health) if health.reason != health.disk && health.reason != "none" => Some(health.reason),
+        // The disk and the audit log have checks of their own.
+        Some(health) if !health.serves_reads() => Some(health.reason),
         // The first users of a new cluster are written after the election of its first leader.
         Some(health) if !health.informed => Some("it does not know the users of its cluster yet"),
         Some(_) => None,
@@ -128,9 +128,7 @@ fn probe_read_only(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
         return ApiError::field("max_lag", "it is a number of log entries").into_http(None);
     };
     role(lifecycle, |health| {
-        // A full disk prevents only writes.
-        let serves = health.ready || (health.disk != "none" && health.reason == health.disk);
-        serves
+        health.serves_reads()
             && !health.draining
             && health.informed
             && max_lag.is_none_or(|max_lag| health.is_leader || health.lag_entries <= max_lag)

@@ -59,6 +59,7 @@ use rustix::io::Errno;
 use vaylix_proto::Code;
 
 use crate::error::{DiskErrorKind, Result, StorageError, failed_to, is_out_of_space};
+use crate::layout::Space;
 use crate::presence::Presence;
 
 /// The size of writes of zeros, on file systems that cannot preallocate space.
@@ -106,6 +107,10 @@ pub trait Probe: Send + Sync {
     /// Whether the file system can preallocate space.
     fn can_preallocate(&self) -> bool {
         true
+    }
+    /// The space of a simulated file system. Without free bytes, only essential work can allocate space.
+    fn space(&self) -> Option<Space> {
+        None
     }
 }
 
@@ -168,6 +173,11 @@ impl Disk {
 
     fn ordinary(&self) -> Self {
         Self { essential: false, ..self.clone() }
+    }
+
+    /// See [`Probe::space`].
+    pub(crate) fn simulated_space(&self) -> Option<Space> {
+        self.probe.as_ref()?.space()
     }
 
     /// Announces work of many steps through an essential handle.
@@ -475,7 +485,8 @@ impl DiskFile {
     fn run_allocation<T>(&self, disk: &Disk, action: impl Fn() -> io::Result<T>) -> Result<T> {
         const WHAT: &str = "preallocate space for the file";
         let gate = (!disk.essential).then(|| disk.shared.gate.lock());
-        if gate.as_ref().is_some_and(|gate| gate.has_found_disk_full) {
+        let is_simulated_full = disk.simulated_space().is_some_and(|space| space.free_bytes == 0);
+        if gate.as_ref().is_some_and(|gate| gate.has_found_disk_full || is_simulated_full) {
             return Err(StorageError::io(WHAT, &self.path, Errno::NOSPC.into()));
         }
         let Some(_held) = gate else { return disk.run(Operation::Allocate, &self.path, WHAT, action) };

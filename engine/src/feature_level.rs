@@ -12,6 +12,7 @@
 //! | 3 | 4 | 5 | 4 | leases, locks |
 //! | 4 | 5 | 6 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease, etcd's data model, the history in snapshots, plans, managed prefixes |
 //! | 5 | 6 | 6 | 4 | keys that are not UTF-8; `CLEAR` and restores end etcd's leases; leases and large revisions in the history of keys; stamps; quotas; patterns of secrets that ignore case; one author's share of a history; budgets count bytes and sorting; revisions below 10^14; deeper transactions of etcd |
+//! | 6 | 7 | 6 | 4 | a restore continues above the revision of its backup |
 
 use std::fmt;
 
@@ -63,8 +64,10 @@ impl FeatureLevel {
     pub const FLAGD_FILES: Self = Self(5);
     /// No node can have run a release that applies its configured administrator whenever it leads.
     pub const REMEMBERED_ADMINISTRATOR: Self = Self(5);
+    /// A restore continues [above the revision](crate::op::Op::RaiseRevision) of its backup.
+    pub const BACKUP_REVISIONS: Self = Self(6);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self(5);
+    pub const LATEST: Self = Self(6);
 
     /// The level with this number. It may be above [`LATEST`](Self::LATEST).
     #[must_use]

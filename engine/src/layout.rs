@@ -205,7 +205,10 @@ impl DataDir {
     /// # Errors
     /// I/O errors.
     pub fn space(&self) -> io::Result<Space> {
-        Ok(Space::of(&rustix::fs::statvfs(self.root())?))
+        match self.disk().simulated_space() {
+            Some(space) => Ok(space),
+            None => Ok(Space::of(&rustix::fs::statvfs(self.root())?)),
+        }
     }
 
     /// The record of the configured administrator with which this node has last been in agreement with its cluster, or

@@ -415,6 +415,12 @@ pub enum Op<'a> {
         #[serde(borrow)]
         op: Box<Op<'a>>,
     },
+    /// Raises the revision of the state, before the restore of a backup that has a higher one. Changes no key.
+    #[serde(rename = "RV")]
+    RaiseRevision {
+        /// The least revision afterwards.
+        to: u64,
+    },
     /// Changes records of the system part. Only those of [managed prefixes](crate::prefixes) are interpreted
     /// here.
     #[serde(rename = "SY")]
@@ -781,6 +787,7 @@ impl<'a> Op<'a> {
             }
             Op::RegisterWriter { .. } | Op::Numbered { .. } => (Level::REVISIONS, Alone, Few),
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
+            Op::RaiseRevision { .. } => (Level::BACKUP_REVISIONS, Alone, Few),
             Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
             Op::EndGrants { .. } => (Level::ETCD, Alone, Many),
             Op::Etcd(write) if write.change.visits_many_keys() => (write.change.feature_level(), Alone, Many),
@@ -936,7 +943,7 @@ impl<'a> Op<'a> {
             Op::Scan { pattern, .. } => pattern.map_or(0, str::len),
             Op::Ping { message } => message.map_or(0, str::len),
             Op::Clear | Op::Count | Op::List | Op::Mark => 0,
-            Op::Sweep { .. } | Op::RestoreCommit { .. } | Op::Activate { .. } => 0,
+            Op::Sweep { .. } | Op::RestoreCommit { .. } | Op::Activate { .. } | Op::RaiseRevision { .. } => 0,
             Op::Exec(_) | Op::ExecWithin { .. } | Op::Numbered { .. } => 0,
             Op::Txn { compares, .. } => compares.iter().map(Compare::size_estimate_bytes).sum(),
             Op::DelRange { pattern, .. } => pattern.len(),

@@ -128,6 +128,7 @@ impl Check {
                     () if health.draining => Some("the node is drained"),
                     () if health.disk == "disk_failing" => Some("the disk is failing"),
                     () if health.reason == "data_directory_gone" => Some("the data directory is gone"),
+                    () if health.reason == "awaiting_vote" => Some("the node has no vote yet"),
                     () if !health.informed => Some("the node does not know the users of its cluster yet"),
                     () => None,
                 }

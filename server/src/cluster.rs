@@ -129,6 +129,7 @@ impl Cluster {
             address: own_address,
             seeds,
             joins: options.cluster_join,
+            founding_file: options.cluster_founding_file.as_ref().map(|file| options.data_dir.join(file)),
             acknowledge: match options.write_ack_mode {
                 AckMode::All => Acknowledge::All,
                 AckMode::Replica | AckMode::Local => Acknowledge::Majority,

@@ -46,7 +46,7 @@ use crate::value_parser::{
                   OTEL_EXPORTER_OTLP_ENDPOINT names a collector of OpenTelemetry that gets spans; docs/observability.md\n\
                   lists the other variables that begin with OTEL_.\n\
                   VAYLIX_KEK and VAYLIX_ARCHIVE_KEY have no options: they can hold keys, which belong on no command line.\n\
-                  Exit status: 0 stopped cleanly or done, 1 could not start or be done, 2 wrong options.\n\
+                  Exit status: 0 stopped cleanly or done, 1 could not start or be done, 2 wrong options, 3 the data must not be served.\n\
                   Example: vaylix --data-dir /var/lib/vaylix --config /etc/vaylix/vaylix.toml\n\
                   Manual: docs/README.md in the source tree."
 )]
@@ -397,6 +397,11 @@ pub(crate) struct Options {
     /// With an empty data directory, ask the cluster of --cluster-peers to add this node.
     #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
     pub(crate) cluster_join: bool,
+
+    /// Found an empty cluster only if this file exists on one node of --cluster-peers. The node deletes the file once it
+    /// has a cluster. A relative path is in the data directory.
+    #[arg(long, help_heading = CLUSTER, value_parser = path())]
+    pub(crate) cluster_founding_file: Option<PathBuf>,
 
     /// Advertised `host:port` of this node, for other nodes and clients [default: the one in --cluster-peers].
     #[arg(long, help_heading = CLUSTER, value_parser = text)]

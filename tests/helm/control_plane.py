@@ -125,5 +125,10 @@ class Namespace:
         data = self.get("Secret", name)["data"]
         return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
+    def config_map(self, name: str) -> dict[str, str]:
+        """Empty if there is none, like an optional volume."""
+        found = (one["data"] for one in self.get("ConfigMap")["items"] if one["metadata"]["name"] == name)
+        return next(found, {})
+
     def create_secret(self, name: str, data: dict[str, str]) -> None:
         call("POST", self.path("Secret"), {"metadata": {"name": name}, "stringData": data})

@@ -74,6 +74,10 @@ class Pod:
         folder = Path("secrets", self.name, name).resolve()
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
+        if source := volume.get("configMap"):
+            for key, text in self.namespace.config_map(source["name"]).items():
+                (folder / key).write_text(text)
+            return folder
         data = self._secret(volume["secret"]["secretName"])
         for item in volume["secret"].get("items", [{"key": key, "path": key} for key in data]):
             (folder / item["path"]).write_text(data[item["key"]])
@@ -182,6 +186,9 @@ class StatefulSet:
     def wait_until_ready(self) -> None:
         for pod in self.pods:
             pod.wait_until(ready=True)
+        status = {"replicas": len(self.pods), "readyReplicas": len(self.pods)}
+        stateful = self.namespace.get("StatefulSet", self.name) | {"status": status}
+        call("PUT", self.namespace.path("StatefulSet", self.name) + "/status", stateful)
 
     def stop(self) -> None:
         while self.pods:

@@ -294,6 +294,17 @@ def issue(names: list[str]) -> dict[str, str]:
     return {key: Path(file).read_text() for key, file in files.items()}
 
 
+def emptied_founders_found_no_second_cluster(release: Release) -> None:
+    release.stop()
+    Path("claims").rename("claims.kept")
+    stateful = release.namespace.get("StatefulSet", release.name)
+    release.pods = [Pod(release.namespace, manifest(stateful, ordinal)) for ordinal in range(3)]
+    eventually("the first pod waits", lambda: "none has a founding file" in release.pods[0].log.read_text())
+    release.stop()
+    shutil.rmtree("claims")
+    Path("claims.kept").rename("claims")
+
+
 def a_new_install_finds_the_secret_and_the_data(release: Release) -> None:
     before = release.namespace.secret(release.name)
     run(["helm", "uninstall", "--namespace", release.namespace.name, release.name])
@@ -402,6 +413,7 @@ def main() -> None:
         fewer_replicas_are_refused_until_the_member_is_removed,
         the_cluster_secret_rotates_in_three_upgrades,
         the_tls_mode_changes_only_while_no_pod_runs,
+        emptied_founders_found_no_second_cluster,
         a_new_install_finds_the_secret_and_the_data,
         a_second_release_takes_existing_secrets,
     ):

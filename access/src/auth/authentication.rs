@@ -85,6 +85,10 @@ impl Gateway {
             if !self.0.auth.requires_login {
                 return Ok(client);
             }
+            // The leader may have created the user a moment ago.
+            if self.policy()?.identify(user).is_none() {
+                self.confirm_rules().await;
+            }
             let is_caught_up = self.0.node.is_caught_up();
             let identity = {
                 let policy = self.policy()?;
@@ -194,11 +198,7 @@ impl Gateway {
         if is_right {
             attempt.release();
         }
-        // Only a client with the right password causes a request to the leader.
-        let is_confirmed = is_right
-            && tokio::time::timeout(LOGIN_CONFIRMATION_TIMEOUT, self.0.node.read(Consistency::Linearizable))
-                .await
-                .is_ok_and(|read| read.is_ok());
+        let is_confirmed = self.confirm_rules().await;
         // The rules may have changed in between: the user must still have the hash that was checked.
         let policy = self.policy()?;
         // A connection of the data plane outlasts a new password, so that programs can change theirs without an
@@ -211,6 +211,10 @@ impl Gateway {
                 attempt.succeeded(Instant::now());
                 self.0.recorder.counters.increment(Metric::LoginsSucceeded);
                 Ok(identity)
+            }
+            // The password may be the new one, which has only just reached this node.
+            _ if !is_right && policy.password_hash(user).is_some_and(|new| Some(new) != hash.as_deref()) => {
+                Err(errors::users_unknown())
             }
             _ if hash.is_none() && !knows_users => {
                 // This node may not know the user yet, so this does not count as a failure.
@@ -231,5 +235,11 @@ impl Gateway {
                 Err(errors::login_failed())
             }
         }
+    }
+
+    /// Waits briefly for the newest access rules. Returns whether this node has them.
+    async fn confirm_rules(&self) -> bool {
+        let read = self.0.node.read(Consistency::Linearizable);
+        tokio::time::timeout(LOGIN_CONFIRMATION_TIMEOUT, read).await.is_ok_and(|read| read.is_ok())
     }
 }

@@ -210,6 +210,7 @@ impl Gateway {
         if !matches!(authorized.command, Command::Restore(_)) {
             return Ok(Reply::Count(checked.live_count));
         }
+        self.pass_revision(&mut authorized, checked.summary.header.source_revision).await?;
         let mut restore = self.0.node.begin_restore().await;
         let restored = match self.stage_entries(&mut restore, path, backup, checked).await {
             Ok(()) => self.commit_restore(&restore, &mut authorized).await,

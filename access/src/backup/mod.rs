@@ -10,6 +10,7 @@ pub(crate) mod save;
 use std::io::{self, ErrorKind, Write};
 
 use vaylix_consensus::{Consistency, Payload, ReadError, SnapshotError, View};
+use vaylix_engine::FeatureLevel;
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings};
 use vaylix_engine::state::StateView;
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
@@ -120,8 +121,35 @@ impl Gateway {
     ) -> Result<Reply, ErrorReply> {
         self.check_memory_for_restore(document.len() as u64).await?;
         let document = self.parse_for_restore(document).await?;
+        self.pass_revision(&mut authorized, document.summary().header.source_revision).await?;
         let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms)));
         Ok(self.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
+    }
+
+    /// Makes sure that the restore which follows continues above `revision`, that of its backup. The jump of a restore
+    /// follows the clock, and does not pass the revisions of a cluster that has jumped under release 0.12.
+    async fn pass_revision(
+        &self,
+        authorized: &mut AuthorizedCommand,
+        revision: Option<u64>,
+    ) -> Result<(), ErrorReply> {
+        let Some(revision) = revision else { return Ok(()) };
+        let mut jumped = self.root().await?;
+        jumped.skip_revisions(self.0.node.local().now_ms);
+        if jumped.revision() > revision {
+            return Ok(());
+        }
+        if jumped.feature_level() < FeatureLevel::BACKUP_REVISIONS {
+            tracing::warn!(
+                revision,
+                "revisions and fencing tokens continue below those of the backup: run `vaylixctl upgrade finalize`, and \
+                 restore again"
+            );
+            return Ok(());
+        }
+        let payload = |_: &_| Ok(Payload::RaiseRevision(revision));
+        self.write_payload(Authority::Command(authorized), None, payload).await?;
+        Ok(())
     }
 
     /// Ends the leases of etcd's API that are older than a restore or `CLEAR` at this revision. Nothing else tells their

@@ -201,7 +201,8 @@ impl Gateway {
         }
         size_limits::check_pattern(&choice.part, &self.0.limits)?;
         size_limits::check_pattern(&choice.value_part, &self.0.limits)?;
-        let view = self.view(client.has_linearizable_reads()).await?;
+        let is_ahead = matches!(choice.at, Some(At::Revision(revision)) if revision > self.revision());
+        let view = self.view(client.has_linearizable_reads() || is_ahead).await?;
         // How many keys it examines is not known beforehand.
         self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
     }

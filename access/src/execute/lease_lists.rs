@@ -174,6 +174,8 @@ impl Gateway {
 
     /// A key with a lease, and the revision at which it was last modified.
     pub(super) async fn find_lock(&self, key: Key) -> Result<Option<(LockView, u64)>, CallError> {
+        // The answer decides whether a lock is broken.
+        self.view(true).await?;
         self.read_leases(move |gateway, root| {
             let entry =
                 root.get(&key, gateway.0.node.local().now_ms).filter(|entry| entry.lease().is_some())?;

@@ -183,6 +183,14 @@ impl Gateway {
         }
     }
 
+    /// Whether the command names a lease that only a newer state than that of this node can have.
+    pub(crate) fn names_future_lease(&self, command: &Command) -> bool {
+        std::iter::once(command)
+            .chain(command.steps())
+            .filter_map(Command::lease)
+            .any(|lease| self.is_future(lease))
+    }
+
     /// Whether the log can still grant this id, perhaps to another user and before the command that names it.
     /// An id is the revision of its grant, so a lower one that is unknown is gone for good.
     fn is_future(&self, lease: u64) -> bool {

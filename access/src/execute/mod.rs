@@ -415,6 +415,10 @@ impl Gateway {
 
     /// Executes the commands that neither read nor change single keys.
     async fn execute_other(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+        if authorized.linearizable && shows_replicated_state(&authorized.command) {
+            self.view(true).await?;
+            self.reauthorize(&mut authorized)?;
+        }
         let identity = authorized.identity.clone().ok_or_else(errors::login_required)?;
         match &authorized.command {
             Command::Info => self.info(&self.root().await?),
@@ -494,6 +498,22 @@ impl Gateway {
             _ => Err(errors::unavailable()),
         }
     }
+}
+
+/// Whether the command lists what all nodes share besides keys. Unless the client asks for linearizable reads, any
+/// node answers from its own state: an operator needs these lists also without a majority.
+fn shows_replicated_state(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::ShowLeases
+            | Command::ShowLocks
+            | Command::ShowUsers
+            | Command::ShowRoles
+            | Command::ShowGrants
+            | Command::ShowGrantsForUser { .. }
+            | Command::ShowGrantsForRole { .. }
+            | Command::MaintenanceStatus
+    )
 }
 
 /// Everything about a key.

@@ -121,6 +121,7 @@ impl Gateway {
         if let Some(missing) = password::weakness(password) {
             return Err(errors::weak_password(missing));
         }
+        self.view(true).await?;
         if let Some(identity) = &authorized.identity {
             change::plan(
                 &authorized.command,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::table::{Class, InTransaction, Needs};
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
@@ -102,7 +103,19 @@ impl Gateway {
             }
         }
         let queued = check!(self.check_transaction_time(session.transaction));
+        // A refusal that rests on the state of this node may have to wait for the newest state.
+        macro_rules! catch_up_first {
+            () => {
+                if queued.is_none()
+                    && !context.has_caught_up()
+                    && self.may_refuse_wrongly(client, rules.leader_only)
+                {
+                    return Admission::AfterCatchUp(DeferredCommand { command, context });
+                }
+            };
+        }
         if policy.in_maintenance() && !rules.in_maintenance {
+            catch_up_first!();
             return refuse(context, errors::in_maintenance());
         }
         // DISCARD of an open transaction writes nothing: it needs no leader.
@@ -133,11 +146,14 @@ impl Gateway {
             }
             _ => {}
         }
-        check!(check_permission(rules.needs, identity, &command).map_err(|refusal| client.explain(
-            refusal,
-            &command,
-            &mut context
-        )));
+        if let Err(refusal) = check_permission(rules.needs, identity, &command) {
+            catch_up_first!();
+            let refusal = client.explain(refusal, &command, &mut context);
+            return refuse(context, refusal);
+        }
+        if self.names_future_lease(&command) {
+            catch_up_first!();
+        }
         if let Some(identity) = identity {
             check!(self.check_lease(&mut command, identity));
         }
@@ -169,6 +185,21 @@ impl Gateway {
         };
         let admitted = AuthorizedRequest { authorized, context };
         if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
+    }
+
+    /// Whether a request is owed the newest state, which this node may lack. That holds for writes at a node that
+    /// believes that it leads, and for linearizable reads.
+    pub(crate) fn may_refuse_wrongly(&self, client: &ClientContext, is_for_leader: bool) -> bool {
+        let is_owed = if is_for_leader { self.0.node.is_leader() } else { client.has_linearizable_reads() };
+        is_owed && self.0.node.try_read(Consistency::Linearizable).is_none()
+    }
+
+    /// Waits for the newest state, after [`Admission::AfterCatchUp`].
+    ///
+    /// # Errors
+    /// As a linearizable read.
+    pub fn catch_up<'a>(&'a self, context: &'a mut RequestContext) -> BoxFuture<'a, Result<(), ErrorReply>> {
+        Box::pin(async move { self.view(true).await.map(|_| context.set_caught_up()) })
     }
 
     /// The number of commands in an open transaction that has not expired.

@@ -296,9 +296,15 @@ impl Caller {
         let audited_as = AuditOperation::Admin(operation.kind);
         let context = self.client.reserve(self.request_id, audited_as, operation.details.clone());
         let mut context = context.await?.within(self.span.clone());
-        let Err(refusal) = self.gateway.check_operation(&mut self.client, operation) else {
-            return Ok(context);
-        };
+        let mut checked = self.gateway.check_operation(&mut self.client, operation);
+        if checked.is_err()
+            && self.client.identity().is_some()
+            && self.gateway.may_refuse_wrongly(&self.client, operation.kind.rules().leader_only)
+        {
+            let caught_up = self.gateway.catch_up(&mut context).await;
+            checked = caught_up.and_then(|()| self.gateway.check_operation(&mut self.client, operation));
+        }
+        let Err(refusal) = checked else { return Ok(context) };
         context.name_denial(Some(&refusal), || operation.keys());
         self.or_leader(context.conclude(Err(refusal))).await
     }
@@ -334,7 +340,17 @@ impl Caller {
             None => self.client.reserve(self.request_id, AuditOperation::Command(opcode), None).await?,
         };
         let context = context.within(self.span.clone());
-        Ok(self.gateway.admit(&mut self.client, SessionState::default(), command, context))
+        let admission = self.gateway.admit(&mut self.client, SessionState::default(), command, context);
+        let Admission::AfterCatchUp(mut deferred) = admission else { return Ok(admission) };
+        Ok(match self.gateway.catch_up(&mut deferred.context).await {
+            Ok(()) => self.gateway.admit(
+                &mut self.client,
+                SessionState::default(),
+                deferred.command,
+                deferred.context,
+            ),
+            Err(refusal) => Admission::Refused(deferred.context.refuse(refusal)),
+        })
     }
 
     /// The result. If only the leader can do this, a client of the control plane gets the leader's address.

@@ -288,6 +288,7 @@ impl ClientContext {
             id,
             operation,
             begun,
+            has_caught_up: false,
             span: None,
             reservation: None,
             audit_details: None,
@@ -347,6 +348,8 @@ struct Entry {
     id: RequestId,
     operation: AuditOperation,
     begun: Instant,
+    /// Whether the node has caught up with its cluster since the request arrived.
+    has_caught_up: bool,
     /// The span of the request, if it is traced.
     span: Option<Box<Span>>,
     reservation: Option<AuditReservation>,
@@ -605,6 +608,16 @@ impl RequestContext {
             None => entry.reservation = Some(more),
         }
         true
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.0.as_ref().is_none_or(|entry| entry.has_caught_up)
+    }
+
+    pub(crate) fn set_caught_up(&mut self) {
+        if let Some(entry) = &mut self.0 {
+            entry.has_caught_up = true;
+        }
     }
 
     /// Waits for the slots of its [audited reads](Self::name_reads).

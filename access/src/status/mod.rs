@@ -14,7 +14,7 @@ pub(crate) mod usage;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use vaylix_consensus::{ClusterStatus, NodeId, Phase, Role, Status};
+use vaylix_consensus::{ClusterStatus, NodeId, Obstacle, Phase, Role, Status};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::StateView;
 use vaylix_proto::permission::Permission;
@@ -56,8 +56,8 @@ impl Health {
             return Self::of_member(status, cluster);
         }
         let (role, reason) = match status.role {
-            Role::Leader if status.voters > 1 => ("leader", disk(status)),
-            Role::Leader if status.reads_open => ("standalone", disk(status)),
+            Role::Leader if status.voters > 1 => ("leader", obstacle(status)),
+            Role::Leader if status.reads_open => ("standalone", obstacle(status)),
             Role::Leader => ("standalone", "awaiting_leader"),
             Role::Candidate => ("candidate", "election_in_progress"),
             Role::Follower | Role::Learner if status.leader.is_some() => ("follower", "none"),
@@ -70,7 +70,7 @@ impl Health {
         let (role, reason) = match status.role {
             Role::Leader if cluster.is_quarantined => ("leader", STATE_DIVERGED),
             _ if cluster.is_quarantined => ("follower", STATE_DIVERGED),
-            Role::Leader if cluster.has_quorum => ("leader", disk(status)),
+            Role::Leader if cluster.has_quorum => ("leader", obstacle(status)),
             Role::Leader => ("leader", "awaiting_leader"),
             Role::Candidate => ("candidate", "election_in_progress"),
             Role::Stopped => ("follower", "awaiting_leader"),
@@ -84,7 +84,7 @@ impl Health {
                 Phase::CatchingUp if !cluster.is_caught_up && disk(status) == "none" => {
                     ("follower", "awaiting_leader")
                 }
-                Phase::CatchingUp | Phase::Streaming => ("follower", disk(status)),
+                Phase::CatchingUp | Phase::Streaming => ("follower", obstacle(status)),
             },
         };
         Self { role, reason }
@@ -458,13 +458,12 @@ fn is_paused(status: &Status) -> bool {
 
 /// Why the disk rejects writes; reads are still answered.
 pub(crate) fn disk(status: &Status) -> &'static str {
-    if status.wal.is_failing() {
-        "disk_failing"
-    } else if status.wal.is_disk_full {
-        "disk_full"
-    } else {
-        "none"
-    }
+    status.obstacle.filter(|obstacle| obstacle.is_of_disk()).map_or("none", Obstacle::name)
+}
+
+/// Why the node is no voter that can write.
+fn obstacle(status: &Status) -> &'static str {
+    status.obstacle.map_or("none", Obstacle::name)
 }
 
 fn quorum_size(status: &Status) -> usize {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{BoxFuture, LeaderReport, Phase, Role, Status};
+use vaylix_consensus::{BoxFuture, LeaderReport, Obstacle, Phase, Role, Status};
 
 use crate::gateway::Gateway;
 use crate::limits::memory::MemoryLevel;
@@ -50,6 +50,12 @@ pub struct NodeHealth {
 }
 
 impl NodeHealth {
+    /// Whether it is ready, or would be if it could write its log and its audit log.
+    #[must_use]
+    pub fn serves_reads(&self) -> bool {
+        self.ready || self.reason == self.disk || self.reason == Obstacle::AuditFailing.name()
+    }
+
     /// Whether load balancers should send clients to it.
     #[must_use]
     pub fn takes_clients(&self) -> bool {

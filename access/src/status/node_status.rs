@@ -219,6 +219,7 @@ impl Gateway {
     pub(crate) fn members(&self, status: &Status) -> Vec<MemberStatus> {
         let Some(cluster) = &status.cluster else {
             return vec![MemberStatus {
+                has_bad_disk: status.obstacle.is_some_and(|obstacle| obstacle.is_of_disk()),
                 node: status.identity.node,
                 name: self.node_name(status),
                 address: self.0.server_info.advertise_addr.clone(),

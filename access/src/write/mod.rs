@@ -127,6 +127,10 @@ impl Gateway {
             let attempt = authority.authorize(self)?;
             let revision = attempt.policy.revision();
             let drafted = draft(attempt.clone()).await;
+            // No log entry will confirm this answer, so the rules that it rests on must be the newest.
+            if !matches!(drafted, Ok((_, Some(_)))) {
+                self.view(true).await?;
+            }
             if self.0.reader.access_revision() != revision {
                 continue;
             }

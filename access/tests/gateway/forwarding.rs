@@ -13,7 +13,7 @@ use vaylix_access::{CallError, Caller, Execution, Gateway, audit};
 use vaylix_consensus::{Acknowledge, ClusterConfig, Config, Node, Seed, Timing};
 use vaylix_proto::{Command, Reply, WriteId};
 
-use crate::support::{ID, PEER, Server, required, root, run, settings};
+use crate::support::{ID, PEER, Server, parse, required, root, run, settings};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -26,6 +26,7 @@ struct Network {
     refuses_questions: AtomicBool,
     loses_answers: AtomicBool,
     is_disconnected: AtomicBool,
+    loses_heartbeats: AtomicBool,
 }
 
 struct Transport(usize, Arc<Network>);
@@ -45,6 +46,7 @@ impl PeerTransport for Transport {
             }
             if is(PeerCall::Ask, &network.refuses_questions)
                 || is(PeerCall::Forward, &network.is_disconnected)
+                || is(PeerCall::Heartbeat, &network.loses_heartbeats)
             {
                 return Err(Unreachable { is_unsent: true, ..Unreachable::new("no connection") });
             }
@@ -70,6 +72,7 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
         timing: Timing { heartbeat: Duration::from_millis(50), election_min, election_max: election_min * 2 },
         cluster: Some(ClusterConfig {
             joins: false,
+            founding_file: None,
             name: format!("n{own}"),
             address: own.to_string(),
             seeds: (0..2).map(|at| Seed { name: format!("n{at}"), address: at.to_string() }).collect(),
@@ -89,6 +92,64 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
     (node, gateway)
 }
 
+async fn await_leader(members: &[(Node, Gateway); 2]) -> usize {
+    let ready = async {
+        loop {
+            let health = members.each_ref().map(|(_, gateway)| gateway.node_health());
+            let all_ready = health.iter().all(|health| health.ready && health.informed);
+            match health.iter().position(|health| health.is_leader) {
+                Some(leader) if all_ready => break leader,
+                _ => sleep(Duration::from_millis(10)).await,
+            }
+        }
+    };
+    timeout(PATIENCE, ready).await.unwrap()
+}
+
+/// A client whose reads are linearizable.
+async fn log_in(gateway: &Gateway, user: &str, password: &str) -> Caller {
+    let client = gateway.new_client(vaylix_access::Listener::DataPlane.connection(7, PEER));
+    let mut caller = Caller::new(gateway.clone(), client, ID);
+    caller.log_in(user, password).await.unwrap();
+    caller.set_linearizable_reads();
+    caller
+}
+
+/// Another node may lead by now, and may have made each of these answers wrong.
+#[test]
+fn a_leader_without_a_majority_gives_no_final_answer_from_its_own_state() {
+    run(async |dir| {
+        let network = Arc::new(Network::default());
+        let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
+        let leader = &members[await_leader(&members).await].1;
+        let mut root = log_in(leader, "root", "rootpw").await;
+        for line in ["create user bob password abcdefghijk1", "create role readers"] {
+            root.run(parse(line)).await.unwrap();
+        }
+        let mut calls = Vec::new();
+        let lease = leader.revision() + 1;
+        for command in
+            [parse("revoke role readers from bob"), parse("show users"), Command::DropLease { lease }]
+        {
+            calls.push((log_in(leader, "root", "rootpw").await, command));
+        }
+        for line in ["get k", "set k v"] {
+            calls.push((log_in(leader, "bob", "abcdefghijk1").await, parse(line)));
+        }
+
+        network.loses_heartbeats.store(true, Ordering::Relaxed);
+        let mut answers = tokio::task::JoinSet::new();
+        for (mut caller, command) in calls {
+            answers.spawn(async move { (caller.run(command.clone()).await, command) });
+        }
+        for (answer, command) in answers.join_all().await {
+            let is_open =
+                answer.as_ref().is_err_and(|error| ["SRV-036", "SRV-037"].contains(&&*error.reply.code));
+            assert!(is_open, "{command:?}: {answer:?}");
+        }
+    });
+}
+
 fn code<T: std::fmt::Debug>(result: Result<T, CallError>) -> String {
     result.unwrap_err().reply.code.to_string()
 }
@@ -98,17 +159,7 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
     run(async |dir| {
         let network = Arc::new(Network::default());
         let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
-        let ready = async {
-            loop {
-                let health = members.each_ref().map(|(_, gateway)| gateway.node_health());
-                let all_ready = health.iter().all(|health| health.ready && health.informed);
-                match health.iter().position(|health| health.is_leader) {
-                    Some(leader) if all_ready => break leader,
-                    _ => sleep(Duration::from_millis(10)).await,
-                }
-            }
-        };
-        let leader = timeout(PATIENCE, ready).await.unwrap();
+        let leader = await_leader(&members).await;
         let follower = &members[1 - leader].1;
         let mut caller = Caller::new(
             follower.clone(),

@@ -229,6 +229,7 @@ impl Session {
                 answer
             }
             Admission::Refused(answer) => answer,
+            Admission::AfterCatchUp(deferred) => panic!("a single node has the newest state: {deferred:?}"),
             Admission::AfterWrites(deferred) => panic!("no writes are in flight: {deferred:?}"),
         };
         answer.complete()

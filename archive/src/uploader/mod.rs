@@ -34,7 +34,7 @@ use crate::limits::{
     PART_BYTES, PART_BYTES_MIN,
 };
 use crate::moment::{FUTURE_MS, OFFSET_IGNORED_MS, Setback, clock_offset_ms};
-use crate::origin::origin_of;
+use crate::origin::{missed_writes, origin_of};
 use crate::ownership::Ownership;
 use crate::restore::is_change;
 use crate::shown_time;
@@ -532,6 +532,12 @@ impl Uploader {
         let time_ms = time_ms.max(before.map_or(0, |base| base.time_ms + 1));
         // A cluster that 0.12 has rebuilt has its origin in its bases only.
         let origin = self.base().and_then(|base| base.meta.origin.clone()).or_else(|| origin_of(&state));
+        if let (None, Some(origin)) = (self.base(), &origin)
+            && let Some(missed) = missed_writes(&self.folder.archive, origin)?
+        {
+            tracing::warn!("{missed}");
+            self.shared.update(|status| status.missed_writes = Some(missed));
+        }
         self.shared.memory().change(|facts| facts.witness(last));
         let (is_repair, broken_after_ms) = (self.needs_repair, self.broken_after_ms);
         let meta = Meta {

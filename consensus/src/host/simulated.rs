@@ -4,9 +4,10 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::wal::{self, Stepping, Wal};
 
 use crate::BoxFuture;
@@ -29,8 +30,14 @@ pub trait Machine: Send + Sync {
     /// Returns after the time that the disk takes for so many syncs.
     fn wait_for_syncs(&self, count: u64) -> BoxFuture<'_, ()>;
 
+    /// How long the next half of the application of an entry takes.
+    fn apply_time(&self) -> Duration;
+
     /// The node has ended its process. It has logged why.
     fn abort(&self);
+
+    /// The node has refused its data, and has exited. It has logged why.
+    fn exit(&self);
 
     /// A fault in the code of the node, to show that the simulator finds it.
     fn injected_fault(&self) -> Option<Fault>;
@@ -60,6 +67,17 @@ pub(crate) async fn run_inline<T>(machine: Arc<dyn Machine>, work: impl FnOnce()
     result
 }
 
+/// Takes the time before an entry becomes visible, or the time after that until it counts as applied.
+pub(crate) async fn spend_apply_time() {
+    let time = current().map_or(Duration::ZERO, |machine| machine.apply_time());
+    if !time.is_zero() {
+        sleep(time).await;
+    }
+}
+
+/// An idle log takes a step at this interval, in which it looks for space on a full disk.
+const IDLE_STEP_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Takes the place of the log's thread.
 pub(crate) struct LogDriver {
     machine: Arc<dyn Machine>,
@@ -80,7 +98,9 @@ impl LogDriver {
     pub(crate) async fn run(self, wal: Wal) {
         loop {
             while !wal.is_busy() {
-                self.work.notified().await;
+                if timeout(IDLE_STEP_INTERVAL, self.work.notified()).await.is_err() {
+                    wal.step(Instant::now().into_std());
+                }
             }
             let begun = Instant::now().into_std();
             self.machine.wait_for_syncs(1).await;

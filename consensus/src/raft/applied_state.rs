@@ -3,6 +3,7 @@
 //! One lock covers the state and the log position and membership that belong to it, so a view taken under it
 //! is consistent. It is held for one entry at a time; readers do not need it.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::snapshot::{self, Info};
 use vaylix_engine::state::{Outcome, Reader, State, StateView};
 use vaylix_engine::wal;
-use vaylix_proto::{Code, Reply};
+use vaylix_proto::Reply;
 
 use super::apply_pause::ApplyPause;
 use super::codec::{self, BadRecord, Entry};
@@ -29,7 +30,7 @@ use super::quarantine::Quarantine;
 use super::snapshot_file::{self, PreviousSnapshot};
 use super::{Applied, Image, Member, OpResult};
 use crate::clock;
-use crate::fatal::no_panic;
+use crate::fatal::{end_process, no_panic};
 use crate::host;
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{APPLY_INLINE_OPS_MAX, APPLY_INLINE_WORK_MAX, SNAPSHOT_RESUME_TIME_MAX};
@@ -132,9 +133,7 @@ impl AppliedState {
             Some(Stored { meta, .. }) => (meta.last_log_id, meta.last_membership.clone()),
             None => (None, StoredMembership::default()),
         };
-        if let Some(at) = membership.log_id() {
-            leadership_state.record_membership(at.index, is_sole_voter(membership.membership(), node));
-        }
+        record_membership(&leadership_state, &membership, node);
         leadership_state.set_applied_index(codec::record_index(last_applied));
         let quarantine = Quarantine::default();
         quarantine.set_mark(state.root().mark());
@@ -275,9 +274,8 @@ impl AppliedState {
             (None, payload) => {
                 core.state.skip(at);
                 if let EntryPayload::Membership(membership) = payload {
-                    self.leadership_state
-                        .record_membership(log_id.index, is_sole_voter(membership, self.node));
                     core.membership = StoredMembership::new(Some(*log_id), membership.clone());
+                    record_membership(&self.leadership_state, &core.membership, self.node);
                 }
                 Vec::new()
             }
@@ -363,7 +361,9 @@ impl AppliedState {
     /// Makes a view the only snapshot on disk, whatever is there.
     fn replace_snapshots(&self, view: &View) -> Result<(), StorageError> {
         let _storing = self.storing.lock();
-        self.write_snapshot(view, PreviousSnapshot::Replaced, &|| ())?;
+        let body = |sink: &mut dyn Write| snapshot_file::encode(&view.root, sink, &|| ());
+        self.write_snapshot(&view.meta, view.log_bytes, PreviousSnapshot::Replaced, body)
+            .inspect_err(|_| self.count_failed_snapshot())?;
         let doubtful: Vec<_> =
             snapshot::list(&self.dir)?.older.into_iter().map(|listed| listed.path).collect();
         snapshot::remove_older(&self.dir, &doubtful)
@@ -505,30 +505,42 @@ impl AppliedState {
 
     /// The same; calls `throttle` regularly, which may block to throttle the write.
     pub(crate) fn store_throttled(&self, view: &View, throttle: impl Fn()) -> Result<Stored, StorageError> {
+        self.store_image(&view.meta, view.log_bytes, |sink| {
+            snapshot_file::encode(&view.root, sink, &throttle)
+        })
+        .inspect_err(|_| self.count_failed_snapshot())
+    }
+
+    fn store_image(
+        &self,
+        meta: &Meta,
+        log_bytes: u64,
+        body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<Stored, StorageError> {
         let _storing = self.storing.lock();
         if let Some(stored) = self.stored()
-            && (stored.meta.last_log_id > view.meta.last_log_id || self.is_stored(view.record_index()))
+            && (stored.meta.last_log_id > meta.last_log_id || self.is_stored(record_index(meta)))
         {
             self.leadership_state.incoming_snapshot.record_stored(stored.record_index());
             return Ok(stored);
         }
-        self.write_snapshot(view, self.previous_snapshot, &throttle)
+        self.write_snapshot(meta, log_bytes, self.previous_snapshot, body)
     }
 
     /// The caller holds the lock `storing`.
     fn write_snapshot(
         &self,
-        view: &View,
+        meta: &Meta,
+        log_bytes: u64,
         previous: PreviousSnapshot,
-        throttle: &dyn Fn(),
+        body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<Stored, StorageError> {
         let begun = Instant::now();
-        let info = snapshot_file::write(&self.dir, &self.keyring, &view.meta, &view.root, previous, throttle)
-            .inspect_err(|_| self.count_failed_snapshot())?;
+        let info = snapshot_file::write(&self.dir, &self.keyring, meta, previous, body)?;
         self.count_snapshot(begun.elapsed(), &info);
-        self.log_bytes_stored.store(view.log_bytes, Ordering::Release);
+        self.log_bytes_stored.store(log_bytes, Ordering::Release);
         self.slow_apply_ms.store(0, Ordering::Relaxed);
-        let stored = Stored { meta: view.meta.clone(), info };
+        let stored = Stored { meta: meta.clone(), info };
         *self.stored.lock() = Some(stored.clone());
         // Wherever the snapshot came from, the log that it covers is not needed.
         self.leadership_state.incoming_snapshot.record_stored(stored.record_index());
@@ -537,9 +549,13 @@ impl AppliedState {
 
     /// Makes a state received from the leader the snapshot on disk, before openraft has it installed: openraft stops when
     /// that fails, and a full disk must not end the process. Blocks.
-    pub(crate) fn store_received(&self, meta: &Meta, root: &StateView) -> Result<(), StorageError> {
-        let log_bytes = self.log_bytes.load(Ordering::Relaxed);
-        let stored = self.store(&View { meta: meta.clone(), root: root.clone(), log_bytes }).map(drop);
+    /// `body` writes its image, unless the snapshot on disk is as new.
+    pub(crate) fn store_received(
+        &self,
+        meta: &Meta,
+        body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<Stored, StorageError> {
+        let stored = self.store_image(meta, self.log_bytes.load(Ordering::Relaxed), body);
         let is_out_of_space =
             stored.as_ref().is_err_and(|error| error.trouble() == Some(DiskErrorKind::NoSpace));
         self.lacks_snapshot_space.store(is_out_of_space, Ordering::Release);
@@ -556,31 +572,43 @@ impl AppliedState {
         self.lacks_snapshot_space.store(false, Ordering::Release);
     }
 
-    /// Replaces the state with one received from the leader, on disk first.
+    /// Replaces the state with that of a snapshot, on disk first. An empty image stands for the snapshot on disk.
     pub(crate) fn install(&self, meta: &Meta, image: Image) -> Result<(), StorageError> {
-        let (Some(root), Some(last)) = (image.0, meta.last_log_id) else {
-            return Err(StorageError::new(
-                Code::SnapshotDeserializationFailure,
-                "snapshot deserialization failed: the leader sent an empty snapshot",
-            ));
-        };
-        let log_bytes = self.log_bytes.load(Ordering::Relaxed);
-        let view = View { meta: meta.clone(), root, log_bytes };
-        self.store(&view)?;
-        let mut core = self.core.lock();
-        core.state.replace(view.root);
-        core.last_applied = Some(last);
-        self.leadership_state.set_applied_index(codec::record_id(&last).index);
-        core.membership = meta.last_membership.clone();
-        if let Some(at) = core.membership.log_id() {
-            self.leadership_state
-                .record_membership(at.index, is_sole_voter(core.membership.membership(), self.node));
+        if let Some(root) = &image.0 {
+            self.store_received(meta, |sink| snapshot_file::encode(root, sink, &|| ()))?;
         }
+        let mut core = self.core.lock();
+        // It holds the present state in memory.
+        self.drop_outgoing_snapshot();
+        self.leadership_state.set_loading(true);
+        core.state.replace_with(|| image.0.unwrap_or_else(|| self.load_stored(meta)));
+        self.leadership_state.set_loading(false);
+        core.last_applied = meta.last_log_id;
+        self.leadership_state.set_applied_index(record_index(meta));
+        core.membership = meta.last_membership.clone();
+        record_membership(&self.leadership_state, &core.membership, self.node);
         self.quarantine.set_mark(core.state.root().mark());
         drop(core);
         self.end_quarantine();
         Ok(())
     }
+
+    /// The state in the snapshot on disk, which `meta` describes. A failure ends the process: it has no other state.
+    fn load_stored(&self, meta: &Meta) -> StateView {
+        match no_panic("loading a snapshot", || snapshot_file::load(&self.dir, &self.keyring)) {
+            Ok(Some((found, root, _))) if found.last_log_id == meta.last_log_id => root,
+            Ok(_) => end_process("the snapshot from the leader was replaced before it was loaded"),
+            Err(error) => end_process(&format!("cannot load the snapshot from the leader: {error}")),
+        }
+    }
+}
+
+/// Tells the leadership state of the last applied membership.
+fn record_membership(state: &LeadershipState, applied: &StoredMembership<u64, Member>, node: u64) {
+    let Some(at) = applied.log_id() else { return };
+    let membership = applied.membership();
+    state.readiness.set_vote(membership.get_joint_config().iter().all(|voters| voters.contains(&node)));
+    state.record_membership(at.index, is_sole_voter(membership, node));
 }
 
 /// Why the state was not repaired. The node stays in quarantine.

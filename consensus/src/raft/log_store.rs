@@ -357,13 +357,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 return Ok(());
             }
             let store_vote = || {
-                #[cfg(any(test, feature = "simulation"))]
-                if store
-                    .shared
-                    .leadership_state
-                    .injected_fault
-                    .is(crate::fault_injection::Fault::VoteNotStored)
-                {
+                if has_fault!(store.shared.leadership_state, VoteNotStored) {
                     return Ok(());
                 }
                 next.store(&store.shared.dir, &store.shared.keyring)
@@ -387,6 +381,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 if vote.leader_id.node_id == node { Vote::new(vote.leader_id.term, node) } else { vote }
             },
         ))
+    }
+
+    /// Stores nothing. openraft calls it before it applies the entries.
+    async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<()> {
+        self.shared.leadership_state.advance_commit_index(codec::record_index(committed));
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, flushed: LogFlushed<TypeConfig>) -> Result<()>

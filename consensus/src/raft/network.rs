@@ -215,7 +215,10 @@ impl PeerReplicator {
     async fn append(&self, key: AppendKey, count: usize, body: Bytes, time_max: Duration) -> AppendAnswer {
         let span = self.replication_span(key.last, count);
         let sent = Instant::now();
-        let answer = self.call(PeerCall::Append, body, time_max).await;
+        let mut answer = self.call(PeerCall::Append, body, time_max).await;
+        if answer.is_err() && has_fault!(self.applied_state.leadership_state(), AppendsUnconfirmed) {
+            answer = Ok(AppendEntriesResponse::Success);
+        }
         self.append_state.lock().record_answer(
             key,
             sent,
@@ -235,6 +238,8 @@ impl PeerReplicator {
         time_max: Duration,
     ) -> AppendAnswer {
         let committed = codec::record_index(request.leader_commit);
+        // openraft passes the commit index to its replication first, and to the log store after that.
+        self.applied_state.leadership_state().advance_commit_index(committed);
         let is_new_commit = self.requested_commit.fetch_max(committed, Ordering::AcqRel) < committed;
         if request.entries.is_empty() {
             return self.deliver_empty(&request, is_new_commit, time_max).await;

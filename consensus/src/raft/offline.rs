@@ -20,7 +20,7 @@ use super::hard_state::HardState;
 use super::snapshot_file::{self, PreviousSnapshot};
 use crate::error::StartError;
 use crate::host;
-use crate::identity::Identity;
+use crate::identity::{ClusterId, Identity};
 
 /// The content of files that a node wrote.
 pub struct RaftContent;
@@ -46,6 +46,11 @@ impl Content for RaftContent {
     }
 }
 
+/// The cluster of a node; `None` if its vote is missing or damaged.
+pub(crate) fn cluster_of(dir: &DataDir, keyring: &Keyring) -> Option<ClusterId> {
+    Some(HardState::load(dir, keyring).ok()??.identity.cluster)
+}
+
 /// Fills a directory that holds nothing but a keyring: a new node that has applied everything up to the rebuilt state
 /// and is its only voter.
 pub(crate) fn write_restored(
@@ -69,7 +74,9 @@ pub(crate) fn write_restored(
     let meta = codec::snapshot_meta(last, membership);
     let mut root = rebuilt.root.clone();
     root.begin_rebuilt(host::wall_ms());
-    snapshot_file::write(dir, &keyring, &meta, &root, PreviousSnapshot::Replaced, &|| ())?;
+    snapshot_file::write(dir, &keyring, &meta, PreviousSnapshot::Replaced, |sink| {
+        snapshot_file::encode(&root, sink, &|| ())
+    })?;
 
     // A term that the old leader never had. The next election is for a later one, so new entries are newer than
     // anything that the old cluster wrote at the same positions.

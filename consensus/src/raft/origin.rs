@@ -14,7 +14,7 @@ use vaylix_engine::state::StateView;
 use vaylix_engine::wal::RecordId;
 
 use super::applied_state::{AppliedState, Meta};
-use super::{Image, Member, Raft, codec};
+use super::{Image, Member, Raft, codec, snapshot_file};
 use crate::config::Origin;
 use crate::error::StartError;
 use crate::host;
@@ -39,7 +39,9 @@ pub(super) async fn form(
     root.begin_rebuilt(host::wall_ms());
     let meta = snapshot_meta(index, members);
     let (storing, received) = (applied_state.clone(), (meta.clone(), root.clone()));
-    let stored = host::blocking(move || storing.store_received(&received.0, &received.1));
+    let stored = host::blocking(move || {
+        storing.store_received(&received.0, |sink| snapshot_file::encode(&received.1, sink, &|| ()))
+    });
     stored.await.map_err(|error| failed(&error))??;
     applied_state.leadership_state().incoming_snapshot.expect(index);
     let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };

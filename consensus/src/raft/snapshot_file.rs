@@ -25,21 +25,24 @@ struct SnapshotPosition {
     membership: StoredMembership<u64, Member>,
 }
 
-/// Replaces the snapshot of the directory. Durable on return. Calls `throttle` regularly, which may block.
+/// Replaces the snapshot of the directory. `body` writes the image of the state. Durable on return.
 pub(crate) fn write(
     dir: &DataDir,
     keyring: &Keyring,
     meta: &Meta,
-    root: &StateView,
     previous: PreviousSnapshot,
-    throttle: &dyn Fn(),
+    body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<Info, StorageError> {
     let last_log = meta.last_log_id.expect("a snapshot has an applied entry");
     let position = SnapshotPosition { last_log, membership: meta.last_membership.clone() };
     let position = rmp_serde::to_vec_named(&position).expect("encoding into memory succeeds");
     let head = Head { last: Some(codec::record_id(&last_log)), time_ms: host::wall_ms(), meta: position };
-    let body = |sink: &mut dyn Write| root.encode(&mut ThrottledWriter { sink, throttle });
     snapshot::write(dir, keyring, &head, previous, body)
+}
+
+/// Writes the image of a state. Calls `throttle` regularly, which may block.
+pub(crate) fn encode(root: &StateView, sink: &mut dyn Write, throttle: &dyn Fn()) -> io::Result<()> {
+    root.encode(&mut ThrottledWriter { sink, throttle })
 }
 
 /// Calls `throttle` before every write.

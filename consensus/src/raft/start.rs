@@ -260,10 +260,7 @@ fn open(config: Config) -> Result<Opened, StartError> {
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
     }
     // An only voter has received no snapshot, and all of its log is committed.
-    let may_conflict = !applied_state.is_sole_voter();
-    #[cfg(any(test, feature = "simulation"))]
-    let may_conflict = may_conflict
-        && !leadership_state.injected_fault.is(crate::fault_injection::Fault::ConflictingLogKept);
+    let may_conflict = !applied_state.is_sole_voter() && !has_fault!(leadership_state, ConflictingLogKept);
     if may_conflict && let Some(snapshot) = applied_state.position().0 {
         conflicting_log::delete(&wal, &mut found, codec::record_id(&snapshot))?;
     }
@@ -430,7 +427,10 @@ mod tests {
         (0..7).for_each(|index| state.skip(codec::sequence(index)));
         let opened = open(config.clone()).unwrap();
         let members = BTreeMap::from([(opened.hard_state.identity.node.get(), Member::default())]);
-        opened.applied_state.store_received(&origin::snapshot_meta(7, members), &state.root()).unwrap();
+        opened
+            .applied_state
+            .store_received(&origin::snapshot_meta(7, members), |mut sink| state.root().encode(&mut sink))
+            .unwrap();
         opened.wal.clone().close().unwrap();
         drop(opened);
 

@@ -97,6 +97,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let entry = if codec::lacks_content(&entry) { content.load(&entry).await? } else { entry };
             // The span ends when the entry is applied.
             let _span = self.apply_span(&entry);
+            #[cfg(feature = "simulation")]
+            host::simulated::spend_apply_time().await;
             let is_large = codec::body_len(&entry) > APPLY_INLINE_BYTES_MAX;
             let applied_inline = if is_large {
                 None
@@ -111,6 +113,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     blocking(move || applied_state.apply(&entry).map_err(storage_error::apply)).await?
                 }
             };
+            #[cfg(feature = "simulation")]
+            host::simulated::spend_apply_time().await;
             applied.push(if is_own { outcomes } else { Applied::default() });
         }
         Ok(applied)

@@ -49,6 +49,7 @@ pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetAr
         base_uploaded_bytes: status.base_uploaded_bytes,
         lost_from_ms: status.lost.map(|lost| lost.from_ms),
         damage: status.damage,
+        missed_writes: status.missed_writes.unwrap_or_default(),
         retention_error: status.retention_error.unwrap_or_default(),
     })
 }

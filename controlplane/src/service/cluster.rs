@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 use vaylix_access::convert::millis;
 use vaylix_access::{
-    Caller, FeatureLevel, LeaderReport, MemberRelease, MemberStatus, NodeReport, Role as NodeRole,
+    Caller, FeatureLevel, LeaderReport, MemberRelease, MemberReport, MemberStatus, NodeReport,
+    Role as NodeRole,
 };
 use vaylix_admin_proto::v1::{self, *};
 use vaylix_proto::Command;
@@ -304,18 +305,17 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
 /// A member without a response for this time has missed ten heartbeats at the default interval.
 const LAST_CONTACT_MAX: Duration = Duration::from_secs(1);
 
-/// How many more voters may fail. On a leader, voters that do not respond count as failed already.
+/// Whether a voter helps the majority now, by what its leader knows.
+fn is_working(member: &MemberReport) -> bool {
+    let is_silent = member.since_last_contact.is_some_and(|elapsed| elapsed > LAST_CONTACT_MAX);
+    member.matched_index.is_some() && !is_silent && !member.has_bad_disk
+}
+
+/// How many more voters may fail now. Only a leader knows that, so any other node promises none.
 fn failure_tolerance(overview: &NodeReport) -> usize {
-    let status = &overview.status;
-    let quorum = status.voters / 2 + 1;
-    let is_leader = status.role == NodeRole::Leader && status.cluster.is_some();
-    let is_reachable = |member: &&MemberStatus| {
-        !is_leader
-            || member.node == status.identity.node
-            || member.since_last_contact.is_some_and(|elapsed| elapsed <= LAST_CONTACT_MAX)
-    };
-    let reachable = overview.members.iter().filter(|member| member.voter).filter(is_reachable).count();
-    reachable.saturating_sub(quorum)
+    let voters = overview.members.iter().filter(|member| member.voter);
+    let working = voters.filter(|member| is_working(&member.report())).count();
+    working.saturating_sub(overview.status.voters / 2 + 1)
 }
 
 /// The status of a node, with the leader's information on the members if the leader answers in time.
@@ -333,17 +333,15 @@ pub(crate) fn add_leader_report(status: &mut NodeStatus, report: &LeaderReport) 
     let reported = |id: &str| report.members.iter().find(|reported| reported.node.to_string() == id);
     let leader = status.members.iter().find(|member| member.leader);
     let Some(last) = leader.and_then(|leader| reported(&leader.node_id)?.matched_index) else { return };
-    let mut reachable = 0;
+    let mut working = 0;
     for member in &mut status.members {
         let Some(reported) = reported(&member.node_id) else { continue };
         member.match_index = reported.matched_index;
         member.lag_entries = reported.matched_index.map(|matched| last.saturating_sub(matched));
         member.silence_ms = reported.since_last_contact.map(millis);
-        let is_reachable =
-            member.leader || reported.since_last_contact.is_some_and(|elapsed| elapsed <= LAST_CONTACT_MAX);
-        reachable += u32::from(member.voter && is_reachable);
+        working += u32::from(member.voter && is_working(reported));
     }
-    status.failure_tolerance = reachable.saturating_sub(status.quorum_size);
+    status.failure_tolerance = working.saturating_sub(status.quorum_size);
 }
 
 fn members(overview: &NodeReport) -> Vec<Member> {

@@ -133,6 +133,9 @@ fn text(status: &GetArchiveResponse) -> String {
     if status.damage.len() > DAMAGE_SHOWN_MAX {
         lines.push(("Damage", format!("{} more: see --json", status.damage.len() - DAMAGE_SHOWN_MAX)));
     }
+    if !status.missed_writes.is_empty() {
+        lines.push(("Warning", status.missed_writes.clone()));
+    }
     if !status.retention_error.is_empty() {
         lines.push(("Retention", format!("failed: {}", status.retention_error)));
     }

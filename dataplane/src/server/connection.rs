@@ -462,6 +462,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 ControlFlow::Continue(action) => action,
             };
         }
+        if let Action::AfterCatchUp(mut deferred) = action {
+            if let Err(refusal) = self.server.gateway.catch_up(&mut deferred.context).await {
+                return Ok(Some(deferred.context.refuse(refusal)));
+            }
+            let admitted = self.session.admit(deferred, request, Instant::now(), false);
+            action = match self.try_execute(request, admitted) {
+                ControlFlow::Break(answer) => return Ok(answer),
+                ControlFlow::Continue(action) => action,
+            };
+        }
         Ok(Some(match action {
             Action::Write(admitted) => return self.write(request, admitted).await,
             Action::Answer(answer) => answer,
@@ -473,7 +483,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Action::Serial(admitted) => self.execute_serial(admitted).await,
             Action::Login(login) => self.login(login).await,
             Action::Commit(context) => self.commit(context, request.write).await,
-            action @ (Action::AfterWrites(_) | Action::Forward(_)) => {
+            action @ (Action::AfterWrites(_) | Action::AfterCatchUp(_) | Action::Forward(_)) => {
                 action.refuse(vaylix_access::errors::contended())
             }
         }))

@@ -55,6 +55,8 @@ pub(crate) enum Action {
     Commit(RequestContext),
     /// Wait until earlier writes have ended, then ask [`Session::admit`] again.
     AfterWrites(DeferredCommand),
+    /// Wait until the node has the newest state, then ask [`Session::admit`] again.
+    AfterCatchUp(DeferredCommand),
     /// Have the leader execute it, together with the like requests that follow.
     Forward(DeferredCommand),
 }
@@ -70,7 +72,9 @@ impl Action {
             Self::Login(login) => login.refuse(refusal),
             Self::Write(admitted) | Self::Serial(admitted) => admitted.refuse(refusal),
             Self::Commit(context) => context.refuse(refusal),
-            Self::AfterWrites(deferred) | Self::Forward(deferred) => deferred.context.refuse(refusal),
+            Self::AfterWrites(deferred) | Self::AfterCatchUp(deferred) | Self::Forward(deferred) => {
+                deferred.context.refuse(refusal)
+            }
         }
     }
 }
@@ -298,6 +302,7 @@ impl Session {
                 Action::Answer(answer)
             }
             Admission::AfterWrites(deferred) => Action::AfterWrites(deferred),
+            Admission::AfterCatchUp(deferred) => Action::AfterCatchUp(deferred),
             Admission::Refused(answer) => Action::Answer(answer),
             Admission::Expired(answer) => {
                 self.transaction = None;

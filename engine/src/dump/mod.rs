@@ -48,7 +48,14 @@ pub fn write_prefix(
         expires_at_ms: entry.expires_at_ms(),
         version: entry.version(),
     });
-    vaylix_backup::write(entries, settings, created_at_ms, view.applied().map_or(0, Sequence::get), sink)
+    vaylix_backup::write(
+        entries,
+        settings,
+        created_at_ms,
+        view.applied().map_or(0, Sequence::get),
+        view.revision(),
+        sink,
+    )
 }
 
 /// As [`vaylix_backup::entries`], in the form that the log takes.

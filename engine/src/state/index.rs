@@ -16,6 +16,7 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::entry::Entry;
 use super::keyspace::Keyspace;
+use super::view::StateView;
 
 /// Number of shards. With a few million keys, each has some ten thousand.
 const SHARDS: usize = 256;
@@ -198,8 +199,31 @@ impl Index {
         }
     }
 
+    /// Frees the whole content, and then takes that of the state which `load` returns. Readers wait meanwhile.
+    pub(super) fn reload(&self, load: impl FnOnce() -> StateView) -> StateView {
+        let mut guards = self.lock_all();
+        guards.iter_mut().for_each(|guard| **guard = Table::default());
+        let view = load();
+        for (guard, table) in guards.iter_mut().zip(self.tables_of(&view.keys)) {
+            **guard = table;
+        }
+        view
+    }
+
     /// Replaces the whole content and returns the old one. The new tables are built before anything is locked.
     fn rebuild(&self, keys: &Keyspace) -> Vec<Table> {
+        let mut tables = self.tables_of(keys);
+        for (mut guard, table) in self.lock_all().into_iter().zip(&mut tables) {
+            std::mem::swap(&mut *guard, table);
+        }
+        tables
+    }
+
+    fn lock_all(&self) -> Vec<RwLockWriteGuard<'_, Table>> {
+        self.shards.iter().map(|shard| shard.0.write()).collect()
+    }
+
+    fn tables_of(&self, keys: &Keyspace) -> Vec<Table> {
         let table = || Table {
             entries: HashTable::with_capacity(keys.len() / SHARDS),
             base_revision: keys.base_revision(),
@@ -210,10 +234,6 @@ impl Index {
             tables[shard_of(hash)]
                 .entries
                 .insert_unique(hash, entry.clone(), |entry| self.hash(entry.key_bytes()));
-        }
-        let guards: Vec<RwLockWriteGuard<'_, _>> = self.shards.iter().map(|shard| shard.0.write()).collect();
-        for (mut guard, table) in guards.into_iter().zip(&mut tables) {
-            std::mem::swap(&mut *guard, table);
         }
         tables
     }

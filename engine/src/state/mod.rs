@@ -265,12 +265,19 @@ impl State {
 
     /// Replaces the whole state by `view`, as when a snapshot of another node is installed. Existing readers see it
     /// from then on.
-    pub fn replace(&mut self, mut view: StateView) {
-        let past = view.past.take().map(Arc::unwrap_or_clone);
+    pub fn replace(&mut self, view: StateView) {
+        self.replace_with(|| view);
+    }
+
+    /// The same, but frees the present state before it calls `load`, so that the two are never in memory together. All
+    /// readers wait meanwhile: none sees the state without its keys.
+    pub fn replace_with(&mut self, load: impl FnOnce() -> StateView) {
         let mut current = self.shared.view.lock();
-        let replaced = std::mem::replace(&mut *current, view);
-        self.changes.replace_all(replaced.keys);
-        self.shared.index.publish(&mut self.changes, &current.keys);
+        // The history holds entries too.
+        self.shared.history.restart(&mut self.recorder, current.revision, current.access_revision, None);
+        *current = StateView::default();
+        *current = self.shared.index.reload(load);
+        let past = current.past.take().map(Arc::unwrap_or_clone);
         self.shared.publish_stats(&current);
         self.shared.rebuilt_revision.store(current.rebuilt_revision(), Ordering::Release);
         *self.shared.leases.write() =
@@ -498,6 +505,10 @@ impl OpContext<'_> {
             Op::System { changes, .. } => {
                 self.shared.history.keep_records(self.view.revision, self.view.system_records());
                 Ok(change_system(self.view, changes))
+            }
+            Op::RaiseRevision { to } => {
+                self.view.revision = self.view.revision.max(*to);
+                Ok(Reply::Ok)
             }
             Op::Mark => Ok(self.record_checkpoint()),
             Op::Check { at, digest } => Ok(self.check_digest(*at, digest)),

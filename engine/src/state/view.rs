@@ -103,6 +103,13 @@ impl StateView {
         self.revision
     }
 
+    /// Whether the state has never had a key. Without revisions that is unknown, and the answer is no.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        // A new cluster begins at revision 1, or at 2 if it serves etcd's API.
+        (1..=2).contains(&self.revision) && self.is_empty()
+    }
+
     /// Continues the revisions above all that a cluster with an older copy of this data can have reached by `now_ms`, at any
     /// average rate below 100,000 changes a second since its last jump: so no revision has two meanings. Does nothing at feature
     /// level 0.

@@ -513,6 +513,7 @@ impl Handle {
     fn step(&self, begun: Instant) -> bool {
         let mut driver = self.driver.lock();
         let Some(Driver::Owner(writer)) = &mut *driver else { return false };
+        writer.retry_allocation();
         let Some(next) = self.shared.take_next(&mut self.shared.state.lock()) else { return false };
         if writer.execute(next, begun).is_break() {
             *driver = None;

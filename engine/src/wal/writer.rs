@@ -122,13 +122,18 @@ impl Writer {
     /// Works until the log is closed or fails.
     pub(super) fn run(mut self) {
         loop {
-            if self.needs_retry() && self.since(self.last_retry) >= SPACE_CHECK_INTERVAL {
-                self.top_up();
-            }
+            self.retry_allocation();
             let next = self.shared.next(self.deadline());
             if self.execute(next, self.now()).is_break() {
                 return;
             }
+        }
+    }
+
+    /// Allocates the space that is missing, if the next attempt is due.
+    pub(super) fn retry_allocation(&mut self) {
+        if self.needs_retry() && self.since(self.last_retry) >= SPACE_CHECK_INTERVAL {
+            self.top_up();
         }
     }
 

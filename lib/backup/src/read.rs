@@ -64,6 +64,7 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
             .source_engine_version
             .ok_or_else(|| missing("source_engine_version"))?,
         source_sequence: members.source_sequence.ok_or_else(|| missing("source_sequence"))?,
+        source_revision: members.source_revision,
     };
     if !members.has_entries {
         return Err(missing("entries"));
@@ -139,6 +140,7 @@ struct DocumentHeader {
     created_at_ms: Option<u64>,
     source_engine_version: Option<u32>,
     source_sequence: Option<u64>,
+    source_revision: Option<u64>,
     has_entries: bool,
     access: Option<Access>,
     prefixes: Option<Vec<Prefix>>,
@@ -155,6 +157,7 @@ enum Member {
     CreatedAtMs,
     SourceEngineVersion,
     SourceSequence,
+    SourceRevision,
     Entries,
     #[serde(other)]
     Unknown,
@@ -200,6 +203,12 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                     once(&mut members.source_engine_version, "source_engine_version", &mut map)?;
                 }
                 Member::SourceSequence => once(&mut members.source_sequence, "source_sequence", &mut map)?,
+                Member::SourceRevision => {
+                    once(&mut members.source_revision, "source_revision", &mut map)?;
+                    if members.source_revision > Some(crate::REVISION_MAX) {
+                        return Err(A::Error::custom("source_revision is above 2^53"));
+                    }
+                }
                 Member::Entries if members.has_entries => return Err(A::Error::duplicate_field("entries")),
                 Member::Entries => {
                     members.has_entries = true;

@@ -21,6 +21,7 @@ pub fn write<'a>(
     settings: Option<Settings>,
     created_at_ms: u64,
     source_sequence: u64,
+    revision: u64,
     sink: &mut impl Write,
 ) -> io::Result<Summary> {
     let header = Header {
@@ -28,6 +29,7 @@ pub fn write<'a>(
         created_at_ms,
         source_engine_version: SOURCE_ENGINE_VERSION,
         source_sequence,
+        source_revision: (revision > created_at_ms && revision <= crate::REVISION_MAX).then_some(revision),
     };
     let sink = HashingWriter { sink, hash: Sha256::new(), byte_len: 0 };
     let mut sink = BufWriter::with_capacity(BUFFER_BYTES, sink);

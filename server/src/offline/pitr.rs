@@ -49,7 +49,13 @@ pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
         tracing::warn!("the time is in the future, so this restores the newest state; check its time zone");
     }
     let kek = KekSource::current(arguments.kek_file.as_deref()).read()?;
-    let restored = offline::restore(&arguments.source_dir, &arguments.target_dir, kek, target);
+    let restored = offline::restore(
+        &arguments.source_dir,
+        &arguments.target_dir,
+        kek,
+        target,
+        vaylix_archive::origin_on_disk,
+    );
     let restored = restored.map_err(|error| match error {
         StartError::Storage(error) => ServerError::Storage(error),
         error => ServerError::Start(error),

@@ -6,14 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use vaylix_engine::disk::{Operation, Probe};
+use vaylix_engine::layout::Space;
 
 use crate::durable_files::{CrashMode, DurableFiles, Files};
 use crate::plan::CrashPoint;
+
+const TOTAL_BYTES: u64 = 100 << 30;
 
 pub(crate) struct Disk {
     root: Box<Path>,
     state: Mutex<State>,
     pub(crate) syncs: AtomicU64,
+    pub(crate) is_full: AtomicBool,
     has_crashed: AtomicBool,
 }
 
@@ -31,6 +35,7 @@ impl Disk {
             root: root.into(),
             state: Mutex::new(state),
             syncs: AtomicU64::new(0),
+            is_full: false.into(),
             has_crashed: false.into(),
         }
     }
@@ -49,6 +54,11 @@ impl Disk {
 
     pub(crate) fn has_crashed(&self) -> bool {
         self.has_crashed.load(Ordering::Relaxed)
+    }
+
+    /// The files as a snapshot of the machine would have them now.
+    pub(crate) fn copy(&self) -> Files {
+        self.state.lock().durable.after_crash(CrashMode::Killed)
     }
 
     /// The files that the crash has left. Whatever the process has done since is not among them.
@@ -77,6 +87,11 @@ impl Probe for Disk {
             }
         }
         Ok(())
+    }
+
+    fn space(&self) -> Option<Space> {
+        let free_bytes = if self.is_full.load(Ordering::Relaxed) { 0 } else { TOTAL_BYTES };
+        Some(Space { free_bytes, total_bytes: TOTAL_BYTES })
     }
 
     fn after(&self, operation: Operation, path: &Path) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vaylix_consensus::{Node, NodeId, Role, Status};
+use vaylix_consensus::{ClusterId, Node, NodeId, Role, Status};
 use vaylix_engine::state::StateDigest;
 
 use crate::clients::Clients;
@@ -26,6 +26,8 @@ const TIME_ERROR_MAX_MS: u64 = 1_000;
 pub(crate) struct Judge {
     world: Arc<World>,
     next_look: Duration,
+    /// The cluster that was founded first.
+    cluster: Option<ClusterId>,
     terms: BTreeMap<NodeId, u64>,
     leaders: BTreeMap<u64, NodeId>,
     digests: BTreeMap<u64, StateDigest>,
@@ -49,6 +51,7 @@ impl Judge {
         Self {
             world: Arc::clone(world),
             next_look: Duration::ZERO,
+            cluster: None,
             terms: BTreeMap::new(),
             leaders: BTreeMap::new(),
             digests: BTreeMap::new(),
@@ -65,11 +68,12 @@ impl Judge {
         }
         self.next_look += LOOK_INTERVAL;
         let mut statuses = Vec::new();
+        let mut ready_count = 0;
         let mut leader: Option<(usize, u64)> = None;
         for node in self.world.nodes() {
             let process = self.world.process(node);
             let server = process.and_then(|process| Some((process.server()?, process)));
-            self.record_health(node, server.is_some() && clients.operator.changing() != Some(node));
+            self.record_health(node, server.is_some() && !clients.operator.is_changing(node));
             let Some(((server, gateway), process)) = server else {
                 statuses.push(None);
                 continue;
@@ -78,9 +82,11 @@ impl Judge {
                 self.check_vote(node, &first);
             }
             let status = process.within(|| server.status());
+            self.check_cluster(&status);
             self.check_vote(node, &status);
             self.check_state(node, &server);
             let health = process.within(|| gateway.node_health());
+            ready_count += usize::from(health.takes_clients());
             if health.ready && health.role == Role::Leader && !server.is_leader() {
                 self.world
                     .fail(format_args!("{} is ready as the leader, and takes no writes", name_of(node)));
@@ -98,11 +104,16 @@ impl Judge {
             self.reign = leader.map(|(node, term)| (node, term, self.world.now()));
         }
         self.is_whole = leader.is_some_and(|(leader, _)| is_whole(&statuses, leader));
-        if self.is_whole {
-            clients.operator.end_change();
-        }
+        clients.operator.look(self.is_whole, ready_count == self.world.shape.nodes);
         if let Some(written) = clients.last_probe() {
             self.check_progress(written);
+        }
+    }
+
+    fn check_cluster(&mut self, status: &Status) {
+        let cluster = status.identity.cluster;
+        if status.last_index > 0 && *self.cluster.get_or_insert(cluster) != cluster {
+            self.world.fail("a second cluster was founded");
         }
     }
 
@@ -131,8 +142,9 @@ impl Judge {
 
     fn record_health(&mut self, node: usize, is_serving: bool) {
         let (now, conditions) = (self.world.now(), self.world.machine(node).conditions);
-        let is_usable =
-            is_serving && !conditions.is_frozen && !conditions.is_disk_hung && !conditions.has_bad_network;
+        let has_disk = !conditions.is_disk_hung && !conditions.is_disk_full && !conditions.is_unmounted;
+        let has_processor = !conditions.is_frozen && conditions.apply_time_max.is_none();
+        let is_usable = is_serving && has_disk && has_processor && !conditions.has_bad_network;
         let is_healthy = is_usable && conditions.sync_time <= millis(HEALTHY_SYNC_TIME_MAX_MS);
         let health = &mut self.health[node];
         health.usable_since = is_usable.then(|| health.usable_since.unwrap_or(now));

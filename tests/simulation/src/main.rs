@@ -1,7 +1,7 @@
 //! Clusters with gateways in one thread, on virtual time, under faults that a seed draws.
 //!
 //! The nodes run the shipped code with the shipped timeouts. Each process has a runtime with a paused clock, and
-//! all take turns of one step. Sockets, TLS and logins are not simulated, and neither is a full disk.
+//! all take turns of one step. Sockets, TLS, logins, the archive and restores are not simulated.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | `process`, `disk`, `network` | what a node runs on |
 //! | `clients` | the workload, and the promises that a client can check |
 //! | `judge` | the promises that need a look into the nodes |
+//! | `old_copies` | restores machines from copies, at the end of a run |
 //!
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly.
 
@@ -26,6 +27,7 @@ mod journal;
 mod judge;
 mod nemesis;
 mod network;
+mod old_copies;
 mod plan;
 mod process;
 mod run;
@@ -45,18 +47,39 @@ use self::run::{Run, Summary};
 const FIXED_SEEDS: Range<u64> = 0..8;
 
 /// The faults in the code that the simulator has to find, each with the words of its finding.
-const KNOWN_FAULTS: [(InjectedFault, &[&str]); 4] = [
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 11] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
-    // A stale read that misses a new key looks like its early end.
-    (InjectedFault::ReadsUnconfirmed, &["not linearizable", "watcher", " early"]),
-    (InjectedFault::ExpiryByOwnClock { ahead_ms: 0 }, &["differs at entry"]),
-    (InjectedFault::ConflictingLogKept, &["panicked", "has ended its process", "does not start"]),
+    (InjectedFault::ReadIndexApplied, STALE_READ),
+    (InjectedFault::ReadsUnconfirmed, STALE_READ),
+    (InjectedFault::ExpiryByOwnClock { ahead_ms: 0 }, &["differs at entry", "another history"]),
+    (InjectedFault::FoundingFileIgnored, &["a second cluster"]),
+    (InjectedFault::AppendsUnconfirmed, BROKEN_LOG),
+    (InjectedFault::UncommittedAnnounced, BROKEN_LOG),
+    (InjectedFault::UnreadyLeaderStays, &["has taken no write"]),
+    (InjectedFault::LearnerReady, &["has taken no write", "still waits"]),
+    (InjectedFault::HistoryUnchecked, &["panicked", "another history"]),
+    (InjectedFault::ConflictingLogKept, BROKEN_LOG),
+];
+
+/// A stale read that misses a new key looks like its early end.
+const STALE_READ: &[&str] = &["back in time", "not linearizable", "watcher", " early"];
+
+const BROKEN_LOG: &[&str] = &[
+    "panicked",
+    "has ended its process",
+    "has refused its data",
+    "does not start",
+    "differs at entry",
+    "back in time",
+    "not linearizable",
 ];
 
 /// A search for a known fault gives up after so many runs.
 const SEARCH_RUNS_MAX: u64 = 2_000;
 
-/// Runs the seeds on all processors, until one has a finding or `is_enough` says so. Returns that run too.
+const RUNS_PER_REPORT: u64 = 500;
+
+/// Runs the seeds on all processors, until `is_enough` says so. Also returns the first run with a finding.
 fn run_seeds(
     seeds: Range<u64>,
     injected_fault: Option<InjectedFault>,
@@ -74,10 +97,15 @@ fn run_seeds(
             let run = Run::of(seed, injected_fault);
             let (summary, failed) = &mut *outcome.lock();
             summary.add(&run);
-            if run.journal.finding.is_some() {
+            if let Some(finding) = &run.journal.finding {
+                println!("seed {seed}: {}", finding.replace('\n', " "));
                 failed.get_or_insert(run);
             }
-            is_over.store(failed.is_some() || is_enough(summary), Ordering::Relaxed);
+            // A long run that is interrupted has still told what it has done.
+            if summary.runs.is_multiple_of(RUNS_PER_REPORT) {
+                println!("{summary}");
+            }
+            is_over.store(is_enough(summary), Ordering::Relaxed);
         }
     };
     std::thread::scope(|scope| {
@@ -98,7 +126,8 @@ fn expect_no_finding(seeds: Range<u64>, is_enough: impl Fn(&Summary) -> bool + S
 }
 
 fn expect_finding(first_seed: u64, (fault, words): (InjectedFault, &[&str])) -> Summary {
-    let (summary, failed) = run_seeds(first_seed..first_seed + SEARCH_RUNS_MAX, Some(fault), |_| false);
+    let (summary, failed) =
+        run_seeds(first_seed..first_seed + SEARCH_RUNS_MAX, Some(fault), |summary| summary.findings > 0);
     let run = failed.unwrap_or_else(|| panic!("{fault:?} was not found in {summary}"));
     let finding = run.journal.finding.as_deref().unwrap();
     assert!(words.iter().any(|words| finding.contains(words)), "{fault:?} has another finding:\n{run}");
@@ -120,10 +149,10 @@ fn fixed_seeds_keep_all_promises() {
     summary.expect_states(&RARE_STATES[..5]);
 }
 
-/// The last one takes too long without optimisation.
+/// The others take too long without optimisation.
 #[test]
-fn three_known_faults_are_found() {
-    for known in &KNOWN_FAULTS[..3] {
+fn the_first_known_faults_are_found() {
+    for known in &KNOWN_FAULTS[..6] {
         expect_finding(0, *known);
     }
 }

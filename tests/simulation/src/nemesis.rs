@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
 use crate::clients::{self, Operator};
 use crate::durable_files::{CrashMode, Files};
 use crate::network::Link;
 use crate::plan::{CrashPoint, FAULTY_TIME, Fault, Incident, Plan, Victim};
-use crate::process::Driver;
+use crate::process::{Driver, FOUNDING_FILE};
 use crate::world::{Conditions, World, name_of};
 
 pub(crate) struct Nemesis {
@@ -23,6 +24,8 @@ pub(crate) struct Nemesis {
     victims: BTreeMap<usize, usize>,
     /// The faults that last: their victim and their end.
     active: Vec<(usize, Fault, Duration)>,
+    /// The next round of [`Fault::LostDisks`].
+    next_round: Option<Incident>,
     slots: Vec<Slot>,
 }
 
@@ -32,6 +35,8 @@ struct Slot {
     driver: Option<Driver>,
     /// What the next start finds; `None` for an empty disk.
     files: Option<Files>,
+    /// Whether the process has started without its volume, so that it leaves `files` alone.
+    is_unmounted: bool,
     /// How long the node stays down after its next crash.
     downtime: Duration,
     restart_at: Duration,
@@ -45,6 +50,8 @@ impl Nemesis {
         injected_fault: Option<InjectedFault>,
     ) -> Self {
         let numbered = plan.incidents.iter().enumerate().filter(|(_, incident)| incident.at < FAULTY_TIME);
+        let mut slots: Vec<_> = world.nodes().map(|_| Slot::default()).collect();
+        slots[world.any_node()].files = Some(Files::from([(FOUNDING_FILE.into(), Bytes::new())]));
         Self {
             world: Arc::clone(world),
             operator,
@@ -52,7 +59,8 @@ impl Nemesis {
             coming: numbered.map(|(number, incident)| ((incident.at, number), *incident)).collect(),
             victims: BTreeMap::new(),
             active: Vec::new(),
-            slots: world.nodes().map(|_| Slot::default()).collect(),
+            next_round: None,
+            slots,
         }
     }
 
@@ -61,13 +69,22 @@ impl Nemesis {
         let now = self.world.now();
         self.end_faults(now);
         for node in self.world.nodes() {
-            if self.slots[node].driver.is_none() && self.slots[node].restart_at.min(FAULTY_TIME) <= now {
+            if self.slots[node].driver.is_some()
+                && self.slots[node].is_unmounted != self.world.machine(node).conditions.is_unmounted
+            {
+                self.cut_power(node, Duration::ZERO);
+            }
+            if self.slots[node].driver.is_none() && self.slots[node].restart_at <= now {
                 self.start(node);
             }
         }
         while let Some(first) = self.coming.first_entry().filter(|first| first.key().0 <= now) {
             let ((_, number), incident) = first.remove_entry();
-            self.begin(number, incident);
+            let victim = self.begin(incident);
+            self.victims.extend(victim.map(|victim| (number, victim)));
+        }
+        if let Some(round) = self.next_round.take_if(|_| now < FAULTY_TIME && self.operator.is_idle()) {
+            self.begin(round);
         }
         for node in self.world.nodes() {
             self.world.deliver();
@@ -87,42 +104,77 @@ impl Nemesis {
     fn start(&mut self, node: usize) {
         self.world.note(format_args!("{} starts", name_of(node)));
         let slot = &mut self.slots[node];
-        slot.driver = Some(Driver::start(&self.world, node, slot.files.as_ref(), self.injected_fault));
+        slot.is_unmounted = self.world.machine(node).conditions.is_unmounted;
+        let files = if slot.is_unmounted { None } else { slot.files.as_ref() };
+        slot.driver = Some(Driver::start(&self.world, node, files, self.injected_fault));
+    }
+
+    fn cut_power(&mut self, node: usize, downtime: Duration) {
+        self.hit(node, Fault::Crash(CrashMode::PowerLoss, CrashPoint::Now), downtime);
+        self.bury(node);
+    }
+
+    /// Restarts a node on an old copy of its disk. If it exits there, it stays down.
+    pub(crate) fn roll_back(&mut self, node: usize, copy: Files, downtime: Duration) {
+        self.cut_power(node, downtime);
+        self.world.note(format_args!("FAULT [{node}] gets an old copy of its disk"));
+        self.world.count("faults");
+        self.world.machine(node).has_old_copy = true;
+        let slot = &mut self.slots[node];
+        slot.files = Some(copy);
+        slot.downtime = FAULTY_TIME;
     }
 
     fn bury(&mut self, node: usize) {
         let slot = &mut self.slots[node];
-        slot.restart_at = self.world.now() + slot.downtime;
+        let now = self.world.now();
+        slot.restart_at =
+            if now < FAULTY_TIME { FAULTY_TIME.min(now + slot.downtime) } else { now + slot.downtime };
         if let Some(driver) = slot.driver.take() {
             self.world.note(format_args!("{} has crashed", name_of(node)));
             self.world.count("crashes");
-            slot.files = Some(driver.end());
+            let files = driver.end();
+            if !slot.is_unmounted {
+                slot.files = Some(files);
+            }
         }
     }
 
-    fn begin(&mut self, number: usize, Incident { victim, fault, lasts, .. }: Incident) {
+    /// Returns the first victim; `None` if the incident cannot happen now.
+    fn begin(&mut self, incident: Incident) -> Option<usize> {
+        let Incident { victim, fault, lasts, .. } = incident;
         let leader = *self.world.leader.lock();
-        let victims: Vec<usize> = match victim {
+        let mut victims: Vec<usize> = match victim {
             Victim::Node(node) => vec![node],
             Victim::Leader => leader.into_iter().collect(),
             Victim::Followers => self.world.nodes().filter(|node| Some(*node) != leader).collect(),
             Victim::All => self.world.nodes().collect(),
             Victim::SameAs(earlier) => self.victims.get(&earlier).copied().into_iter().collect(),
         };
-        let Some(first) = victims.first() else { return };
-        if matches!(fault, Fault::LostDisk | Fault::Leaves) && !self.operator.begin_change(*first) {
-            return;
+        let first = *victims.first()?;
+        match fault {
+            Fault::LostDisks { .. } | Fault::Leaves if !self.operator.is_idle() => return None,
+            Fault::Leaves => self.operator.keep_out(first, FAULTY_TIME.min(self.world.now() + lasts)),
+            Fault::LostDisks { at_once, rounds } => {
+                let after = |places: usize| (first + places) % self.world.shape.nodes;
+                victims = (0..at_once).map(after).collect();
+                self.operator.await_ready(victims.clone());
+                let fault = Fault::LostDisks { at_once, rounds: rounds - 1 };
+                let next = Incident { victim: Victim::Node(after(at_once)), fault, ..incident };
+                self.next_round = (rounds > 1).then_some(next);
+            }
+            _ => {}
         }
-        self.victims.insert(number, *first);
         self.world.note(format_args!("FAULT {victims:?} {fault:?} for {lasts:?}"));
         self.world.count(if fault == Fault::Load { "bursts of load" } else { "faults" });
         for node in victims {
             self.hit(node, fault, lasts);
         }
         self.apply_active();
+        Some(first)
     }
 
-    fn hit(&mut self, node: usize, fault: Fault, lasts: Duration) {
+    pub(crate) fn hit(&mut self, node: usize, fault: Fault, lasts: Duration) {
         let slot = &mut self.slots[node];
         match fault {
             Fault::Crash(mode, point) => {
@@ -131,16 +183,18 @@ impl Nemesis {
                     driver.process.disk.crash_at(mode, point);
                 }
             }
-            Fault::LostDisk => {
-                self.hit(node, Fault::Crash(CrashMode::PowerLoss, CrashPoint::Now), lasts);
-                self.bury(node);
+            Fault::LostDisks { .. } => {
+                self.cut_power(node, lasts);
                 self.slots[node].files = None;
             }
-            Fault::Leaves => self.operator.keep_out_until(FAULTY_TIME.min(self.world.now() + lasts)),
+            Fault::Leaves => {}
             Fault::TakesOver => self.request(node, async |node| node.request_leadership().await.is_ok()),
             Fault::Load => clients::add_load(&self.world, node, lasts),
             Fault::Snapshot => self.request(node, async |node| node.snapshot().await.is_ok()),
             _ => self.active.push((node, fault, FAULTY_TIME.min(self.world.now() + lasts))),
+        }
+        if fault == Fault::FullDisk {
+            clients::use_up_space(&self.world, node);
         }
     }
 
@@ -179,6 +233,9 @@ impl Nemesis {
             match fault {
                 Fault::Frozen => own.is_frozen = true,
                 Fault::HungDisk => own.is_disk_hung = true,
+                Fault::FullDisk => own.is_disk_full = true,
+                Fault::Unmounted => own.is_unmounted = true,
+                Fault::SlowApply(time) => own.apply_time_max = Some(time),
                 Fault::SlowDisk(time) => own.sync_time = own.sync_time.max(time),
                 Fault::WrongClock(offset_ms) => own.clock_offset_ms = offset_ms,
                 _ => own.has_bad_network = true,

@@ -21,6 +21,8 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) shape: Shape,
     pub(crate) incidents: Vec<Incident>,
+    /// Whether nodes start on old copies of their disks, after the clients have been judged.
+    pub(crate) ends_with_old_copies: bool,
 }
 
 /// The settings that differ between runs. All timeouts are the shipped ones.
@@ -32,6 +34,10 @@ pub(crate) struct Shape {
     /// How long a message between any two nodes is on its way.
     pub(crate) distance: Duration,
     pub(crate) sync_time: Duration,
+    /// Every fourth half of the application of an entry takes up to this long.
+    pub(crate) apply_time_max: Duration,
+    /// The log allocates space ahead only with a reserve, which makes its files larger and the run slower.
+    pub(crate) reserve_bytes: u64,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_log_bytes: u64,
     /// Whether the clocks of a minority, the nodes below `nodes / 2`, may jump.
@@ -74,11 +80,21 @@ pub(crate) enum Fault {
     Frozen,
     SlowDisk(Duration),
     HungDisk,
+    /// Its log gets no more space. Its reserves last for votes, snapshots and the entries of a leader.
+    FullDisk,
+    /// Replaces [`Shape::apply_time_max`].
+    SlowApply(Duration),
     /// Its wall clock is so many milliseconds ahead.
     WrongClock(i64),
     Crash(CrashMode, CrashPoint),
-    /// It crashes, and returns with an empty disk.
-    LostDisk,
+    /// It crashes, and returns with an empty disk. So do the nodes after it, `at_once` in each round. A round begins
+    /// as soon as all nodes say that they are ready.
+    LostDisks {
+        at_once: usize,
+        rounds: usize,
+    },
+    /// It restarts without its volume, and so on an empty directory. It restarts with its data at the end.
+    Unmounted,
     /// The operator removes it, and adds it again.
     Leaves,
     /// The operator makes it the leader.
@@ -99,7 +115,8 @@ pub(crate) enum CrashPoint {
     },
 }
 
-const KINDS: usize = 20;
+const KINDS: usize = 23;
+const FULL_DISK_KIND: usize = 20;
 
 /// A burst of load lasts until a leader without a quorum has stepped down.
 const LOAD_TIME: Duration = millis(1_500);
@@ -107,19 +124,21 @@ const LOAD_TIME: Duration = millis(1_500);
 impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
+        // A run with few kinds of faults repeats them, and reaches states that a mix of all would hide.
+        let mut kinds: Vec<_> = (0..KINDS).collect();
+        rng.shuffle(&mut kinds);
+        kinds.truncate(rng.usize(2..=KINDS));
         let shape = Shape {
             nodes: pick(rng, [3, 3, 5]),
             step: millis(pick(rng, [2, 10, 10, 10, 20])),
             distance: millis(pick(rng, [0, 0, 10, 80])),
             sync_time: millis(pick(rng, [0, 0, 1, 10])),
+            apply_time_max: millis(pick(rng, [0, 5, 50])),
+            reserve_bytes: if kinds.contains(&FULL_DISK_KIND) { 4 << 10 } else { 0 },
             segment_bytes: pick(rng, [4 << 10, 32 << 10]),
             snapshot_log_bytes: pick(rng, [2 << 10, 2 << 10, 16 << 10, 256 << 10]),
             has_bad_clocks: rng.u8(..4) == 0,
         };
-        // A run with few kinds of faults repeats them, and reaches states that a mix of all would hide.
-        let mut kinds: Vec<_> = (0..KINDS).collect();
-        rng.shuffle(&mut kinds);
-        kinds.truncate(rng.usize(2..=KINDS));
         let pause_max_ms = pick(rng, [4_000, 10_000, 25_000]);
         let mut incidents = Vec::new();
         let mut at = millis(rng.u64(..5_000));
@@ -140,7 +159,7 @@ impl Plan {
             }
             at += millis(rng.u64(..pause_max_ms));
         }
-        Self { seed, shape, incidents }
+        Self { seed, shape, incidents, ends_with_old_copies: rng.u8(..3) == 0 }
     }
 }
 
@@ -179,10 +198,13 @@ fn draw_fault(rng: &mut Rng, kind: usize, shape: Shape) -> (Victim, Fault) {
             let mode = pick(rng, [CrashMode::PowerLoss, CrashMode::PartialPowerLoss]);
             (Victim::All, Fault::Crash(mode, CrashPoint::Now))
         }
-        14 => (one, Fault::LostDisk),
+        14 => (one, Fault::LostDisks { at_once: rng.usize(1..=shape.nodes / 2), rounds: rng.usize(1..=3) }),
         15 => (one, Fault::Leaves),
         16 => (any, Fault::TakesOver),
-        _ => (Victim::All, Fault::Snapshot),
+        19 => (Victim::All, Fault::Snapshot),
+        FULL_DISK_KIND => (pick(rng, [any, Victim::Leader, Victim::Leader, Victim::All]), Fault::FullDisk),
+        21 => (one, Fault::SlowApply(millis(pick(rng, [100, 500, 2_000])))),
+        _ => (Victim::All, Fault::Unmounted),
     }
 }
 

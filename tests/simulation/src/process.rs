@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ const ACKNOWLEDGE_TIMEOUT: Duration = seconds(5);
 
 /// How often a sync looks whether its disk has recovered.
 const DISK_POLL_INTERVAL: Duration = millis(100);
+
+pub(crate) const FOUNDING_FILE: &str = "new-cluster";
 
 const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 
@@ -88,14 +91,15 @@ impl Process {
             wal: wal::Config {
                 segment_size_bytes: shape.segment_bytes,
                 tail_bytes_max: 8 << 10,
-                // The first needs a thread. The second is for full disks, which real processes test.
+                // It needs a thread.
                 prezero: false,
-                reserve_bytes: 0,
+                reserve_bytes: shape.reserve_bytes,
                 ..wal::Config::default()
             },
             snapshot_log_bytes: Some(shape.snapshot_log_bytes),
             cluster: Some(ClusterConfig {
                 joins: false,
+                founding_file: Some(dir.join("data").join(FOUNDING_FILE)),
                 name: name_of(self.node),
                 address: self.node.to_string(),
                 admin_address: None,
@@ -143,7 +147,7 @@ impl simulated::Machine for Process {
     }
 
     fn syncs(&self) -> u64 {
-        self.disk.syncs.load(std::sync::atomic::Ordering::Relaxed)
+        self.disk.syncs.load(Ordering::Relaxed)
     }
 
     fn wait_for_syncs(&self, count: u64) -> BoxFuture<'_, ()> {
@@ -159,6 +163,21 @@ impl simulated::Machine for Process {
                 }
             }
         })
+    }
+
+    fn apply_time(&self) -> Duration {
+        let slow = self.world.machine(self.node).conditions.apply_time_max;
+        let most_ms = whole_millis(slow.unwrap_or(self.world.shape.apply_time_max));
+        let is_costly = self.world.rng().u8(..4) == 0;
+        if is_costly { self.world.random_time(0..most_ms + 1) } else { Duration::ZERO }
+    }
+
+    fn exit(&self) {
+        if self.world.machine(self.node).has_old_copy {
+            self.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
+        } else if self.is_alive() {
+            self.world.fail(format_args!("{} has refused its data", name_of(self.node)));
+        }
     }
 
     fn abort(&self) {
@@ -221,6 +240,7 @@ impl Driver {
     pub(crate) fn take_turn(&self) {
         let Process { world, node, started, .. } = &*self.process;
         let now = started.1 + (world.now() - started.0);
+        self.process.disk.is_full.store(world.machine(*node).conditions.is_disk_full, Ordering::Relaxed);
         let turn = async {
             let missed = now.saturating_duration_since(Instant::now());
             if !missed.is_zero() {

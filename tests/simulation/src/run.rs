@@ -10,6 +10,7 @@ use crate::clients::Clients;
 use crate::journal::Journal;
 use crate::judge::Judge;
 use crate::nemesis::Nemesis;
+use crate::old_copies;
 use crate::plan::{FAULTY_TIME, Plan};
 use crate::world::{World, seconds};
 
@@ -32,7 +33,7 @@ impl Run {
         let clients = Clients::start(&world);
         let mut nemesis = Nemesis::new(&world, &plan, clients.operator.clone(), injected_fault);
         let mut judge = Judge::new(&world);
-        while world.journal.lock().finding.is_none() {
+        while !world.has_finding() {
             nemesis.step();
             clients.take_turn();
             world.advance();
@@ -51,6 +52,9 @@ impl Run {
                 }
                 Some(_) => {}
             }
+        }
+        if plan.ends_with_old_copies && !world.has_finding() {
+            old_copies::restore(&world, &mut nemesis);
         }
         let journal = std::mem::take(&mut *world.journal.lock());
         Self { plan, journal, simulated: world.now() }
@@ -74,6 +78,7 @@ pub(crate) struct Summary {
     pub(crate) runs: u64,
     pub(crate) simulated: Duration,
     counts: BTreeMap<&'static str, u64>,
+    pub(crate) findings: u64,
 }
 
 impl Summary {
@@ -86,6 +91,7 @@ impl Summary {
 
     pub(crate) fn add(&mut self, run: &Run) {
         self.runs += 1;
+        self.findings += u64::from(run.journal.finding.is_some());
         self.simulated += run.simulated;
         for (what, count) in &run.journal.counts {
             *self.counts.entry(what).or_default() += count;
@@ -95,7 +101,8 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} runs, {:.2} simulated hours", self.runs, self.simulated.as_secs_f64() / 3_600.0)?;
+        let hours = self.simulated.as_secs_f64() / 3_600.0;
+        write!(f, "{} runs, {hours:.2} simulated hours, {} findings", self.runs, self.findings)?;
         self.counts.iter().try_for_each(|(what, count)| write!(f, "\n{count:10} {what}"))
     }
 }

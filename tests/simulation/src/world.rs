@@ -49,6 +49,8 @@ pub(crate) struct Machine {
     pub(crate) process: Option<Arc<Process>>,
     /// Without a process, a machine that has power refuses connections. One without is silent.
     pub(crate) has_lost_power: bool,
+    /// Whether its disk is an old copy, on which the node may exit.
+    pub(crate) has_old_copy: bool,
     pub(crate) conditions: Conditions,
 }
 
@@ -56,6 +58,10 @@ pub(crate) struct Machine {
 pub(crate) struct Conditions {
     pub(crate) is_frozen: bool,
     pub(crate) is_disk_hung: bool,
+    pub(crate) is_disk_full: bool,
+    pub(crate) is_unmounted: bool,
+    /// Replaces that of the shape.
+    pub(crate) apply_time_max: Option<Duration>,
     /// In addition to that of the shape.
     pub(crate) sync_time: Duration,
     pub(crate) clock_offset_ms: i64,
@@ -126,6 +132,10 @@ impl World {
     /// Counts an event for the summary.
     pub(crate) fn count(&self, what: &'static str) {
         self.journal.lock().count(self.now(), what);
+    }
+
+    pub(crate) fn has_finding(&self) -> bool {
+        self.journal.lock().finding.is_some()
     }
 
     /// A promise is broken. The run ends after this step.

@@ -53,7 +53,7 @@ fn output(command: &mut Command) -> (Option<i32>, String) {
     (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
 
-fn ctl(server: &Server, arguments: &[&str]) -> (Option<i32>, String) {
+pub(crate) fn ctl(server: &Server, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = CTL.command().unwrap();
     command.args(arguments).args(["--endpoint", &server.admin_address().unwrap().to_string()]);
     output(command.env("VAYLIX_USER", "vaylix").env("VAYLIX_PASSWORD", "vaylix"))
@@ -354,4 +354,32 @@ fn a_node_that_never_had_the_mount_begins_no_second_archive() {
     let (status, said) = ctl(server(&cluster, 2), &["archive", "flush"]);
     assert!(status != Some(0) && said.contains("mount the directory again"), "{said}");
     assert_eq!(fs::read_dir(bare.root.path().join("archive")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_node_that_is_restored_from_a_disk_names_the_later_writes_of_the_archive() {
+    for is_older in [true, false] {
+        let place = Place::new();
+        let mut old = Server::start(&place.flags()).unwrap();
+        let sequences = ["old", "new"].map(|value| {
+            let mut client = Connection::login(old.address()).unwrap();
+            client.call(&set_command("limit", value)).unwrap().unwrap();
+            client.entries(&vaylix_proto::Command::Info).unwrap()["storage.last_applied_sequence"].clone()
+        });
+        succeed(&old, &["archive", "flush"]);
+        old.kill().unwrap();
+        let target = place.root.path().join("restored");
+        let mut restore = SERVER.command().unwrap();
+        restore.args(["pitr", "restore", "--to-sequence", &sequences[usize::from(!is_older)]]);
+        let (status, said) =
+            output(restore.arg("--source-dir").arg(old.data_dir()).arg("--target-dir").arg(&target));
+        assert_eq!(status, Some(0), "{said}");
+
+        let new = Server::start_in(&target, &place.flags()).unwrap();
+        succeed(&new, &["archive", "flush"]);
+        let said = succeed(&new, &["archive", "status"]);
+        assert_eq!(said.contains("later writes"), is_older, "{said}");
+        let (status, said) = place.tool(&["verify"]);
+        assert_eq!(status, Some(0), "the new cluster follows the old one, so no id is needed: {said}");
+    }
 }

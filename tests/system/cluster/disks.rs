@@ -108,7 +108,7 @@ fn a_node_with_the_data_of_a_single_server_does_not_start_in_a_cluster() {
     cluster.set("k", b"w");
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
     assert!(copied.success());
 }
@@ -137,13 +137,47 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_rejoins_when_wiped() {
     };
     assert!(log_line.contains("SRV-030") && log_line.contains("an old copy"), "{log_line}");
     if let Some(mut server) = cluster.nodes[back].server.take() {
-        assert!(!server.wait().unwrap().success());
+        assert_eq!(server.wait().unwrap().code(), Some(3));
     }
     cluster.set("k", b"x");
 
     cluster.nodes[back].wipe();
     cluster.nodes[back].start();
     cluster.nodes[back].expect("k", b"x");
+}
+
+#[test]
+fn a_node_exits_if_the_others_have_gone_on_from_older_copies() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.set("k", b"shared");
+    cluster.expect_everywhere("k", b"shared");
+    let (newest, older) = cluster.roles();
+    let copies = TempDir::new().unwrap();
+    for &node in &older {
+        cluster.nodes[node].signal("STOP");
+        copy(cluster.nodes[node].dir(), &copies.path().join(node.to_string()));
+        cluster.nodes[node].signal("CONT");
+    }
+    (0..5).for_each(|_| cluster.set("k", b"discarded"));
+    cluster.nodes[newest].expect("k", b"discarded");
+    cluster.nodes[newest].call(&Command::Save).unwrap();
+    (0..3).for_each(|node| cluster.kill(node));
+    for &node in &older {
+        cluster.nodes[node].wipe();
+        copy(&copies.path().join(node.to_string()), cluster.nodes[node].dir());
+        cluster.nodes[node].start();
+    }
+    (0..10).for_each(|_| cluster.set("k", b"new"));
+
+    let reason = "has applied writes that its leader lacks";
+    match cluster.nodes[newest].try_start() {
+        Ok(()) => {
+            let mut server = cluster.nodes[newest].server.take().unwrap();
+            server.wait_for_log(reason).unwrap();
+            assert_eq!(server.wait().unwrap().code(), Some(3));
+        }
+        Err(refusal) => assert!(refusal.to_string().contains(reason), "{refusal}"),
+    }
 }
 
 /// It has to store its vote first, which waits for the disk.

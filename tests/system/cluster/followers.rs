@@ -217,3 +217,41 @@ fn backups_of_all_nodes_at_one_entry_are_equal() {
     assert!(again.iter().all(|backup| backup["entries"] == again[0]["entries"]), "{again:#?}");
     assert!(again[0]["source_sequence"].as_u64() > backups[0]["source_sequence"].as_u64());
 }
+
+#[test]
+fn a_follower_that_gets_a_snapshot_holds_one_state_at_a_time() {
+    const STATE_BYTES: usize = 96 << 20;
+    const VALUE_BYTES: usize = 48 << 10;
+    let flags =
+        ["--wal-retain-segments", "0", "--pitr-retain-seconds", "0", "--wal-segment-size-bytes", "1048576"];
+    let mut cluster = Cluster::start(3, &flags);
+    let (leader, followers) = cluster.roles();
+    let away = followers[0];
+    let mut client = cluster.nodes[leader].login();
+    let mut write = |count: usize| {
+        for number in 0..count {
+            let write = set_command(&format!("k{number}"), vec![b'x'; VALUE_BYTES]);
+            until("a write", || client.call(&write).unwrap().ok());
+        }
+    };
+    write(STATE_BYTES / VALUE_BYTES);
+    cluster.set("last", b"before");
+    cluster.nodes[away].expect("last", b"before");
+    cluster.nodes[away].stop();
+    write(50);
+    cluster.set("last", b"after");
+    cluster.call_leader(&Command::Save);
+
+    cluster.nodes[away].start();
+    let server = cluster.server(away).unwrap();
+    let started_bytes = server.resident_bytes().unwrap();
+    // No login yet: hashing a password takes memory too.
+    until("it is ready", || {
+        let probe = vaylix_testkit::http::get(server.admin_address()?, "/readyz").ok()?;
+        (probe.status == 200).then_some(())
+    });
+    let grown_bytes = server.peak_resident_bytes().unwrap() - started_bytes;
+    assert!(grown_bytes < STATE_BYTES as u64 / 2, "it has grown by {grown_bytes} bytes from {started_bytes}");
+    assert!(cluster.log(away).iter().any(|line| line.contains("installing a snapshot")));
+    cluster.nodes[away].expect("last", b"after");
+}

@@ -15,6 +15,7 @@ mod forming;
 mod forwarding;
 mod membership;
 mod programming;
+mod readiness;
 mod setup;
 mod support;
 mod time;

@@ -69,6 +69,35 @@ fn founders_without_disks_form_no_empty_cluster_beside_a_node_that_has_joined() 
 }
 
 #[test]
+fn an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one_goes_on() {
+    let mut cluster = Cluster::start(2, &FAST_ELECTIONS);
+    let joined = cluster.add_unlisted("n3");
+    cluster.nodes[joined].start();
+    cluster.call_leader(&join("n3", cluster.nodes[joined].address));
+    cluster.set("k", b"v");
+    cluster.nodes[joined].expect("k", b"v");
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..2).for_each(|founder| cluster.nodes[founder].wipe());
+    (0..2).for_each(|founder| cluster.nodes[founder].start());
+    let leader = cluster.leader();
+    cluster.nodes[joined].start();
+    let mut server = cluster.nodes[leader].server.take().unwrap();
+    server.wait_for_log("n3 is left of an earlier cluster").unwrap();
+    assert_eq!(server.wait().unwrap().code(), Some(3));
+
+    cluster.kill(joined);
+    cluster.nodes[1 - leader].server = None;
+    (0..2).for_each(|founder| cluster.nodes[founder].start());
+    cluster.set("k", b"w");
+    (0..2).for_each(|founder| cluster.nodes[founder].expect("k", b"w"));
+    cluster.nodes[joined].start();
+    for founder in 0..2 {
+        cluster.server(founder).unwrap().wait_for_log("foreign data directory").unwrap();
+    }
+    cluster.set("k", b"x");
+}
+
+#[test]
 fn a_sole_member_calls_its_seeds_so_that_they_form_no_empty_cluster() {
     let mut cluster = Cluster::start(2, &[]);
     let joined = cluster.add_unlisted("n3");

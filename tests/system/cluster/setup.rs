@@ -146,6 +146,25 @@ fn write_with(url: &str) -> Result<(), String> {
 }
 
 #[test]
+fn emptied_hosts_found_no_second_cluster_until_the_operator_says_so() {
+    let (_permit, mut hosts) = found_cluster();
+    until("the founding file is used up", || (!hosts[0].file("data/new-cluster").exists()).then_some(()));
+    for host in &mut hosts {
+        host.server = None;
+        fs::remove_dir_all(host.file("data")).unwrap();
+    }
+    // A tool for configuration repeats its steps.
+    let addresses = hosts.each_ref().map(|host| host.address.to_string());
+    hosts[0].set_up(&["init", &addresses[0], &addresses[1], &addresses[2]], "").unwrap();
+    hosts[1].join(&hosts[0], &[]);
+    hosts.iter_mut().for_each(Host::start);
+    hosts.iter_mut().for_each(|host| host.await_log("none has a founding file"));
+
+    fs::write(hosts[2].file("data/new-cluster"), "").unwrap();
+    hosts[0].await_voters(3);
+}
+
+#[test]
 fn clients_need_nothing_but_a_printed_url_or_an_exported_context() {
     let (_permit, hosts) = found_cluster();
     for host in &hosts {

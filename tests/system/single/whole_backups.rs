@@ -602,3 +602,31 @@ fn a_restore_brings_the_audit_of_a_prefix_back_and_refuses_names_that_no_command
         restore(&edited).failed(1, "backup verification failed: the user");
     }
 }
+
+/// Such revisions come from a restore under release 0.12. A fencing token is a revision.
+#[test]
+fn revisions_of_16_digits_go_on_through_each_kind_of_restore() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("night.json");
+    let saved_revision = |server: &Server| {
+        run(&admin_address(server), &format!("backup save {} --yes", file.display())).ok();
+        serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap()["source_revision"]
+            .as_u64()
+            .unwrap()
+    };
+    let restore = |server: &Server, revision: u64| {
+        let document = json!({
+            "version": 2, "created_at_ms": 1, "source_engine_version": 3, "source_sequence": 1,
+            "source_revision": revision, "entries": [],
+        });
+        let restore = Command::Restore(vaylix_proto::Dump::Inline(document.to_string().into()));
+        Connection::login(server.address()).unwrap().call(&restore).unwrap()
+    };
+    let [first, second] = [(); 2].map(|()| Server::start(&[]).unwrap());
+    assert!(restore(&first, u64::MAX).unwrap_err().message.contains("source_revision"));
+    restore(&first, 1_000_000_000_000_000).unwrap();
+    let revision = saved_revision(&first);
+    assert!(revision > 1_000_000_000_000_000);
+    run(&admin_address(&second), &format!("backup restore --file {} --yes", file.display())).ok();
+    assert!(saved_revision(&second) > revision + 1, "the first server may have gone on after its backup");
+}

@@ -7,11 +7,12 @@
 //!   that member and has lost its disk: it asks the leader to add it under its new id. Otherwise it asks to be added if
 //!   it [joins](crate::ClusterConfig::joins), or waits until an operator adds it with `CLUSTER JOIN`.
 //!
-//! Nodes that have joined a cluster are not among the seeds of its founders. If all founders lose their disks, only
-//! the call of such a *survivor* tells them that the data still exists. They then form no cluster until they restart.
-//! So the first seed gives that call time to arrive before it initializes the cluster.
+//! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that have joined later are no
+//! seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and founding uses it up. Settings
+//! without one have a weaker guard: the call of a *survivor*, a member of the earlier cluster that is no seed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -22,16 +23,14 @@ use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
 use crate::config::Seed;
 use crate::error::StartError;
+use crate::fatal::refuse_data;
 use crate::host;
-use crate::identity::ClusterId;
+use crate::identity::{ClusterId, NodeId};
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
 /// How often the seeds are asked.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the first of several seeds waits for the call of a survivor. It covers a [`DISCOVERY_INTERVAL`], a
-/// [`CONNECT_PAUSE_MAX`] and a handshake.
-const SURVIVOR_WAIT: Duration = Duration::from_secs(1);
 /// The pause after a failure to form the cluster: the next attempt may restore a whole state again.
 const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether the membership has its current name and address.
@@ -43,9 +42,8 @@ const LOG_EVERY_ROUNDS: u32 = 150;
 pub(super) async fn run(cluster: Cluster) {
     let mut rounds = 0_u32;
     let mut logged = None;
-    let begun = Instant::now();
     while !cluster.is_initialized() {
-        if let Err(obstacle) = discover(&cluster, begun).await
+        if let Err(obstacle) = discover(&cluster).await
             && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
         {
             tracing::info!("not part of a cluster yet: {obstacle}");
@@ -54,6 +52,7 @@ pub(super) async fn run(cluster: Cluster) {
         rounds = rounds.wrapping_add(1);
         sleep(DISCOVERY_INTERVAL).await;
     }
+    delete_founding_file(&cluster).await;
     loop {
         check_removed(&cluster).await;
         if let Err(obstacle) = reconcile_membership(&cluster).await {
@@ -76,6 +75,32 @@ async fn call_founders(cluster: &Cluster, until: Instant) {
         // An unreachable seed must not delay the next call to the others.
         let _calls = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
         sleep(DISCOVERY_INTERVAL).await;
+    }
+}
+
+/// Whether the founding file of this node exists. The other seeds get this answer too.
+async fn look_for_founding_file(cluster: &Cluster) -> Result<bool, ClusterError> {
+    let Some(file) = cluster.0.config.founding_file.clone() else { return Ok(false) };
+    let exists = host::blocking(move || file.is_file()).await.map_err(ClusterError::failed)?;
+    cluster.0.has_founding_file.store(exists, Ordering::Release);
+    Ok(exists)
+}
+
+async fn delete_founding_file(cluster: &Cluster) {
+    let Some(file) = cluster.0.config.founding_file.clone() else { return };
+    // A read-only file system refuses even the deletion of a file that it does not have.
+    let delete = move || {
+        if file.is_file()
+            && let Err(error) = std::fs::remove_file(&file)
+        {
+            tracing::warn!(
+                file = %file.display(), %error,
+                "the cluster exists: delete the founding file, or emptied nodes would found a second cluster"
+            );
+        }
+    };
+    if let Err(error) = host::blocking(delete).await {
+        tracing::debug!(%error, "the next start deletes the founding file");
     }
 }
 
@@ -103,11 +128,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notes a caller that belongs to a cluster and is no seed, while this node is empty.
-    pub(super) fn note_survivor(&self, caller: &NodeIdentity) {
+    /// Looks whether a caller is a survivor. An empty node then founds no cluster until it restarts. A node whose cluster
+    /// has never had a key exits, if the caller has a member at this address: the founders have only been quicker.
+    pub(super) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
         let is_seed = self.0.config.seeds.iter().any(|seed| seed.name == caller.name);
-        if caller.cluster().is_some() && !is_seed && !self.is_initialized() {
+        if is_seed || caller.cluster().is_none_or(|other| other == self.0.log_store.identity().cluster) {
+            return;
+        }
+        if !self.is_initialized() {
             self.0.survivor.get_or_init(|| caller.name.clone());
+        } else if wanted.is_some()
+            && self.0.leadership_state.is_caught_up()
+            && self.0.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
+        {
+            refuse_data(&format!(
+                "SRV-030 this cluster is empty. {}",
+                ClusterError::Survivor(caller.name.clone())
+            ));
         }
     }
 
@@ -223,8 +260,9 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     rejoin(cluster, &present).await
 }
 
-/// One round of the discovery that has `begun` at that time. Fails with the reason why this node has no cluster yet.
-async fn discover(cluster: &Cluster, begun: Instant) -> Result<(), ClusterError> {
+/// One round of the discovery. Fails with the reason why this node has no cluster yet.
+async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
+    let has_founding_file = look_for_founding_file(cluster).await?;
     let seeds = &cluster.0.config.seeds;
     let mut responses = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
     let mut present = Vec::new();
@@ -266,6 +304,13 @@ async fn discover(cluster: &Cluster, begun: Instant) -> Result<(), ClusterError>
         let Member { name, addr: address, .. } = cluster.as_member();
         return Err(ClusterError::NoSeeds { name, address });
     }
+    let is_wanted = has_founding_file
+        || cluster.restores()
+        || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
+        || has_fault!(cluster.0.leadership_state, FoundingFileIgnored);
+    if !is_wanted && let Some(file) = &cluster.0.config.founding_file {
+        return Err(ClusterError::NoFoundingFile(file.display().to_string()));
+    }
     let first = seeds.iter().map(|seed| &seed.name).min();
     if first != Some(&cluster.0.config.name) {
         return Err(ClusterError::NotFirstSeed);
@@ -277,9 +322,6 @@ async fn discover(cluster: &Cluster, begun: Instant) -> Result<(), ClusterError>
         present.iter().find(|(_, info)| info.restores_chosen && !cluster.restores_chosen())
     {
         return Err(ClusterError::OnlyOtherChooses(seed.name.clone()));
-    }
-    if seeds.len() > 1 && begun.elapsed() < SURVIVOR_WAIT {
-        return Err(ClusterError::AwaitingSurvivor);
     }
     initialize_cluster(cluster, &present).await
 }

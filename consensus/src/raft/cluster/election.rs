@@ -6,7 +6,7 @@
 //! that split the vote do not do so again. It is cut short when the process of the leader has ended (`leader_loss`).
 //!
 //! A drained node becomes a candidate too if there has been no leader for long: it may be the only one with all
-//! committed entries, and then the others can elect no other node. It transfers its leadership as soon as another node
+//! committed entries, and then the others can elect no other node. It [hands over](super::handover) as soon as another node
 //! can take it. A node with a diverged state does the same after a still longer time: its log is correct, and the
 //! others receive the end of it before this node steps down again.
 
@@ -36,7 +36,6 @@ pub(super) async fn run(cluster: Cluster) {
     let mut last_attempt = Instant::now();
     // When this node was last leader, or started.
     let mut last_led = last_attempt;
-    let mut is_stopgap = false;
     let mut lacked_entries = false;
     loop {
         let election_timeout = random_election_timeout(inner.timing);
@@ -62,21 +61,14 @@ pub(super) async fn run(cluster: Cluster) {
         match state {
             ServerState::Leader if leads => {
                 last_led = last_attempt;
-                if is_stopgap
-                    && cluster.is_drained()
-                    && let Err(obstacle) = cluster.transfer_leadership().await
-                {
-                    tracing::debug!("drained node is still leader: {obstacle}");
-                }
                 continue;
             }
             ServerState::Shutdown => return,
             _ if !is_voter || inner.log_store.dir().is_gone() => continue,
             ServerState::Leader | ServerState::Follower | ServerState::Candidate | ServerState::Learner => {}
         }
-        is_stopgap = cluster.is_drained();
         let without_leader = cluster.contact().last().max(last_led).elapsed();
-        let candidate_after = match (cluster.is_quarantined(), is_stopgap) {
+        let candidate_after = match (cluster.is_quarantined(), cluster.is_drained()) {
             (true, _) => DIVERGED_CANDIDATE_AFTER,
             (false, true) => DRAINED_CANDIDATE_AFTER,
             (false, false) => 0,

@@ -96,8 +96,12 @@ pub(crate) enum ClusterError {
     NoSeeds { name: String, address: String },
     #[error("waiting for the first node of --cluster-peers to bootstrap the cluster")]
     NotFirstSeed,
-    #[error("all nodes are empty; waiting a second for the call of a node that has data")]
-    AwaitingSurvivor,
+    #[error(
+        "all nodes of --cluster-peers are empty, and none has a founding file. Mount their volumes and restart them, \
+         recover from a node that has data, or rebuild with --restore-from. To found a new, empty cluster, create the \
+         file {0}"
+    )]
+    NoFoundingFile(String),
     #[error(
         "{0} is left of an earlier cluster of these nodes, and has its data: restore from {0} as after the loss of a \
          majority, and add this node. To form an empty cluster instead, stop {0} and restart the other nodes"

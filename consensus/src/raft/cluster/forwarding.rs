@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use vaylix_proto::{Code, ErrorReply};
 
+use super::super::codec;
 use super::Cluster;
 use super::rpc::NodeInfo;
 use crate::identity::NodeId;
@@ -177,7 +178,8 @@ impl Cluster {
         let cluster = self.clone();
         tokio::spawn(async move {
             // Heartbeats take the commit index from openraft's metrics, which follow the state with a delay.
-            if cluster.wait_until_applied(index).await.is_ok()
+            let mut metrics = cluster.0.raft.metrics();
+            if metrics.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index).await.is_ok()
                 && let Err(error) = cluster.confirm_by_heartbeats().await
             {
                 tracing::debug!(%error, "commit index was not announced");

@@ -1,4 +1,4 @@
-//! Heartbeats and linearizable reads (ReadIndex, Raft thesis §6.4).
+//! Heartbeats, which also confirm the leadership for [linearizable reads](super::read_index).
 //!
 //! One task per peer sends a heartbeat at every interval, and at once when a read waits for confirmation. Reads send
 //! nothing themselves: each [group](super::read_round) takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.
@@ -194,26 +194,16 @@ impl HeartbeatState {
 }
 
 impl Cluster {
-    /// Returns when a majority has confirmed, after the call, that this node leads, and everything committed before the
-    /// call is applied here.
-    pub(crate) async fn confirm_leadership(&self) -> Result<(), ReadError> {
-        let round = || {
-            let cluster = self.clone();
-            async move { cluster.confirm_by_heartbeats().await }
-        };
-        self.0.confirmations.join(round).await
-    }
-
-    /// The same, with a read id of its own.
-    pub(super) async fn confirm_by_heartbeats(&self) -> Result<(), ReadError> {
+    /// Returns the read index, when a majority has confirmed after the call that this node leads. Before the call, no
+    /// node has applied an entry after that index.
+    pub(super) async fn confirm_by_heartbeats(&self) -> Result<u64, ReadError> {
         let inner = &*self.0;
         let Some(leadership) = self.wait_for_leadership().await else { return Err(self.not_leader()) };
-        if inner.leadership_state.are_reads_open() {
-            return Ok(());
-        }
-        #[cfg(any(test, feature = "simulation"))]
-        if inner.leadership_state.injected_fault.is(crate::fault_injection::Fault::ReadsUnconfirmed) {
-            return Ok(());
+        let state = &inner.leadership_state;
+        let index =
+            if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
+        if state.are_reads_open() || has_fault!(state, ReadsUnconfirmed) {
+            return Ok(index);
         }
         let mut confirmed = inner.heartbeats.confirmed.subscribe();
         let mut read_id = 0;
@@ -232,7 +222,7 @@ impl Cluster {
             }
             () = inner.leadership_state.wait_until_lost(leadership) => {}
         }
-        if inner.leadership_state.may_write() == Some(leadership) { Ok(()) } else { Err(self.not_leader()) }
+        if state.may_write() == Some(leadership) { Ok(index) } else { Err(self.not_leader()) }
     }
 
     /// The leadership of this node. A new leader first waits until it has applied an entry of its own term.
@@ -354,6 +344,7 @@ pub(super) async fn run(cluster: Cluster) {
                         return cluster.abandon_leadership(leadership);
                     }
                     if inner.leadership_state.may_write().is_some() {
+                        inner.snapshot_receiver.abandon();
                         // A serving leader has applied everything acknowledged before its term.
                         inner.leadership_state.record_commit_index(inner.leadership_state.applied_index());
                     }
@@ -445,7 +436,8 @@ async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, peer:
                 // only with the first entry of its own term; until then it may have applied no more than its last
                 // snapshot.
                 let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
-                (matched, metrics.last_applied.filter(is_own))
+                let is_faulty = has_fault!(inner.leadership_state, UncommittedAnnounced);
+                (matched, if is_faulty { matched } else { metrics.last_applied }.filter(is_own))
             };
             peer_commit.mark_sent(codec::record_index(committed));
             let request = AppendEntriesRequest::<TypeConfig> {

@@ -13,10 +13,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::super::raft_status::matched;
-use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry};
+use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
 use crate::leadership::LeaderId;
 use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::readiness::Obstacle;
 use crate::transport::PeerCall;
 
 /// A leader that must not serve keeps its leadership for this many maximum election timeouts, so that another node can
@@ -58,7 +59,21 @@ impl Cluster {
 
     /// Transfers leadership to the voter called `name`.
     pub(crate) async fn transfer_leadership_to(&self, name: &str) -> Result<(), ClusterError> {
-        transfer_leadership_to(self, self.member_named(name)?.node).await
+        self.transfer_on_request(self.member_named(name)?.node).await
+    }
+
+    /// Transfers leadership to a voter that the operator has chosen, unless that would hand it back at once.
+    pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
+        if self.reason_not_to_lead().is_none()
+            && !self.is_reported_ready(target)
+            && !self.is_unresponsive(target, self.0.timing.election_min)
+            && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
+            // A new voter learns a moment after the leader that its vote is committed.
+            && reason != Obstacle::NoVote.name()
+        {
+            return Err(ClusterError::TransferRefused { to, reason: format!("it is not ready ({reason})") });
+        }
+        transfer_leadership_to(self, target).await
     }
 
     /// Sets whether this node is drained: a drained node leaves leadership to the others.
@@ -71,8 +86,8 @@ impl Cluster {
         self.0.drained.load(Ordering::Acquire)
     }
 
-    /// The other voters as transfer targets, best first: those that respond now, then those with the longest log.
-    fn transfer_targets(&self) -> Vec<u64> {
+    /// The other voters as transfer targets, best first: those that respond now, are ready, and have the longest log.
+    pub(super) fn transfer_targets(&self) -> Vec<u64> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow();
         let own = self.id();
@@ -80,7 +95,11 @@ impl Cluster {
         let voters = metrics.membership_config.membership().voter_ids().filter(|node| *node != own);
         let mut targets: Vec<_> = voters.collect();
         targets.sort_by_key(|node| {
-            (self.is_unresponsive(*node, response_timeout), std::cmp::Reverse(matched(&metrics, *node)))
+            (
+                self.is_unresponsive(*node, response_timeout),
+                !self.is_reported_ready(*node),
+                std::cmp::Reverse(matched(&metrics, *node)),
+            )
         });
         targets
     }
@@ -132,7 +151,7 @@ impl Cluster {
         }
     }
 
-    fn is_unresponsive(&self, node: u64, response_timeout: Duration) -> bool {
+    pub(super) fn is_unresponsive(&self, node: u64, response_timeout: Duration) -> bool {
         self.0.heartbeats.since_last_ack(node).is_none_or(|elapsed| elapsed > response_timeout)
     }
 }

@@ -4,13 +4,16 @@
 //! |---|---|
 //! | `rpc_handler` | answers RPCs of other nodes |
 //! | `append_queue` | a follower syncs the appends that wait together |
-//! | `heartbeat` | heartbeats, linearizable reads (ReadIndex), and stepping down without a quorum |
+//! | `heartbeat` | heartbeats, which confirm reads; stepping down without a quorum |
+//! | `read_index` | linearizable reads |
 //! | `read_round` | reads that arrive together share their messages |
 //! | `commit_notifier` | notifies followers of the commit index |
 //! | `election` | election timeout and pre-vote |
 //! | `bootstrap` | bootstrap and discovery of the cluster |
 //! | `membership_change` | membership changes |
 //! | `leadership_transfer` | leadership transfer |
+//! | `handover` | a leader that is not ready hands over to a voter that is |
+//! | `old_copy` | a node on an old copy of its data exits |
 //! | `snapshot_transfer` | snapshot transfer |
 //! | `disk_speed` | warns when the disk is nearly too slow for elections |
 //! | `log_space` | a follower takes only the entries that its disk has space for |
@@ -50,9 +53,9 @@
 //!   before it votes. Both sides of every connection compare their cluster ids.
 //! - **A read is confirmed by heartbeats sent after it arrived** (ReadIndex, Raft thesis §6.4). A node that
 //!   acknowledges a heartbeat has not begun to vote in a later term. If a majority acknowledges heartbeats sent after
-//!   the read arrived, no other leader can have been elected before that. So the log of this leader has everything
-//!   acknowledged before the read. All of it is applied, because a leader serves only after it has applied an entry of
-//!   its own term.
+//!   the read arrived, no other leader can have been elected before that. So no node has applied an entry after the
+//!   commit index of this leader, which serves only after it has applied an entry of its own term. The read waits until
+//!   its node has applied that index.
 //! - **Elections do not disturb a working leader** (pre-vote, Raft thesis §9.6). A node without a leader first asks the
 //!   others whether they would vote for it. Nodes that have recently heard from a leader refuse, and no term changes.
 //! - **A node with a diverged state does not serve.** It answers no reads and accepts no writes until its state is
@@ -69,12 +72,15 @@ mod disk_speed;
 mod election;
 mod error;
 mod forwarding;
+mod handover;
 mod heartbeat;
 mod leader_loss;
 mod leadership_transfer;
 mod log_space;
 mod membership_change;
+mod old_copy;
 mod preconnect;
+mod read_index;
 mod read_round;
 mod rpc;
 mod rpc_handler;
@@ -88,7 +94,7 @@ mod upgrade;
 mod vote_round;
 mod voter_contact;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -116,7 +122,7 @@ use super::raft_status::{MemberProgress, RaftStatus};
 use super::{Member, Raft, codec};
 use crate::clock;
 use crate::config::{ClusterConfig, Origin, Timing};
-use crate::error::{LeaderHint, ReadError};
+use crate::error::LeaderHint;
 use crate::fatal::no_panic_in_task;
 use crate::host;
 use crate::identity::NodeId;
@@ -149,6 +155,7 @@ pub(crate) struct Inner {
     leader_disconnected: tokio::sync::Notify,
     disk_speed: DiskSpeed,
     voter_contacts: VoterContacts,
+    voter_reports: handover::VoterReports,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -159,14 +166,13 @@ pub(crate) struct Inner {
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
     queue: Arc<Queue>,
-    /// The highest commit index that any leader has reported since the start. No node without that entry can become
-    /// leader.
-    commit_index: AtomicU64,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     forwarding: forwarding::Forwarding,
     /// See [`NodeInfo::called_by`].
     survivor: OnceLock<String>,
+    /// See [`NodeInfo::has_founding_file`].
+    has_founding_file: AtomicBool,
     /// See [`NodeInfo::archive`].
     archive: OnceLock<String>,
     /// Allows one membership change at a time.
@@ -217,13 +223,14 @@ impl Cluster {
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
             voter_contacts: VoterContacts::default(),
+            voter_reports: handover::VoterReports::default(),
+            has_founding_file: AtomicBool::new(false),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
             confirmations: ReadRounds::default(),
             catch_ups: ReadRounds::default(),
             snapshot_receiver: snapshot_transfer::SnapshotReceiver::default(),
             repair_lock: Arc::default(),
-            commit_index: AtomicU64::new(0),
             drained: AtomicBool::new(false),
             forwarding: forwarding::Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
@@ -240,6 +247,7 @@ impl Cluster {
             spawn("connection task", Box::pin(preconnect::run(cluster.clone()))),
             spawn("catch-up task", Box::pin(cluster.clone().catch_up_after_step_down())),
             spawn("election task", Box::pin(election::run(cluster.clone()))),
+            spawn("handover task", Box::pin(handover::run(cluster.clone()))),
             spawn("leader loss task", Box::pin(leader_loss::run(cluster.clone()))),
             spawn("disk speed task", Box::pin(disk_speed::run(cluster.clone()))),
             spawn("time task", Box::pin(time_sync::run(cluster.clone()))),
@@ -286,6 +294,7 @@ impl Cluster {
             address: listed.member.addr.clone(),
             voter: listed.voter,
             matched_index: listed.matched_index,
+            has_bad_disk: self.has_bad_disk(listed.node),
             since_last_contact: match self.leader() {
                 Some(_) => inner.heartbeats.since_last_ack(listed.node),
                 None => inner.voter_contacts.elapsed(self.contact().last(), listed.node),
@@ -314,47 +323,9 @@ impl Cluster {
         }
     }
 
-    /// Asks the leader for its read index. A state applied up to there has everything acknowledged before the call.
-    async fn read_index(&self) -> Result<u64, ReadError> {
-        let leader = self.leader().filter(|id| *id != self.id());
-        let leader = leader.and_then(|id| self.member(id));
-        let Some(leader) = leader else { return Err(self.not_leader()) };
-        let at = leader.peer();
-        let answer = tokio::select! {
-            biased;
-            answer = self.call(&at, PeerCall::Ask, &rpc::ClusterRequest::ReadIndex, self.quorum_timeout()) => answer,
-            // A frozen leader never answers, and later reads wait for this round.
-            _ = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
-        };
-        match answer {
-            Ok(rpc::ClusterResponse::ReadIndex(index)) => Ok(index),
-            _ => Err(ReadError::Unconfirmed),
-        }
-    }
-
-    /// Returns when everything acknowledged before the call, by any node, is applied here.
-    pub(crate) async fn catch_up_with_leader(&self) -> Result<(), ReadError> {
-        let round = || {
-            let cluster = self.clone();
-            async move { cluster.wait_until_applied(cluster.read_index().await?).await }
-        };
-        self.0.catch_ups.join(round).await
-    }
-
-    /// Returns when the entry with this index is applied here.
-    pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
-        let applied_state = &self.0.applied_state;
-        if applied_state.apply_pause.is_active() && applied_state.applied_record_index() < index {
-            return Err(ReadError::Paused);
-        }
-        let mut metrics = self.0.raft.metrics();
-        let applied = metrics.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index);
-        match tokio::time::timeout(self.quorum_timeout(), applied).await {
-            Ok(Ok(_)) if self.is_quarantined() => Err(ReadError::Quarantined),
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_gone)) => Err(ReadError::Closed),
-            Err(_elapsed) => Err(ReadError::Unconfirmed),
-        }
+    /// Receives no snapshot while the result lives, so that this node can store its last one.
+    pub(crate) async fn refuse_snapshots(&self) -> impl Send {
+        self.0.snapshot_receiver.close().await
     }
 
     /// This node's id.
@@ -479,7 +450,7 @@ impl Cluster {
                 Err(_gone) => return,
             };
             metrics.mark_unchanged();
-            let Ok(index) = self.read_index().await else {
+            let Ok(index) = self.ask_read_index().await else {
                 // There may be no leader yet.
                 let changed = tokio::time::timeout(self.0.timing.heartbeat, metrics.changed()).await;
                 if matches!(changed, Ok(Err(_gone))) {
@@ -487,13 +458,8 @@ impl Cluster {
                 }
                 continue;
             };
-            let mut applied = self.0.raft.data_metrics();
-            let has_applied = applied.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index);
             tokio::select! {
-                applied = has_applied => match applied {
-                    Ok(_) => self.0.leadership_state.record_catch_up(since),
-                    Err(_gone) => return,
-                },
+                () = self.0.leadership_state.wait_until_applied(index) => self.0.leadership_state.record_catch_up(since),
                 _ = stale_since.wait_for(|now| *now != Some(since)) => {}
             }
         }
@@ -508,17 +474,16 @@ impl Cluster {
     }
 
     fn advance_commit_index(&self, committed: openraft::LogId<u64>) {
-        self.0.commit_index.fetch_max(codec::sequence(committed.index).get(), Ordering::AcqRel);
+        self.0.leadership_state.advance_commit_index(codec::sequence(committed.index).get());
     }
 
     fn last_log(&self) -> Option<openraft::LogId<u64>> {
         self.0.raft.data_metrics().borrow().last_log
     }
 
-    /// The highest commit index that any leader has reported since the start, 0 before that. This node may lack the
-    /// entry.
+    /// See [`LeadershipState::commit_index`].
     pub(crate) fn commit_index(&self) -> u64 {
-        self.0.commit_index.load(Ordering::Acquire)
+        self.0.leadership_state.commit_index()
     }
 
     /// Whether a log that ends here lacks an entry that this node knows to be committed.
@@ -543,6 +508,7 @@ impl Cluster {
                 node: member.node,
                 matched: if is_self { Some(status.last_index) } else { member.matched_index },
                 since_last_contact_ms: since_last_contact.map(clock::millis),
+                has_bad_disk: self.has_bad_disk(member.node),
             }
         };
         status.members.iter().map(contact).collect()
@@ -587,6 +553,9 @@ impl Cluster {
             restores: self.restores(),
             restores_chosen: self.restores_chosen(),
             called_by: self.0.survivor.get().cloned(),
+            has_founding_file: self.0.has_founding_file.load(Ordering::Acquire),
+            reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
+            has_bad_disk: self.has_bad_disk(identity.node.get()),
             archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

@@ -11,17 +11,17 @@ use vaylix_fairness::after_ready_tasks;
 
 use crate::error::ReadError;
 
-type Waiter = oneshot::Sender<Result<(), ReadError>>;
+type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 
 /// The reads of the round that is still open.
 #[derive(Default)]
 pub(super) struct ReadRounds(Arc<Mutex<Vec<Waiter>>>);
 
 impl ReadRounds {
-    /// The result of a round that begins after this call. The first read of a round makes it with `round`.
-    pub(super) async fn join<F>(&self, round: impl FnOnce() -> F) -> Result<(), ReadError>
+    /// The read index from a round that begins after this call. The first read of a round makes it with `round`.
+    pub(super) async fn join<F>(&self, round: impl FnOnce() -> F) -> Result<u64, ReadError>
     where
-        F: Future<Output = Result<(), ReadError>> + Send + 'static,
+        F: Future<Output = Result<u64, ReadError>> + Send + 'static,
     {
         let (waiter, result) = oneshot::channel();
         let is_first = {
@@ -80,6 +80,6 @@ mod tests {
         };
         assert_eq!(rounds.join(endless).now_or_never(), None);
         has_begun.await.unwrap();
-        assert_eq!(rounds.join(|| async { Ok(()) }).await, Ok(()));
+        assert_eq!(rounds.join(|| async { Ok(7) }).await, Ok(7));
     }
 }

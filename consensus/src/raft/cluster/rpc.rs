@@ -107,6 +107,15 @@ pub(super) struct NodeInfo {
     /// send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) called_by: Option<String>,
+    /// Whether its [founding file](crate::ClusterConfig::founding_file) exists. Releases up to 0.13 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_founding_file: bool,
+    /// Why another node should lead rather than this one. Releases up to 0.13 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) reason_not_to_lead: Option<String>,
+    /// Whether its disk is full or failing. Releases up to 0.13 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_bad_disk: bool,
     /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) archive: Option<String>,
@@ -132,16 +141,20 @@ pub(super) struct MemberContact {
     /// Time since the member's last response; `None` for the leader itself.
     #[serde(rename = "silence_ms")]
     pub(super) since_last_contact_ms: Option<u64>,
+    /// See [`NodeInfo::has_bad_disk`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_bad_disk: bool,
 }
 
 impl From<NodeInfo> for LeaderReport {
     fn from(info: NodeInfo) -> Self {
         let member = |contact: &MemberContact| {
-            let MemberContact { node, matched, since_last_contact_ms } = *contact;
+            let MemberContact { node, matched, since_last_contact_ms, has_bad_disk } = *contact;
             Some(MemberReport {
                 node: NodeId::new(node)?,
                 matched_index: matched,
                 since_last_contact: since_last_contact_ms.map(Duration::from_millis),
+                has_bad_disk,
             })
         };
         Self { admin_address: info.admin, members: info.heard.iter().filter_map(member).collect() }

@@ -14,11 +14,8 @@ use vaylix_proto::{Code, ErrorReply};
 use super::super::{Raft, TypeConfig, codec};
 use super::rpc::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
 use super::vote_round::run_election;
-use super::{
-    Cluster, ClusterError, leadership_transfer, log_space, membership_change, snapshot_transfer, state_repair,
-};
+use super::{Cluster, ClusterError, log_space, membership_change, old_copy, snapshot_transfer, state_repair};
 use crate::BoxFuture;
-use crate::fatal::end_process;
 use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
@@ -32,7 +29,7 @@ pub(super) const PENDING_MAX: usize = 16;
 pub(super) type Heartbeat = AppendEntriesRequest<TypeConfig>;
 
 /// What openraft answers to an AppendEntries request.
-type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>>;
+pub(super) type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>>;
 
 /// Answers requests of authenticated nodes. Clones share it.
 #[derive(Clone)]
@@ -51,8 +48,8 @@ impl RpcHandler {
     /// `SRV-030` when it belongs to another cluster or looks for another node.
     pub fn check_peer(&self, caller: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
         let own = self.identity();
+        self.0.note_survivor(caller, wanted);
         own.check_same_cluster(caller)?;
-        self.0.note_survivor(caller);
         check_node_id(&own, wanted)
     }
 
@@ -128,8 +125,8 @@ impl RpcHandler {
         let cluster = &self.0;
         match request {
             ClusterRequest::NodeInfo => ClusterResponse::NodeInfo(Box::new(cluster.node_info())),
-            ClusterRequest::ReadIndex => match cluster.confirm_leadership().await {
-                Ok(()) => ClusterResponse::ReadIndex(cluster.0.applied_state.applied_record_index()),
+            ClusterRequest::ReadIndex => match cluster.own_read_index().await {
+                Ok(index) => ClusterResponse::ReadIndex(index),
                 Err(error) => ClusterResponse::Rejected(error.to_string()),
             },
             ClusterRequest::Rejoin { node, member } => {
@@ -141,9 +138,7 @@ impl RpcHandler {
             ClusterRequest::Remove { node } => {
                 to_response(membership_change::remove_node(cluster, node).await)
             }
-            ClusterRequest::TransferLeadership { to } => {
-                to_response(leadership_transfer::transfer_leadership_to(cluster, to).await)
-            }
+            ClusterRequest::TransferLeadership { to } => to_response(cluster.transfer_on_request(to).await),
             ClusterRequest::Mark => match cluster.0.applied_state.quarantine.mark() {
                 _ if cluster.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
                 Some(mark) => {
@@ -249,6 +244,7 @@ impl RpcHandler {
     /// the sender acknowledges it at once, without waiting for the disk.
     async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
         let inner = &self.0.0;
+        old_copy::check_history(&self.0, &heartbeat)?;
         let leader = LeaderId::from(heartbeat.vote.leader_id);
         if inner.leadership_state.last_vote() == Some(leader) {
             self.0.contact().record();
@@ -260,7 +256,7 @@ impl RpcHandler {
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;
         let answer = inner.raft.append_entries(heartbeat).await;
-        end_process_after_log_loss(&answer);
+        old_copy::check_heartbeat_answer(&answer);
         if matches!(answer, Ok(AppendEntriesResponse::Success)) {
             self.0.contact().record();
             self.0.update_commit_index(committed);
@@ -273,6 +269,7 @@ impl RpcHandler {
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult, ErrorReply> {
         let inner = &self.0.0;
+        old_copy::check_history(&self.0, &request)?;
         if request.vote.leader_id.term >= inner.raft.metrics().borrow().current_term {
             self.0.contact().record();
         }
@@ -295,6 +292,7 @@ impl RpcHandler {
         };
         if last.is_some() && matches!(answer, Ok(AppendEntriesResponse::Success)) {
             inner.applied_state.forget_lack_of_snapshot_space();
+            inner.snapshot_receiver.abandon();
         }
         Ok(answer)
     }
@@ -347,21 +345,9 @@ fn check_node_id(identity: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), 
 pub(super) async fn forward_heartbeats(raft: Raft, mut heartbeats: mpsc::Receiver<Heartbeat>) {
     while let Some(heartbeat) = heartbeats.recv().await {
         let answer = raft.append_entries(heartbeat).await;
-        end_process_after_log_loss(&answer);
+        old_copy::check_heartbeat_answer(&answer);
         if let Err(error) = answer {
             tracing::debug!(%error, "openraft rejected a heartbeat");
         }
-    }
-}
-
-/// Ends the process if this node has lost acknowledged entries. A heartbeat names the last entry that the leader knows
-/// to be on this node's disk, so a conflict has no other cause. With the vote of such a node, a candidate could win
-/// that lacks entries acknowledged with its help.
-fn end_process_after_log_loss(answer: &AppendResult) {
-    if matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
-        end_process(
-            "SRV-030 the data directory is an old copy: entries are missing that this node had acknowledged. Start the \
-             node with an empty data directory: it gets its data from the leader",
-        );
     }
 }

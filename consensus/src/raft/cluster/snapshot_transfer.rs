@@ -1,16 +1,19 @@
 //! Snapshot transfer (InstallSnapshot) from the leader to a node that is too far behind for the log.
 //!
-//! The leader encodes its current state, compresses it and sends it in chunks; the follower decodes them as they
-//! arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The follower acknowledges each
+//! The leader encodes its current state, compresses it and sends it in chunks; the follower checks and stores them
+//! as they arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The follower acknowledges each
 //! chunk with the offset that it expects next, so a chunk that was lost with its connection is sent again and the
 //! transfer continues there. If the follower does not respond for so long that the leader gives up, the leader offers
 //! the same state again, for some minutes, and the follower says how much of it it has. The same state has the same
 //! bytes, so only the rest is sent. The follower passes the state to openraft only when it is complete and has the
 //! length that the leader reports. It is stored durably, in one step, before openraft deletes the log that it
 //! covers or conflicts with. After a crash in between, the next start does that (`conflicting_log`).
+//!
+//! The follower then frees its own state, and loads the stored one: it needs the memory of one state. Only a
+//! [repair](super::state_repair) decodes the state beside the present one.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,14 +25,16 @@ use openraft::{Snapshot, Vote};
 use tokio::sync::mpsc::error::{TryRecvError, TrySendError};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
+use vaylix_engine::StorageError;
+use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::StateView;
 use vaylix_proto::ErrorReply;
 
+use super::super::applied_state::Meta;
 use super::super::{Image, TypeConfig, codec};
 use super::rpc::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
 use super::{Cluster, state_repair};
 use crate::BoxFuture;
-use crate::host;
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
     SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,
@@ -76,6 +81,23 @@ impl SnapshotReceiver {
         }
     }
 
+    /// Drops a partial snapshot that was meant to replace the log. It keeps this node from storing its own snapshots.
+    pub(super) fn abandon(&self) {
+        // The lock is held while a message of the transfer is handled, and then the transfer goes on.
+        if let Ok(mut partial) = self.partial.try_lock()
+            && partial.take_if(|partial| !partial.is_repair).is_some()
+        {
+            self.bytes.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Drops a partial snapshot, and takes no message of a transfer while the result lives.
+    pub(super) async fn close(&self) -> impl Send {
+        let mut partial = self.partial.lock().await;
+        *partial = None;
+        partial
+    }
+
     /// Whether it is too early for another snapshot after one that could not be stored.
     fn is_refusing(&self) -> bool {
         self.refused_until.lock().is_some_and(|until| Instant::now() < until)
@@ -90,10 +112,18 @@ impl SnapshotReceiver {
 struct PartialSnapshot {
     id: u64,
     is_repair: bool,
-    meta: super::super::applied_state::Meta,
     offset: u64,
-    chunks: mpsc::Sender<Vec<u8>>,
-    decoding: BoxFuture<'static, io::Result<io::Result<StateView>>>,
+    /// `None` ends the stream. Without that, the reader takes the transfer for abandoned.
+    chunks: mpsc::Sender<Option<Vec<u8>>>,
+    reading: BoxFuture<'static, io::Result<Result<Received, StorageError>>>,
+}
+
+/// What a complete transfer has left.
+enum Received {
+    /// The snapshot on disk: the received one, or a later one that was there before.
+    Stored(Meta),
+    /// The state for a repair.
+    State(Box<StateView>),
 }
 
 impl PartialSnapshot {
@@ -118,6 +148,9 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
         InstallSnapshotRequest::Begin { is_repair: true, .. } if !cluster.is_quarantined() => {
             return Err(refused("this node is not quarantined".to_owned()));
         }
+        InstallSnapshotRequest::Begin { meta, .. } if meta.last_log_id.is_none() => {
+            return Err(refused("the snapshot is empty".to_owned()));
+        }
         InstallSnapshotRequest::Begin { .. } if cluster.0.snapshot_receiver.is_refusing() => {
             return Err(refused("the last snapshot could not be stored".to_owned()));
         }
@@ -127,7 +160,7 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
             InstallSnapshotResponse::Next(current.as_ref().map_or(0, |partial| partial.offset))
         }
         InstallSnapshotRequest::Begin { id, meta, is_repair, .. } => {
-            *current = Some(begin(id, meta, is_repair));
+            *current = Some(begin(cluster, id, meta, is_repair));
             InstallSnapshotResponse::Next(0)
         }
         InstallSnapshotRequest::Part { id, offset, bytes, .. } => {
@@ -136,9 +169,9 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
                     if offset == partial.offset {
                         let len = bytes.len() as u64;
                         // A slow decoder delays the sender, not this node.
-                        if partial.chunks.send(bytes).await.is_err() {
-                            *current = None;
-                            return Err(refused("cannot decode the snapshot".to_owned()));
+                        if partial.chunks.send(Some(bytes)).await.is_err() {
+                            finish(cluster, current.take().expect("it was just found")).await?;
+                            return Ok(encode(&InstallSnapshotResponse::Restart));
                         }
                         partial.offset += len;
                     }
@@ -148,10 +181,14 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
             }
         }
         InstallSnapshotRequest::End { id, len, .. } => match current.take_if(|partial| partial.id == id) {
-            Some(partial) if partial.offset == len => {
-                cluster.0.snapshot_receiver.bytes.store(0, Ordering::Relaxed);
-                install(cluster, partial, vote).await?
-            }
+            Some(partial) if partial.offset == len => match finish(cluster, partial).await? {
+                Received::Stored(meta) => install(cluster, meta, vote).await?,
+                Received::State(root) => {
+                    let repaired = state_repair::install_state(cluster, *root).await;
+                    repaired.map_err(|obstacle| refused(format!("state repair failed: {obstacle}")))?;
+                    InstallSnapshotResponse::Installed
+                }
+            },
             _ => InstallSnapshotResponse::Restart,
         },
     };
@@ -161,58 +198,89 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
     Ok(encode(&response))
 }
 
-fn begin(id: u64, meta: super::super::applied_state::Meta, is_repair: bool) -> PartialSnapshot {
+fn begin(cluster: &Cluster, id: u64, meta: Meta, is_repair: bool) -> PartialSnapshot {
     let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
-    let decoding = throttle::run("vaylix-receive", move |_| {
-        let source = ChunkReader { chunks: received, current: io::Cursor::default() };
+    let applied_state = cluster.0.applied_state.clone();
+    let reading = throttle::run("vaylix-receive", move |_| {
+        let source = ChunkReader { chunks: received, current: Some(io::Cursor::default()) };
         let mut source = zstd::stream::read::Decoder::new(source)?;
-        let root = StateView::decode(&mut source).map_err(io::Error::other)?;
-        if source.read(&mut [0])? == 0 { Ok(root) } else { Err(io::Error::other("trailing bytes")) }
+        if is_repair {
+            let root = StateView::decode(&mut source).map_err(io::Error::other)?;
+            check_end(source, root.applied(), &meta)?;
+            return Ok(Received::State(Box::new(root)));
+        }
+        let stored = applied_state.store_received(&meta, |sink| copy_checked(&mut source, sink, &meta))?;
+        // If the snapshot on disk was as new, nothing has been read yet.
+        io::copy(&mut source, &mut io::sink())?;
+        Ok(Received::Stored(stored.meta))
     });
-    PartialSnapshot { id, is_repair, meta, offset: 0, chunks, decoding }
+    PartialSnapshot { id, is_repair, offset: 0, chunks, reading }
 }
 
-fn refuse_stopping(_cancelled: tokio::task::JoinError) -> ErrorReply {
-    refused("the node is stopping".to_owned())
+/// Copies the image of a state, and fails unless it is whole and ends where `meta` says.
+fn copy_checked(source: &mut dyn Read, sink: &mut dyn Write, meta: &Meta) -> io::Result<()> {
+    let mut copy = BufReader::new(Tee { source, sink, written: Ok(()) });
+    let checked = StateView::check(&mut copy).map_err(io::Error::other);
+    let checked = checked.and_then(|applied| check_end(&mut copy, applied, meta));
+    copy.into_inner().written.and(checked)
 }
 
-async fn install(
-    cluster: &Cluster,
-    partial: PartialSnapshot,
-    vote: Vote<u64>,
-) -> Result<InstallSnapshotResponse, ErrorReply> {
-    let PartialSnapshot { meta, chunks, decoding, is_repair, .. } = partial;
-    drop(chunks);
-    let unreadable = |detail: String| refused(format!("cannot decode the snapshot: {detail}"));
-    let decoded = decoding.await.flatten();
-    let root = decoded.map_err(|error| unreadable(error.to_string()))?;
-    let last = codec::record_index(meta.last_log_id);
-    if root.applied().map_or(0, vaylix_engine::sequence::Sequence::get) != last || last == 0 {
-        return Err(unreadable("metadata and content end with different entries".to_owned()));
+fn check_end(mut rest: impl Read, applied: Option<Sequence>, meta: &Meta) -> io::Result<()> {
+    if applied.map(Sequence::get) != Some(codec::record_index(meta.last_log_id)) {
+        return Err(io::Error::other("metadata and content end with different entries"));
     }
-    if is_repair {
-        return match state_repair::install_state(cluster, root).await {
-            Ok(()) => Ok(InstallSnapshotResponse::Installed),
-            Err(obstacle) => Err(refused(format!("state repair failed: {obstacle}"))),
-        };
+    if rest.read(&mut [0])? == 0 { Ok(()) } else { Err(io::Error::other("trailing bytes")) }
+}
+
+/// Writes all that is read from it to `sink`.
+struct Tee<'a> {
+    source: &'a mut dyn Read,
+    sink: &'a mut dyn Write,
+    /// A failure of `sink` ends the stream. It is kept here, because it tells a full disk from a damaged image.
+    written: io::Result<()>,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.written.is_err() {
+            return Ok(0);
+        }
+        let len = self.source.read(out)?;
+        self.written = self.sink.write_all(&out[..len]);
+        Ok(len)
     }
-    let (applied_state, received) = (cluster.0.applied_state.clone(), (meta.clone(), root.clone()));
-    let stored = host::blocking(move || applied_state.store_received(&received.0, &received.1));
-    if let Err(error) = stored.await.map_err(refuse_stopping)? {
+}
+
+/// Ends the stream of a transfer, and waits for its reader.
+async fn finish(cluster: &Cluster, partial: PartialSnapshot) -> Result<Received, ErrorReply> {
+    let receiver = &cluster.0.snapshot_receiver;
+    receiver.bytes.store(0, Ordering::Relaxed);
+    // A reader that has ended already says why.
+    drop(partial.chunks.send(None).await);
+    partial.reading.await.map_err(StorageError::from).flatten().map_err(|error| {
         tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
+        cluster.0.applied_state.count_failed_snapshot();
         // The log and the older snapshots of this node may hold the space.
         cluster.0.applied_state.snapshot_due.notify_one();
-        *cluster.0.snapshot_receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
-        return Err(refused(format!("cannot store the snapshot: {error}")));
-    }
-    #[cfg(test)]
-    if cluster.0.leadership_state.injected_fault.is(crate::fault_injection::Fault::SnapshotNotInstalled) {
+        *receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
+        refused(format!("cannot store the snapshot: {error}"))
+    })
+}
+
+/// Has openraft install the snapshot on disk.
+async fn install(
+    cluster: &Cluster,
+    meta: Meta,
+    vote: Vote<u64>,
+) -> Result<InstallSnapshotResponse, ErrorReply> {
+    let last = codec::record_index(meta.last_log_id);
+    if has_fault!(cluster.0.leadership_state, SnapshotNotInstalled) {
         return Err(refused("the node has crashed".to_owned()));
     }
     cluster.0.applied_state.apply_pause.end("the leader has sent a snapshot");
     cluster.0.leadership_state.incoming_snapshot.expect(last);
     tracing::info!(index = last, "installing a snapshot from the leader");
-    let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };
+    let snapshot = Snapshot { meta, snapshot: Box::new(Image(None)) };
     match cluster.0.raft.install_full_snapshot(vote, snapshot).await {
         Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
         Ok(_) => Ok(InstallSnapshotResponse::Installed),
@@ -222,14 +290,15 @@ async fn install(
 
 /// The received chunks as a stream, read on a separate thread.
 struct ChunkReader {
-    chunks: mpsc::Receiver<Vec<u8>>,
-    current: io::Cursor<Vec<u8>>,
+    chunks: mpsc::Receiver<Option<Vec<u8>>>,
+    /// `None` after the end.
+    current: Option<io::Cursor<Vec<u8>>>,
 }
 
 impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let read = self.current.read(out)?;
+        while let Some(current) = &mut self.current {
+            let read = current.read(out)?;
             if read > 0 || out.is_empty() {
                 return Ok(read);
             }
@@ -238,11 +307,10 @@ impl Read for ChunkReader {
                 Err(TryRecvError::Empty) => self.chunks.blocking_recv(),
                 received => received.ok(),
             };
-            match next {
-                Some(chunk) => self.current = io::Cursor::new(chunk),
-                None => return Ok(0),
-            }
+            let next = next.ok_or_else(|| io::Error::other("the transfer was abandoned"))?;
+            self.current = next.map(io::Cursor::new);
         }
+        Ok(0)
     }
 }
 
@@ -332,7 +400,7 @@ pub(crate) async fn send(
 
 /// The id of a transfer. Two snapshots of this process at the same log position and with as much history are
 /// the same, byte for byte.
-fn transfer_id(meta: &super::super::applied_state::Meta, root: &StateView, is_repair: bool) -> u64 {
+fn transfer_id(meta: &Meta, root: &StateView, is_repair: bool) -> u64 {
     static PROCESS: OnceLock<RandomState> = OnceLock::new();
     PROCESS.get_or_init(RandomState::new).hash_one((&meta.snapshot_id, root.history_extent(), is_repair))
 }

@@ -2,7 +2,8 @@
 //! nothing, and connect to nothing.
 //!
 //! All founders get the same `cluster-peers`, so none founds a cluster alone: after a lost disk it would found a
-//! second one. A later node asks the leader to add it.
+//! second one. A later node asks the leader to add it. Only `init` writes the founding file, and only when it changes
+//! the settings: a tool that repeats `init` and `join` on emptied hosts founds no second cluster.
 
 mod invitation;
 mod node_files;
@@ -18,7 +19,7 @@ use vaylix_consensus::Seed;
 use vaylix_settings::{Address, INSTALLED_DIR};
 
 use self::invitation::{Invitation, SHARED_FILES};
-use self::node_files::path_value;
+use self::node_files::{Role, path_value};
 use self::options::{Init, Invite, Join};
 use crate::cluster;
 use crate::error::{ServerError, refuse};
@@ -26,6 +27,8 @@ use crate::kek::KekSource;
 use crate::own_files::{self, exists, failed};
 
 const SETTINGS_FILE: &str = "vaylix.toml";
+const FOUNDING_SETTING: &str = "cluster-founding-file";
+const FOUNDING_FILE: &str = "new-cluster";
 const DEFAULT_PORT: u16 = 9173;
 
 /// The longest text in which `join` looks for an invitation.
@@ -87,6 +90,10 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     set_own_address(settings, &arguments.hosts[0], &founders[0].name);
     settings.remove("ssl");
     settings.insert("tls-auto".to_owned(), true.into());
+    // The settings of a cluster from an earlier release stay as they are.
+    if founders.len() > 1 && !settings.contains_key("cluster-peers") {
+        settings.entry(FOUNDING_SETTING).or_insert(FOUNDING_FILE.into());
+    }
     match founders.len() {
         1 => drop(settings.remove("cluster-peers")),
         _ => set_peers(settings, &founders),
@@ -115,7 +122,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         report += &format!("  vaylix invite{place} | ssh {} vaylix join{place} {host}\n", host.host);
     }
     report += &format!("then, on each host: {}\n", start_command(&dir));
-    Ok(format!("{}\n{report}", outcome(&dir, node_files::install(&dir, node)?)))
+    Ok(format!("{}\n{report}", outcome(&dir, node_files::install(&dir, node, Role::Founds)?)))
 }
 
 pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
@@ -237,7 +244,7 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
     set_peers(&mut settings, &peers);
     // A mistyped name after --replace must not add a member.
     settings.insert("cluster-join".to_owned(), arguments.replace.is_none().into());
-    let has_changed = node_files::install(&dir, Invitation { settings, files })?;
+    let has_changed = node_files::install(&dir, Invitation { settings, files }, Role::Joins)?;
     Ok(format!("{}: node {name} {role}\nnext: {}\n", outcome(&dir, has_changed), start_command(&dir)))
 }
 

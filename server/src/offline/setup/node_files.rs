@@ -1,20 +1,21 @@
 //! Writes the files of a node, with the owner and the modes that its service needs.
 
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{Group, geteuid};
+use nix::unistd::{Group, User, geteuid};
 use toml::{Table, Value};
 use vaylix_settings::{Address, Contexts, INSTALLED_DIR};
 
 use super::invitation::{Invitation, SHARED_FILES};
-use super::{DEFAULT_PORT, SETTINGS_FILE, texts};
+use super::{DEFAULT_PORT, FOUNDING_SETTING, SETTINGS_FILE, read_settings, texts};
 use super::{address_in, is_address_of_one_host};
 use crate::error::{ServerError, refuse};
 use crate::own_files::{self, Readers, exists};
 use crate::{cluster, tls};
 
-/// The group of the service that the package installs.
+/// The user and the group of the service that the package installs.
+const SERVICE_USER: &str = "vaylix";
 const SERVICE_GROUP: &str = "vaylix";
 
 /// The data directory of that service.
@@ -31,13 +32,25 @@ struct Wanted {
     keeps_earlier: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The node gets the founding file, if its settings name one.
+    Founds,
+    Joins,
+}
+
 /// Gives the node in `dir` these settings and files. Returns whether anything has changed.
-pub(super) fn install(dir: &Path, node: Invitation) -> Result<bool, ServerError> {
+pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, ServerError> {
     let Invitation { mut settings, files } = node;
     let default_data_dir =
         if dir == Path::new(INSTALLED_DIR) { SERVICE_DATA_DIR.into() } else { dir.join("data") };
     let data_dir = settings.entry("data-dir").or_insert(path_value(&default_data_dir));
     let data_dir = PathBuf::from(texts(Some(data_dir)).concat());
+    let has_data = exists(&data_dir.join("keyring.bin"))?;
+    // An invitation from a host that was set up anew must not look like a change to a member of an earlier release.
+    if has_data && !read_settings(dir)?.contains_key(FOUNDING_SETTING) {
+        settings.remove(FOUNDING_SETTING);
+    }
 
     let mut wanted = Vec::new();
     for (setting, name) in SHARED_FILES {
@@ -90,13 +103,18 @@ pub(super) fn install(dir: &Path, node: Invitation) -> Result<bool, ServerError>
     if changes.is_empty() {
         return Ok(false);
     }
-    if exists(&data_dir.join("keyring.bin"))? {
+    if has_data {
         return refuse(format!(
             "{} has data, so nothing was changed: a running node takes new settings from {}; to begin anew, stop the \
              server and move its data away",
             data_dir.display(),
             dir.join(SETTINGS_FILE).display()
         ));
+    }
+    if role == Role::Founds
+        && let Some(file) = settings.get(FOUNDING_SETTING).and_then(Value::as_str)
+    {
+        write_founding_file(&data_dir, file, of_secrets)?;
     }
     for (file, earlier) in changes {
         own_files::create_directory(file.path.parent().unwrap_or(dir), 0o755)?;
@@ -108,6 +126,19 @@ pub(super) fn install(dir: &Path, node: Invitation) -> Result<bool, ServerError>
         own_files::write(&file.path, &file.content, if file.is_secret { of_secrets } else { Readers::All })?;
     }
     Ok(true)
+}
+
+/// A data directory that is created here must belong to the service, like one that the service creates.
+fn write_founding_file(data_dir: &Path, file: &str, of_secrets: Readers) -> Result<(), ServerError> {
+    if !exists(data_dir)? {
+        own_files::create_directory(data_dir.parent().unwrap_or(data_dir), 0o755)?;
+        own_files::create_directory(data_dir, 0o700)?;
+        let service = User::from_name(SERVICE_USER).map_err(|error| ServerError::Runtime(error.into()))?;
+        if let (Some(user), Readers::Group(group)) = (service, of_secrets) {
+            chown(data_dir, Some(user.uid.as_raw()), Some(group)).map_err(own_files::failed(data_dir))?;
+        }
+    }
+    own_files::write(&data_dir.join(file), b"", Readers::All)
 }
 
 /// Settings are the same if their values are: the operator may have added comments.

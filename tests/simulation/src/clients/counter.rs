@@ -1,21 +1,32 @@
-//! A numbered write happens once, however often its client repeats it.
+//! A numbered write happens once, however often its client repeats it. No read of the counter goes back in time.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use tokio::time::sleep;
 use vaylix_access::Execution;
+use vaylix_checker::{Input, Output};
 use vaylix_proto::{Command, Reply, WriteId};
 
-use super::{insist, is_over};
+use super::registers::call_any_node;
+use super::{RETRY_INTERVAL, insist, is_over};
 use crate::world::World;
+
+const KEY: &str = "counter";
 
 pub(super) async fn run(world: Arc<World>) {
     let writer = world.rng().u64(1..);
     insist(&world, Command::RegisterWriter { writer }, Execution::default()).await;
     for number in 1.. {
         let write = Some(WriteId { writer, number, confirmed_below: number });
-        let increment = Command::Incr { key: "counter".into() };
-        let reply = insist(&world, increment, Execution { write, ..Execution::default() }).await;
+        let increment = Command::Incr { key: KEY.into() };
+        let highest = AtomicI64::new(number.cast_signed() - 1);
+        let reply = tokio::select! {
+            reply = insist(&world, increment, Execution { write, ..Execution::default() }) => reply,
+            never = read_in_a_row(&world, &highest) => match never {},
+            never = read_in_a_row(&world, &highest) => match never {},
+        };
         if reply != Reply::Integer(number.cast_signed()) {
             world.fail(format_args!("increment {number} has the answer {reply:?}"));
         }
@@ -23,5 +34,21 @@ pub(super) async fn run(world: Arc<World>) {
             return;
         }
         sleep(world.random_time(0..2_000)).await;
+    }
+}
+
+/// Asks one node after the other, without a pause. `highest` is the highest value that any client has seen.
+async fn read_in_a_row(world: &World, highest: &AtomicI64) -> Infallible {
+    loop {
+        let seen = highest.load(Ordering::Relaxed);
+        let Ok((Output::Value(value), _)) = call_any_node(world, KEY, Input::Read).await else {
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        };
+        let value = value.unwrap_or(0);
+        if value < seen {
+            world.fail(format_args!("a read goes back in time: the counter is {value} after {seen}"));
+        }
+        highest.fetch_max(value, Ordering::Relaxed);
     }
 }

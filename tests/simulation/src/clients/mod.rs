@@ -20,7 +20,7 @@ use vaylix_consensus::{BoxFuture, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
 
 pub(crate) use self::operator::Operator;
-pub(crate) use self::probe::add_load;
+pub(crate) use self::probe::{add_load, use_up_space};
 use self::registers::Registers;
 use self::watcher::Watchers;
 use crate::journal::as_speaker;

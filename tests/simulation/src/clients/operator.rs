@@ -1,4 +1,4 @@
-//! Removes a member and adds it again. One node at a time leaves or loses its disk, as the manual demands.
+//! Removes a member and adds it again, and decides when the next disk may be lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const ATTEMPT_INTERVAL: Duration = seconds(1);
 
 pub(crate) struct Operator(Mutex<State>);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum State {
     /// The cluster has not been whole yet.
     Forming,
@@ -23,6 +23,8 @@ enum State {
     KeptOut(usize, Duration),
     /// The node is to become a voter again.
     Returning(usize),
+    /// These nodes have new disks. Like a rollout, the operator goes on when all nodes say that they are ready.
+    AwaitingReady(Vec<usize>),
 }
 
 impl Default for Operator {
@@ -32,42 +34,45 @@ impl Default for Operator {
 }
 
 impl Operator {
-    /// Whether this node may leave or lose its disk now. If so, no other may until the cluster is whole again.
-    pub(crate) fn begin_change(&self, node: usize) -> bool {
-        let mut state = self.0.lock();
-        let may = matches!(*state, State::Whole);
-        if may {
-            *state = State::Returning(node);
-        }
-        may
+    /// Whether a node may leave or lose its disk now.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(*self.0.lock(), State::Whole)
     }
 
-    /// Removes the node whose change has just begun.
-    pub(crate) fn keep_out_until(&self, end: Duration) {
-        let node = self.changing().unwrap();
-        *self.0.lock() = State::KeptOut(node, end);
+    pub(crate) fn keep_out(&self, node: usize, until: Duration) {
+        *self.0.lock() = State::KeptOut(node, until);
     }
 
-    /// The judge has found the cluster whole.
-    pub(crate) fn end_change(&self) {
+    pub(crate) fn await_ready(&self, replaced: Vec<usize>) {
+        *self.0.lock() = State::AwaitingReady(replaced);
+    }
+
+    /// Ends the present change, if the nodes are as it needs them.
+    pub(crate) fn look(&self, is_whole: bool, are_all_ready: bool) {
         let mut state = self.0.lock();
-        if !matches!(*state, State::KeptOut(..)) {
+        let is_done = match *state {
+            State::KeptOut(..) => false,
+            State::AwaitingReady(_) => are_all_ready,
+            State::Forming | State::Whole | State::Returning(_) => is_whole,
+        };
+        if is_done {
             *state = State::Whole;
         }
     }
 
-    /// The node that may be no voter.
-    pub(crate) fn changing(&self) -> Option<usize> {
-        match *self.0.lock() {
-            State::Forming | State::Whole => None,
-            State::KeptOut(node, _) | State::Returning(node) => Some(node),
+    /// Whether this node may be no voter.
+    pub(crate) fn is_changing(&self, node: usize) -> bool {
+        match &*self.0.lock() {
+            State::Forming | State::Whole => false,
+            State::KeptOut(changing, _) | State::Returning(changing) => *changing == node,
+            State::AwaitingReady(replaced) => replaced.contains(&node),
         }
     }
 
     pub(super) async fn run(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(ATTEMPT_INTERVAL).await;
-            let state = *self.0.lock();
+            let state = self.0.lock().clone();
             let kept_out = match state {
                 State::KeptOut(node, end) if world.now() < end => Some(node),
                 State::KeptOut(node, _) => {

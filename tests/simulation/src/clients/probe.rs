@@ -21,7 +21,7 @@ pub(super) async fn run(world: Arc<World>, last_success: Arc<Mutex<Option<Durati
         let (world, last_success) = (world.clone(), last_success.clone());
         tokio::spawn(async move {
             let sent = world.now();
-            if let Ok(stamp_ms) = write(&world, leader, "probe").await {
+            if let Ok(stamp_ms) = write(&world, leader, "probe", 1).await {
                 *last_success.lock() = Some(world.now());
                 check_stamp(&world, stamp_ms, sent);
             }
@@ -37,17 +37,29 @@ pub(crate) fn add_load(world: &Arc<World>, node: usize, time: Duration) {
         let end = world.now() + time;
         while world.now() < end {
             let writer = world.clone();
-            tokio::spawn(async move { write(&writer, node, "load").await });
+            tokio::spawn(async move { write(&writer, node, "load", 1).await });
             sleep(world.random_time(20..50)).await;
         }
     });
 }
 
-/// Returns the stamp of the last entry after the write.
-async fn write(world: &World, node: usize, key: &'static str) -> Result<u64, Failure> {
+/// Writes until the log of a leader has used up the space that it had allocated ahead.
+pub(crate) fn use_up_space(world: &Arc<World>, node: usize) {
+    let Some(process) = world.process(node) else { return };
+    let world = Arc::clone(world);
+    process.runtime.spawn(async move {
+        for len in [16 << 10, 1 << 10, 1] {
+            let is_full = || world.machine(node).conditions.is_disk_full;
+            while is_full() && write(&world, node, "load", len).await.is_ok() {}
+        }
+    });
+}
+
+/// Writes a value of `len` bytes. Returns the stamp of the last entry after the write.
+async fn write(world: &World, node: usize, key: &'static str, len: usize) -> Result<u64, Failure> {
     on_node(world, node, move |server, gateway| {
         Box::pin(async move {
-            caller(gateway, Listener::DataPlane).run(set(key, 1)).await?;
+            caller(gateway, Listener::DataPlane).run(set(key, "x".repeat(len))).await?;
             Ok(server.local().reader.now(0))
         })
     })

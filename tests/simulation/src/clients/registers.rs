@@ -73,13 +73,7 @@ impl Registers {
     async fn operate(&self, world: &World, client: u32, key: i64, input: Input) -> bool {
         let key = format!("{PREFIX}{key}");
         let invoked = self.next_event();
-        let node = world.any_node();
-        let uses_etcd = matches!(input, Input::Read | Input::Write(_)) && world.rng().bool();
-        let result = if uses_etcd {
-            call_etcd(world, node, &key, input).await
-        } else {
-            call(world, node, &key, input).await
-        };
+        let result = call_any_node(world, &key, input).await;
         let outcome = match &result {
             Ok((output, _)) => Outcome::Acknowledged { returned: self.next_event(), output: *output },
             Err(failure) if input.is_read() || failure.is_refusal() => Outcome::Refused,
@@ -129,6 +123,17 @@ pub(super) async fn keep_history(world: Arc<World>) {
     while on_node(&world, world.any_node(), manage).await.is_err() {
         sleep(super::RETRY_INTERVAL).await;
     }
+}
+
+/// Returns the output, and the revision if the API has one for it.
+pub(super) async fn call_any_node(
+    world: &World,
+    key: &str,
+    input: Input,
+) -> Result<(Output, Option<u64>), Failure> {
+    let node = world.any_node();
+    let uses_etcd = matches!(input, Input::Read | Input::Write(_)) && world.rng().bool();
+    if uses_etcd { call_etcd(world, node, key, input).await } else { call(world, node, key, input).await }
 }
 
 async fn call(world: &World, node: usize, key: &str, input: Input) -> Result<(Output, Option<u64>), Failure> {

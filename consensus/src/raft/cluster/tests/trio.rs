@@ -350,6 +350,7 @@ impl Trio {
             wal: wal::Config { on_fatal: Arc::new(on_fatal), ..self.wal.clone() },
             cluster: Some(ClusterConfig {
                 joins: false,
+                founding_file: None,
                 name: format!("n{own}"),
                 address: own.to_string(),
                 seeds: seeds.collect(),

@@ -1,0 +1,90 @@
+//! A leader that is not [ready](crate::readiness) hands over to a voter that is.
+//!
+//! Without such a voter the leader stays: it still serves reads, and the deletes that free space. The leader asks the
+//! voters for their condition all the time, because the status counts those that can store entries.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use super::rpc::NodeInfo;
+use super::{Cluster, leadership_transfer};
+use crate::clock;
+use crate::readiness::{self, Obstacle};
+
+/// What the other voters have last told this leader. It lacks those that have not answered.
+#[derive(Default)]
+pub(super) struct VoterReports(Mutex<BTreeMap<u64, NodeInfo>>);
+
+impl Cluster {
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        readiness::obstacle(&self.0.log_store.wal().stats(), &self.0.applied_state)
+    }
+
+    /// Why another node should lead rather than this one.
+    pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
+        if self.is_quarantined() {
+            Some("state_diverged")
+        } else if self.is_drained() {
+            Some("drained")
+        } else {
+            self.obstacle().map(Obstacle::name)
+        }
+    }
+
+    /// Whether this voter has reported no reason not to lead.
+    pub(super) fn is_reported_ready(&self, node: u64) -> bool {
+        self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.reason_not_to_lead.is_none())
+    }
+
+    /// Whether this member, which may be this node, is known to have a full or failing disk.
+    pub(super) fn has_bad_disk(&self, node: u64) -> bool {
+        if node == self.id() {
+            return self.obstacle().is_some_and(Obstacle::is_of_disk);
+        }
+        self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.has_bad_disk)
+    }
+}
+
+/// Runs until the node stops.
+pub(super) async fn run(cluster: Cluster) {
+    let mut ticks = clock::ticks(cluster.0.timing.election_min);
+    loop {
+        ticks.tick().await;
+        let reports = query_voters(&cluster).await;
+        *cluster.0.voter_reports.0.lock() = reports;
+        if !has_fault!(cluster.0.leadership_state, UnreadyLeaderStays) {
+            hand_over(&cluster).await;
+        }
+    }
+}
+
+/// Asks the voters that answer the heartbeats of this node. A follower has none.
+async fn query_voters(cluster: &Cluster) -> BTreeMap<u64, NodeInfo> {
+    let mut queries = JoinSet::new();
+    for voter in cluster.voters() {
+        if !cluster.is_unresponsive(voter.node, cluster.quorum_timeout()) {
+            let cluster = cluster.clone();
+            queries.spawn(async move { cluster.query_member(voter.node).await });
+        }
+    }
+    queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
+}
+
+async fn hand_over(cluster: &Cluster) {
+    let state = &cluster.0.leadership_state;
+    for target in cluster.transfer_targets().into_iter().filter(|node| cluster.is_reported_ready(*node)) {
+        // Writes are paused while another transfer is in progress.
+        if !state.holds_leadership() || state.are_writes_paused() {
+            return;
+        }
+        let Some(reason) = cluster.reason_not_to_lead() else { return };
+        match leadership_transfer::transfer_leadership_to(cluster, target).await {
+            Ok(()) => {
+                return tracing::warn!(reason, "this node is not ready, and has handed its leadership over");
+            }
+            Err(error) => tracing::debug!(reason, %error, "handover failed; will retry"),
+        }
+    }
+}

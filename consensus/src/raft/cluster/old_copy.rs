@@ -1,0 +1,67 @@
+//! A node exits when its log and that of its leader cannot both be right.
+//!
+//! Raft rules that out as long as no disk forgets what it has synced. It happens when nodes start on old copies of
+//! their data. openraft does not check for it: it takes every entry up to its own commit index for a match.
+
+use std::cmp::Ordering;
+
+use openraft::LogId;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use vaylix_proto::ErrorReply;
+
+use super::super::TypeConfig;
+use super::Cluster;
+use super::rpc_handler::AppendResult;
+use crate::fatal::refuse_data;
+use crate::transport::refused;
+
+/// Compares the last applied entry with the entries that a request of a leader names.
+///
+/// # Errors
+/// `SRV-030` if only uncommitted entries differ. That proves nothing: the sender may have been deposed.
+pub(super) fn check_history(
+    cluster: &Cluster,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Result<(), ErrorReply> {
+    let state = &cluster.0.leadership_state;
+    let Some(applied) = cluster.0.raft.data_metrics().borrow().last_applied else { return Ok(()) };
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    let mut named = request.leader_commit.into_iter().chain(request.prev_log_id).chain(entries);
+    let Some(other) = named.find(|id| !can_share_log(*id, applied)) else { return Ok(()) };
+    if has_fault!(state, HistoryUnchecked) {
+        return Ok(());
+    }
+    if request.leader_commit.is_some_and(|committed| other.index <= committed.index) {
+        refuse_data(
+            "SRV-030 this node has applied writes that its leader lacks: other nodes were started on an old copy of \
+             their data. To keep these writes, stop all nodes and recover from this one, as after the loss of a \
+             majority. To discard them, start this node with an empty data directory",
+        );
+    }
+    // openraft tells a deposed leader of the later vote, and looks at none of its entries.
+    if state.last_vote() > Some(request.vote.leader_id.into()) {
+        return Ok(());
+    }
+    Err(refused(format!("entry {other} contradicts entry {applied}, which this node has applied")))
+}
+
+/// Whether one log can have both entries. It has one entry for each index, and their terms never decrease.
+fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
+    match one.index.cmp(&other.index) {
+        Ordering::Less => one.leader_id.term <= other.leader_id.term,
+        Ordering::Equal => one.leader_id == other.leader_id,
+        Ordering::Greater => one.leader_id.term >= other.leader_id.term,
+    }
+}
+
+/// Checks openraft's answer to a heartbeat. That names the last entry which the leader knows to be on the disk of this
+/// node, so a conflict means that acknowledged entries are lost. With the vote of such a node, a candidate could win
+/// that lacks them too.
+pub(super) fn check_heartbeat_answer(answer: &AppendResult) {
+    if matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
+        refuse_data(
+            "SRV-030 the data directory is an old copy: entries are missing that this node had acknowledged. Start the \
+             node with an empty data directory: it gets its data from the leader",
+        );
+    }
+}

@@ -1,0 +1,84 @@
+//! Linearizable reads (ReadIndex, Raft thesis §6.4).
+//!
+//! The leader notes its commit index, and has its leadership [confirmed](super::heartbeat). The node that was asked
+//! answers when it has applied that index. The leader's applied index would not do: a follower may have applied more.
+
+use tokio::time::timeout;
+
+use super::Cluster;
+use super::rpc::{ClusterRequest, ClusterResponse};
+use crate::error::ReadError;
+use crate::transport::PeerCall;
+
+impl Cluster {
+    /// The read index of this leader, for a read that begins now.
+    pub(super) async fn own_read_index(&self) -> Result<u64, ReadError> {
+        let round = || {
+            let cluster = self.clone();
+            async move { cluster.confirm_by_heartbeats().await }
+        };
+        self.0.confirmations.join(round).await
+    }
+
+    /// Asks the leader for its read index.
+    pub(super) async fn ask_read_index(&self) -> Result<u64, ReadError> {
+        let leader = self.leader().filter(|id| *id != self.id());
+        let leader = leader.and_then(|id| self.member(id));
+        let Some(leader) = leader else { return Err(self.not_leader()) };
+        let at = leader.peer();
+        let answer = tokio::select! {
+            biased;
+            answer = self.call(&at, PeerCall::Ask, &ClusterRequest::ReadIndex, self.quorum_timeout()) => answer,
+            // A frozen leader never answers, and later reads wait for this round.
+            _ = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
+        };
+        match answer {
+            Ok(ClusterResponse::ReadIndex(index)) => Ok(index),
+            _ => Err(ReadError::Unconfirmed),
+        }
+    }
+
+    /// Returns when this leader has applied everything that any node had applied before the call.
+    pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ReadError> {
+        let index = self.own_read_index().await?;
+        let state = &self.0.leadership_state;
+        if state.applied_index() < index {
+            let leadership = state.may_write().ok_or_else(|| self.not_leader())?;
+            // Without a timeout: the entries are in the log of this node.
+            tokio::select! {
+                () = state.wait_until_applied(index) => {}
+                () = state.wait_until_lost(leadership) => return Err(self.not_leader()),
+            }
+        }
+        self.check_quarantine()
+    }
+
+    /// Returns when this follower has applied everything that any node had applied before the call.
+    pub(crate) async fn catch_up_with_leader(&self) -> Result<(), ReadError> {
+        let round = || {
+            let cluster = self.clone();
+            async move {
+                let index = cluster.ask_read_index().await?;
+                cluster.wait_until_applied(index).await.map(|()| index)
+            }
+        };
+        self.0.catch_ups.join(round).await.map(drop)
+    }
+
+    /// Returns when the entry with this index is applied here. It waits for a limited time.
+    pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
+        let state = &self.0.leadership_state;
+        if self.0.applied_state.apply_pause.is_active() && state.applied_index() < index {
+            return Err(ReadError::Paused);
+        }
+        timeout(self.quorum_timeout(), state.wait_until_applied(index))
+            .await
+            .map_err(|_| ReadError::Unconfirmed)?;
+        self.check_quarantine()
+    }
+
+    /// An entry that a read has waited for may have shown that the state is wrong.
+    fn check_quarantine(&self) -> Result<(), ReadError> {
+        if self.is_quarantined() { Err(ReadError::Quarantined) } else { Ok(()) }
+    }
+}

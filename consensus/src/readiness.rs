@@ -1,0 +1,77 @@
+//! One rule for "ready" and "may lead": the node is a voter that can write.
+//!
+//! Health reports, probes, elections and the handover of a leader all ask [`obstacle`].
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use vaylix_engine::wal;
+
+use crate::raft::applied_state::AppliedState;
+
+/// Why a node is not ready, even if it is in touch with its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Its disk returns errors or hangs.
+    DiskFailing,
+    /// Its disk has no space for the log, or for the snapshot of the leader.
+    DiskFull,
+    /// It is a learner, or the change that gives it a vote is not committed yet.
+    NoVote,
+    /// Its audit log cannot be written, so it refuses logins.
+    AuditFailing,
+}
+
+impl Obstacle {
+    /// Its name in health reports.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::DiskFailing => "disk_failing",
+            Self::DiskFull => "disk_full",
+            Self::NoVote => "awaiting_vote",
+            Self::AuditFailing => "audit_failing",
+        }
+    }
+
+    /// Whether the node cannot store entries, and so does not help a majority.
+    #[must_use]
+    pub fn is_of_disk(self) -> bool {
+        matches!(self, Self::DiskFailing | Self::DiskFull)
+    }
+}
+
+/// What the rule needs to know besides the condition of the disk.
+#[derive(Default)]
+pub(crate) struct Readiness {
+    /// Whether this node votes in each configuration of the last applied membership.
+    has_vote: AtomicBool,
+    is_audit_failing: Mutex<Option<Box<dyn Fn() -> bool + Send>>>,
+}
+
+impl Readiness {
+    pub(crate) fn set_vote(&self, has_vote: bool) {
+        self.has_vote.store(has_vote, Ordering::Release);
+    }
+
+    pub(crate) fn set_audit_check(&self, is_failing: Box<dyn Fn() -> bool + Send>) {
+        *self.is_audit_failing.lock() = Some(is_failing);
+    }
+}
+
+/// The first obstacle of a node; `None` for a voter that can write.
+pub(crate) fn obstacle(wal: &wal::Stats, applied_state: &AppliedState) -> Option<Obstacle> {
+    let state = applied_state.leadership_state();
+    let Readiness { has_vote, is_audit_failing } = &state.readiness;
+    if wal.is_failing() {
+        Some(Obstacle::DiskFailing)
+    } else if wal.is_disk_full || applied_state.lacks_snapshot_space() {
+        Some(Obstacle::DiskFull)
+    } else if !has_vote.load(Ordering::Acquire) && !has_fault!(state, LearnerReady) {
+        Some(Obstacle::NoVote)
+    } else if is_audit_failing.lock().as_ref().is_some_and(|is_failing| is_failing()) {
+        Some(Obstacle::AuditFailing)
+    } else {
+        None
+    }
+}

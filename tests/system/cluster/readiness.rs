@@ -1,0 +1,75 @@
+//! A node is ready, leads, and counts as a spare only as a voter that can write.
+
+use vaylix_proto::Command;
+use vaylix_testkit::Mount;
+use vaylix_testkit::noise::noise;
+use vaylix_testkit::wire::set_command;
+
+use crate::archive::ctl;
+use crate::disks::copy;
+use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
+
+fn await_tolerance(cluster: &Cluster, node: usize, count: usize) {
+    let wanted = format!("{count} may fail");
+    until(&wanted, || ctl(cluster.server(node)?, &["status"]).1.contains(&wanted).then_some(()));
+}
+
+#[test]
+fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
+    let Some(mount) = Mount::new(16) else { return };
+    let mut cluster = Cluster::start(3, &["--wal-segment-size-bytes", "1048576"]);
+    let (other, followers) = cluster.roles();
+    let small = followers[0];
+    cluster.nodes[small].stop();
+    copy(cluster.nodes[small].dir(), &mount.data_dir());
+    cluster.nodes[small].move_to(mount.data_dir());
+    cluster.nodes[small].start();
+    cluster.promote(small, TIMEOUT).unwrap();
+    await_tolerance(&cluster, other, 1);
+
+    let mut client = cluster.nodes[small].login();
+    let mut writes = (0..).map(|number| set_command(&format!("k{number}"), noise(200_000, number)));
+    until("it sends the client on", || {
+        mount.fill();
+        client.call(&writes.next()?).unwrap().err().filter(|refusal| refusal.code == "SRV-037")
+    });
+    until("its log is full too", || {
+        mount.fill();
+        cluster.call_leader(&writes.next()?);
+        (client.entries(&Command::Health).unwrap()["reason"] == "disk_full").then_some(())
+    });
+    await_tolerance(&cluster, other, 0);
+    let (_, said) =
+        ctl(cluster.server(other).unwrap(), &["leader", "transfer", &cluster.nodes[small].name, "--yes"]);
+    assert!(said.contains("it is not ready"), "{said}");
+
+    mount.free();
+    await_tolerance(&cluster, other, 1);
+}
+
+#[test]
+fn a_leader_whose_audit_log_fails_hands_over() {
+    let Some(mount) = Mount::new(1) else { return };
+    let mut cluster = Cluster::prepare(3, &[]);
+    let log = mount.data_dir().with_extension("log");
+    cluster.nodes[0].add_flags(&["--audit-log-path", log.to_str().unwrap(), "--audit-commands"]);
+    cluster.start_all();
+    cluster.promote(0, TIMEOUT).unwrap();
+    let mut client = cluster.nodes[0].login();
+    mount.fill();
+    until("it follows, and says why it is not ready", || {
+        let health = client.entries(&Command::Health).unwrap();
+        (health["role"] == "follower" && health["reason"] == "audit_failing").then_some(())
+    });
+    cluster.set("k", b"v");
+}
+
+#[test]
+fn a_node_without_a_majority_promises_no_spare() {
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    let (leader, followers) = cluster.roles();
+    await_tolerance(&cluster, followers[0], 1);
+    cluster.kill(followers[1]);
+    cluster.kill(leader);
+    await_tolerance(&cluster, followers[0], 0);
+}
