@@ -14,10 +14,14 @@ use crate::durable_files::CrashMode;
 use crate::plan::CrashPoint;
 use crate::world::{World, name_of};
 
-/// An assertion in debug builds of openraft, which counts as a crash of the node. After a restart, a snapshot that
-/// conflicts with the log makes openraft delete entries that may hold a committed membership. That is harmless: the
-/// snapshot is on disk by then, and has the membership too.
-const TOO_STRICT_ASSERTION: &str = "committed membership can not conflict";
+/// Assertions in debug builds of openraft that count as a crash of the node. Each fails when a snapshot replaces a log
+/// that conflicts with it. That is harmless: the snapshot is on disk by then, and the same call discards that log.
+const TOO_STRICT_ASSERTIONS: [&str; 2] = [
+    // After a restart, the deleted entries may hold a committed membership, which the snapshot has too.
+    "committed membership can not conflict",
+    // The log may end before the snapshot, with an uncommitted entry of a later term.
+    "Some(upto) > self.last()",
+];
 
 pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
 
@@ -74,7 +78,9 @@ pub(crate) fn as_speaker<T>(world: &Arc<World>, name: &'static str, work: impl F
                 let process =
                     world.nodes().find(|node| name_of(*node) == name).and_then(|node| world.process(node));
                 match process {
-                    Some(process) if panic.to_string().contains(TOO_STRICT_ASSERTION) => {
+                    Some(process)
+                        if TOO_STRICT_ASSERTIONS.iter().any(|words| panic.to_string().contains(words)) =>
+                    {
                         process.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
                     }
                     _ => world.fail(format_args!("{name} {panic}")),
@@ -104,8 +110,6 @@ impl Subscriber for Listener {
         let mut line = String::from(name);
         event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
             "message" => write!(line, " {value:?}").unwrap(),
-            // The path of a directory differs between two runs of a seed.
-            "file" | "path" => {}
             field => write!(line, " {field}={value:?}").unwrap(),
         });
         for (state, words) in RARE_STATES {
@@ -113,7 +117,8 @@ impl Subscriber for Listener {
                 world.count(state);
             }
         }
-        world.note(line);
+        // The path of a directory differs between two runs of a seed.
+        world.note(line.split(' ').filter(|word| !word.contains("/.tmp")).collect::<Vec<_>>().join(" "));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -160,7 +160,7 @@ impl Transport {
             Request { from, to, caller: handler.identity(), peer: peer.clone(), call, body, answer };
         let arrived = Arc::clone(world);
         world.send(from, to, move || accept(&arrived, request));
-        let Ok(answer) = answered.await else {
+        let Ok(answer) = world.answer_of(answered).await else {
             if world.machine(to).has_lost_power {
                 sleep(SILENCE_MAX).await;
             }

@@ -268,6 +268,7 @@ impl Driver {
         if !has_lost_power && let Some(handler) = &running.handler {
             close_connections(world, node, &handler.identity());
         }
+        world.process_ends.notify_waiters();
         simulated::on(process.clone(), || {
             drop(running);
             drop(runtime);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Notify;
 
 use crate::journal::Journal;
 use crate::network::Network;
@@ -40,6 +41,8 @@ pub(crate) struct World {
     pub(crate) leader: Mutex<Option<usize>>,
     /// The most that wrong clocks have held the time of the log back so far.
     pub(crate) log_lag_max: Mutex<Duration>,
+    /// Notified before the tasks of a process are dropped.
+    pub(crate) process_ends: Notify,
     pub(crate) journal: Mutex<Journal>,
 }
 
@@ -78,6 +81,7 @@ impl World {
             machines: (0..shape.nodes).map(|_| Mutex::default()).collect(),
             leader: Mutex::default(),
             log_lag_max: Mutex::default(),
+            process_ends: Notify::new(),
             journal: Mutex::default(),
         })
     }
@@ -122,6 +126,20 @@ impl World {
         #[cfg(tokio_unstable)]
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&self.rng().u64(..).to_le_bytes()));
         builder.enable_time().start_paused(true).build().unwrap()
+    }
+
+    /// Waits for the answer of a process that may end.
+    ///
+    /// tokio drops the tasks of a runtime in the order of their ids, which all runs of this program share. The callers
+    /// would wake in that order, and a seed would not repeat. So they are all woken before.
+    pub(crate) async fn answer_of<F: Future + Unpin>(&self, mut answer: F) -> F::Output {
+        loop {
+            tokio::select! {
+                biased;
+                output = &mut answer => return output,
+                () = self.process_ends.notified() => {}
+            }
+        }
     }
 
     /// Writes a line of the journal.

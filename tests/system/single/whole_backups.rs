@@ -609,7 +609,7 @@ fn revisions_of_16_digits_go_on_through_each_kind_of_restore() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("night.json");
     let saved_revision = |server: &Server| {
-        run(&admin_address(server), &format!("backup save {} --yes", file.display())).ok();
+        run(&admin_address(server), &format!("backup save {} --replace", file.display())).ok();
         serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap()["source_revision"]
             .as_u64()
             .unwrap()

@@ -15,6 +15,10 @@ use super::rpc_handler::AppendResult;
 use crate::fatal::refuse_data;
 use crate::transport::refused;
 
+const OTHER_HISTORY: &str = "SRV-030 this node has applied writes that its leader lacks: nodes were started on an old \
+    copy of their data. To keep these writes, stop all nodes and recover from this one, as after the loss of a majority. \
+    To discard them, start this node with an empty data directory";
+
 /// Compares the last applied entry with the entries that a request of a leader names.
 ///
 /// # Errors
@@ -32,17 +36,21 @@ pub(super) fn check_history(
         return Ok(());
     }
     if request.leader_commit.is_some_and(|committed| other.index <= committed.index) {
-        refuse_data(
-            "SRV-030 this node has applied writes that its leader lacks: other nodes were started on an old copy of \
-             their data. To keep these writes, stop all nodes and recover from this one, as after the loss of a \
-             majority. To discard them, start this node with an empty data directory",
-        );
+        refuse_data(OTHER_HISTORY);
     }
     // openraft tells a deposed leader of the later vote, and looks at none of its entries.
     if state.last_vote() > Some(request.vote.leader_id.into()) {
         return Ok(());
     }
     Err(refused(format!("entry {other} contradicts entry {applied}, which this node has applied")))
+}
+
+/// Compares the last applied entry with the last entry of the leader's snapshot, which is committed.
+pub(super) fn check_snapshot(cluster: &Cluster, last: LogId<u64>) {
+    let applied = cluster.0.raft.data_metrics().borrow().last_applied;
+    if applied.is_some_and(|applied| !can_share_log(last, applied)) {
+        refuse_data(OTHER_HISTORY);
+    }
 }
 
 /// Whether one log can have both entries. It has one entry for each index, and their terms never decrease.

@@ -33,7 +33,7 @@ use vaylix_proto::ErrorReply;
 use super::super::applied_state::Meta;
 use super::super::{Image, TypeConfig, codec};
 use super::rpc::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
-use super::{Cluster, state_repair};
+use super::{Cluster, old_copy, state_repair};
 use crate::BoxFuture;
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
@@ -148,9 +148,6 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
         InstallSnapshotRequest::Begin { is_repair: true, .. } if !cluster.is_quarantined() => {
             return Err(refused("this node is not quarantined".to_owned()));
         }
-        InstallSnapshotRequest::Begin { meta, .. } if meta.last_log_id.is_none() => {
-            return Err(refused("the snapshot is empty".to_owned()));
-        }
         InstallSnapshotRequest::Begin { .. } if cluster.0.snapshot_receiver.is_refusing() => {
             return Err(refused("the last snapshot could not be stored".to_owned()));
         }
@@ -160,6 +157,8 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
             InstallSnapshotResponse::Next(current.as_ref().map_or(0, |partial| partial.offset))
         }
         InstallSnapshotRequest::Begin { id, meta, is_repair, .. } => {
+            let last = meta.last_log_id.ok_or_else(|| refused("the snapshot is empty".to_owned()))?;
+            old_copy::check_snapshot(cluster, last);
             *current = Some(begin(cluster, id, meta, is_repair));
             InstallSnapshotResponse::Next(0)
         }

@@ -127,7 +127,7 @@ async fn on_node<T: Send + 'static>(
         process.is_alive().then_some(result)
     });
     world.count("calls");
-    match timeout(PATIENCE, call).await {
+    match timeout(PATIENCE, world.answer_of(call)).await {
         Ok(Ok(Some(result))) => result.map_err(Failure::Error),
         Ok(Ok(None) | Err(_)) | Err(_) => Err(Failure::NoAnswer),
     }

@@ -58,7 +58,7 @@ async fn run(world: Arc<World>, state: Arc<Mutex<State>>) {
         let Some(process) = world.process(world.any_node()) else { continue };
         let Some((_, gateway)) = process.server() else { continue };
         let mut watch = process.runtime.spawn(follow(Arc::clone(&process), gateway, Arc::clone(&state)));
-        if timeout(world.random_time(1_000..20_000), &mut watch).await.is_err() {
+        if timeout(world.random_time(1_000..20_000), world.answer_of(&mut watch)).await.is_err() {
             watch.abort();
         }
     }
