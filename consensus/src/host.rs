@@ -55,6 +55,16 @@ pub fn random() -> Result<u64, getrandom::Error> {
     getrandom::u64()
 }
 
+/// Returns freed memory to the operating system.
+pub(crate) fn trim_heap() {
+    // Simulated machines share one heap.
+    #[cfg(feature = "simulation")]
+    if simulated::current().is_some() {
+        return;
+    }
+    vaylix_heap::trim();
+}
+
 /// Ends the process at once.
 pub(crate) fn abort() -> ! {
     #[cfg(feature = "simulation")]

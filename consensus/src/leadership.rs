@@ -202,7 +202,12 @@ impl LeadershipState {
     pub(crate) fn who_leads(&self) -> Option<u64> {
         let raft = self.raft_view.get()?;
         let leader = (raft.followed_leader)()?;
-        (leader == self.node || self.contact.is_recent(raft.quorum_timeout)).then_some(leader)
+        let is_current = if leader == self.node {
+            self.has_own_vote()
+        } else {
+            self.contact.is_recent(raft.quorum_timeout)
+        };
+        is_current.then_some(leader)
     }
 
     /// Whether a majority has elected this cluster member. It may still lack what was acknowledged before.
@@ -212,8 +217,13 @@ impl LeadershipState {
 
     /// Whether this node may write as soon as it has applied its first entry.
     pub(crate) fn is_taking_over(&self) -> bool {
-        // While this node votes for another one, openraft calls it leader until the vote is on disk.
-        self.is_elected() && self.last_vote().is_some_and(|vote| vote.node == self.node)
+        self.is_elected() && self.has_own_vote()
+    }
+
+    /// Whether the last vote of this node is for itself. A leader that votes for another node leads no more, but openraft
+    /// says so only when that vote is on disk. With a full disk that may never be.
+    pub(crate) fn has_own_vote(&self) -> bool {
+        self.last_vote().is_some_and(|vote| vote.node == self.node)
     }
 
     /// Makes this node a cluster member.
@@ -551,7 +561,7 @@ mod tests {
         state.record_commit_index(0);
         state.log_time.learn(1, 1);
         assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
-        assert_eq!(state.may_read(Linearizable), MayRead::AfterLeader);
+        assert_eq!(state.may_read(Linearizable), MayRead::No(NoRead::NoLeader));
     }
 
     #[test]

@@ -738,6 +738,9 @@ impl Node {
         if self.is_removed() {
             status = status.without_removed(self.identity().node);
         }
+        if status.role == Role::Leader && !inner.node.leadership_state.has_own_vote() {
+            status.role = Role::Follower;
+        }
         let applied_index = inner.node.applied_state.applied_record_index();
         let mut wal = inner.node.wal.stats();
         wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();

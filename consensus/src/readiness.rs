@@ -5,6 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::wal;
 
 use crate::raft::applied_state::AppliedState;
@@ -14,7 +15,7 @@ use crate::raft::applied_state::AppliedState;
 pub enum Obstacle {
     /// Its disk returns errors or hangs.
     DiskFailing,
-    /// Its disk has no space for the log, or for the snapshot of the leader.
+    /// Its disk has no space for the log, the vote, or the snapshot of the leader.
     DiskFull,
     /// It is a learner, or the change that gives it a vote is not committed yet.
     NoVote,
@@ -46,12 +47,22 @@ impl Obstacle {
 pub(crate) struct Readiness {
     /// Whether this node votes in each configuration of the last applied membership.
     has_vote: AtomicBool,
+    /// Why the vote cannot be stored. openraft does nothing else until it is.
+    vote_failure: Mutex<Option<Obstacle>>,
     is_audit_failing: Mutex<Option<Box<dyn Fn() -> bool + Send>>>,
 }
 
 impl Readiness {
     pub(crate) fn set_vote(&self, has_vote: bool) {
         self.has_vote.store(has_vote, Ordering::Release);
+    }
+
+    /// Records how the last attempt to store the vote has ended.
+    pub(crate) fn record_vote_write(&self, outcome: &Result<(), StorageError>) {
+        *self.vote_failure.lock() = outcome.as_ref().err().map(|error| match error.trouble() {
+            Some(DiskErrorKind::NoSpace) => Obstacle::DiskFull,
+            _ => Obstacle::DiskFailing,
+        });
     }
 
     pub(crate) fn set_audit_check(&self, is_failing: Box<dyn Fn() -> bool + Send>) {
@@ -62,11 +73,13 @@ impl Readiness {
 /// The first obstacle of a node; `None` for a voter that can write.
 pub(crate) fn obstacle(wal: &wal::Stats, applied_state: &AppliedState) -> Option<Obstacle> {
     let state = applied_state.leadership_state();
-    let Readiness { has_vote, is_audit_failing } = &state.readiness;
+    let Readiness { has_vote, vote_failure, is_audit_failing } = &state.readiness;
     if wal.is_failing() {
         Some(Obstacle::DiskFailing)
     } else if wal.is_disk_full || applied_state.lacks_snapshot_space() {
         Some(Obstacle::DiskFull)
+    } else if let Some(obstacle) = *vote_failure.lock() {
+        Some(obstacle)
     } else if !has_vote.load(Ordering::Acquire) && !has_fault!(state, LearnerReady) {
         Some(Obstacle::NoVote)
     } else if is_audit_failing.lock().as_ref().is_some_and(|is_failing| is_failing()) {

@@ -26,8 +26,7 @@ const BATCH: u8 = 1;
 /// recorded.
 const NEVER_RECORDED: [&str; 2] = [
     // Feature level 6.
-    "Op::RV",
-    // Every release writes `ExecWithin` instead of `Exec`.
+    "Op::RV", // Every release writes `ExecWithin` instead of `Exec`.
     "Op::X",
 ];
 

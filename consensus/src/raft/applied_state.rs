@@ -595,6 +595,8 @@ impl AppliedState {
 
     /// The state in the snapshot on disk, which `meta` describes. A failure ends the process: it has no other state.
     fn load_stored(&self, meta: &Meta) -> StateView {
+        // The earlier state has just been freed.
+        host::trim_heap();
         match no_panic("loading a snapshot", || snapshot_file::load(&self.dir, &self.keyring)) {
             Ok(Some((found, root, _))) if found.last_log_id == meta.last_log_id => root,
             Ok(_) => end_process("the snapshot from the leader was replaced before it was loaded"),

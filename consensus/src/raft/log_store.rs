@@ -267,7 +267,9 @@ fn retry_until_stored(
 ) -> std::result::Result<(), vaylix_engine::StorageError> {
     let mut is_logged = false;
     loop {
-        match store() {
+        let outcome = store();
+        leadership_state.readiness.record_vote_write(&outcome);
+        match outcome {
             Err(error) if error.is_transient() && leadership_state.is_serving() => {
                 if !std::mem::replace(&mut is_logged, true) {
                     tracing::error!(code = %error.code(), %error, "failed to persist vote; retrying until it succeeds");

@@ -223,6 +223,7 @@ impl Wal {
             purge_reserve,
             obsolete_files: VecDeque::new(),
             last_retry: clock(),
+            refused_bytes: 0,
             unsynced_since: None,
             spans: Vec::new(),
         };

@@ -86,6 +86,8 @@ pub(super) struct Writer {
     pub(super) obsolete_files: VecDeque<(PathBuf, bool)>,
     /// When it last tried to allocate space.
     pub(super) last_retry: Instant,
+    /// The size of the last refused write, up to 1 MiB. The disk counts as full until that much fits.
+    pub(super) refused_bytes: u64,
     /// When the oldest unsynced write was made.
     pub(super) unsynced_since: Option<Instant>,
     /// The spans of the current appends.
@@ -433,7 +435,7 @@ impl Writer {
         {
             tracing::debug!(%error, "failed to preallocate space for writes");
         }
-        if let Err(error) = self.reserve_space(least, Purpose::Write) {
+        if let Err(error) = self.reserve_space(least.max(self.refused_bytes), Purpose::Write) {
             tracing::debug!(%error, "still no disk space for writes");
         }
     }
@@ -457,6 +459,9 @@ impl Writer {
         } else {
             self.allocate_ahead(bytes, needed, purpose)
         };
+        if purpose == Purpose::Write {
+            self.refused_bytes = if found.is_ok() { 0 } else { bytes.min(STEPS_BYTES[1]) };
+        }
         let mut state = self.shared.state.lock();
         state.available_bytes = self.active.available_bytes();
         let was_out_of_space = state.out_of_space.is_some();

@@ -1,9 +1,9 @@
 //! A node is ready, leads, and counts as a spare only as a voter that can write.
 
 use vaylix_proto::Command;
-use vaylix_testkit::Mount;
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::set_command;
+use vaylix_testkit::{Mount, http};
 
 use crate::archive::ctl;
 use crate::disks::copy;
@@ -36,8 +36,10 @@ fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
     until("its log is full too", || {
         mount.fill();
         cluster.call_leader(&writes.next()?);
-        (client.entries(&Command::Health).unwrap()["reason"] == "disk_full").then_some(())
+        let probe = http::get(cluster.admin_address(small)?, "/readyz").unwrap().text();
+        probe.contains("disk failed: disk_full").then_some(())
     });
+    assert_eq!(client.entries(&Command::Health).unwrap()["role"], "follower");
     await_tolerance(&cluster, other, 0);
     let (_, said) =
         ctl(cluster.server(other).unwrap(), &["leader", "transfer", &cluster.nodes[small].name, "--yes"]);
