@@ -23,6 +23,9 @@ fixed! {
     /// The audit log cannot be written, and the request must not be executed without an event.
     audit_unwritable, ServerFilesystemIoFailure,
         "filesystem I/O failed: the audit log cannot be written; logins and administration are refused until it can";
+    /// The same for a login at a member of a cluster. With this code, clients try the next node.
+    audit_unwritable_here, EngineWorkerClosed,
+        "the audit log cannot be written, so this node refuses logins; try another node";
     /// The command would change something, or lead to a change.
     in_maintenance, MaintenanceModeEnabled, "maintenance mode is enabled";
     /// The deadline of the request passed before it was started.

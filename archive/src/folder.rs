@@ -152,7 +152,7 @@ pub struct RestoredFrom {
     /// The last restored log entry, if the state came from the disk of a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk_index: Option<u64>,
-    /// When it was rebuilt from the archive; `None` if 0.12 has done that, or the state came from a disk.
+    /// When it was restored; `None` if 0.12 has done that.
     #[serde(default)]
     pub rebuilt_ms: Option<u64>,
     /// The clusters at the location then, and when each had last archived by its own clock.

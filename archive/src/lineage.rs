@@ -37,7 +37,7 @@ impl Life {
     /// Whether `other` has archived nothing since this cluster began. The clocks of the two need not agree.
     pub(crate) fn has_followed(&self, other: &Self) -> bool {
         let Some(origin) = &self.origin else { return false };
-        if origin.rebuilt_ms.is_none() {
+        if origin.rebuilt_ms.is_none() || origin.disk_index.is_some() {
             // Neither 0.12 nor a restore from a disk records what the archive had.
             return other.last_ms <= self.began_ms && other.parent() != Some(self.cluster);
         }
@@ -198,7 +198,7 @@ impl Folder {
         let mark = self.last_mark()?;
         let last_ms = end.iter().chain(&mark).map(|head| head.written_ms()).fold(newest_ms, u64::max);
         let changed_ms = self
-            .last_change(bases.last().map_or(0, |base| base.number))?
+            .last_record(bases.last().map_or(0, |base| base.number), is_change)?
             .map_or(0, |(uploaded_ms, _)| uploaded_ms);
         let origin = match heads.into_iter().flatten().last() {
             Some(head) => head.meta.origin,
@@ -207,12 +207,16 @@ impl Folder {
         Ok(Life { cluster: self.cluster, origin, began_ms, changed_ms, last_ms })
     }
 
-    /// The last change in the last log objects, with the time of its upload.
-    pub(crate) fn last_change(&self, base: u64) -> Result<Option<(u64, Record)>> {
+    /// The last wanted record in the last log objects, with the time of its upload.
+    pub(crate) fn last_record(
+        &self,
+        base: u64,
+        is_wanted: fn(&Record) -> bool,
+    ) -> Result<Option<(u64, Record)>> {
         for object in self.tail(base)?.last.iter().rev() {
             match self.read_log(object) {
                 Ok((head, records)) => {
-                    if let Some(record) = records.into_iter().rfind(is_change) {
+                    if let Some(record) = records.into_iter().rfind(is_wanted) {
                         return Ok(Some((head.written_ms(), record)));
                     }
                 }

@@ -2,9 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use vaylix_consensus::{ClusterId, offline};
+use vaylix_consensus::{ClusterId, RaftContent, offline};
+use vaylix_engine::content::Content as _;
+use vaylix_engine::op::Op;
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::state::StateView;
+use vaylix_engine::wal::Record;
 use vaylix_settings::timestamp::now_ms;
 
 use crate::archiver::Backoff;
@@ -134,7 +137,7 @@ pub fn origin_on_disk(cluster: ClusterId, restored: &offline::Restored) -> Vec<u
         cluster: cluster.to_string(),
         time_ms: restored.time_ms,
         disk_index: Some(restored.sequence),
-        rebuilt_ms: None,
+        rebuilt_ms: Some(now_ms()),
         followed: Vec::new(),
     })
 }
@@ -150,21 +153,28 @@ pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<
     };
     let folder = archive.folder(cluster);
     let Some(base) = folder.bases()?.pop() else { return Ok(None) };
-    let (index, time_ms) = match folder.last_change(base.number)? {
+    let (index, time_ms) = match folder.last_record(base.number, is_write)? {
         Some((_, record)) => (record.id.index, record.time_ms),
         None => (base.number, base.time_ms),
     };
     Ok((index > restored).then(|| {
         format!(
-            "the archive has later writes than the node that this cluster was restored from: the log entries {} to \
-             {index}, from {} to {}. To get them, rebuild with --restore-from {} --restore-cluster {cluster} \
-             --archive-shared",
+            "the archive has later writes than the state that this cluster was restored to: the log entries {} to \
+             {index}, from {} to {}. `vaylix archive export --cluster {cluster}` has their keys. A rebuild with \
+             --restore-from {} --restore-cluster {cluster} --archive-shared brings all of them back, and discards the \
+             writes since the restore",
             restored + 1,
             shown_time(origin.time_ms),
             shown_time(time_ms),
             archive.location
         )
     }))
+}
+
+/// Whether a log entry has more than what a cluster writes without clients.
+fn is_write(record: &Record) -> bool {
+    let is_housekeeping = |op: &Op<'_>| matches!(op, Op::Mark | Op::Check { .. } | Op::Sweep { .. });
+    matches!(RaftContent.batch(record), Ok(Some(batch)) if !batch.ops.iter().all(is_housekeeping))
 }
 
 /// What the cluster with this state was restored from.

@@ -656,6 +656,10 @@ impl RequestContext {
                 }
                 audit.suppress(SuppressionKind::Unwritable, None);
                 entry.audit_details = None;
+                let is_login = matches!(entry.operation, AuditOperation::Command(Opcode::Auth));
+                if is_login && entry.client.recorder.is_clustered {
+                    return Err(errors::audit_unwritable_here());
+                }
                 return Err(errors::audit_unwritable());
             }
             if let Ok(found) = tokio::time::timeout(AUDIT_WAIT_MAX, &mut reservation).await {

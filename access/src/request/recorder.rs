@@ -7,6 +7,8 @@ use crate::status::latency::Latencies;
 
 /// Takes the audit events and the metrics of requests. It needs no node.
 pub(crate) struct Recorder {
+    /// Whether the node has peers, to which it can leave its clients while its audit log fails.
+    pub(crate) is_clustered: bool,
     pub(crate) audit: audit::Log,
     pub(crate) token_uses: TokenUses,
     pub(crate) counters: Counters,
@@ -16,6 +18,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new(audit: audit::Log) -> Self {
         Self {
+            is_clustered: false,
             audit,
             token_uses: TokenUses::default(),
             counters: Counters::default(),

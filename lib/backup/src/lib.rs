@@ -10,7 +10,7 @@
 //! created_at_ms          unix milliseconds
 //! source_engine_version  3
 //! source_sequence        the last log entry contained, 0 when there is none
-//! source_revision        only if it is above `created_at_ms`: the revision of the state, at most 2^53
+//! source_revision        only if it is above `created_at_ms`: the revision of the state, at most 2^52
 //! entries                array, ascending by the bytes of the key, of objects:
 //!   key                  string
 //!   key_base64           in the place of `key`, only for a key that is not UTF-8; it has no deadline
@@ -63,8 +63,8 @@ pub const ENTRY_BYTES_MAX: usize = 32 << 20;
 /// The value of `source_engine_version` in new documents: the generation of the data model.
 pub const SOURCE_ENGINE_VERSION: u32 = 3;
 
-/// The highest `source_revision`. Revisions never go back, and JavaScript cannot count beyond this number.
-const REVISION_MAX: u64 = 1 << 53;
+/// The highest `source_revision`. Revisions never go back, and JavaScript counts only twice as far.
+const REVISION_MAX: u64 = 1 << 52;
 
 /// The members of a document beside its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -206,7 +206,7 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                 Member::SourceRevision => {
                     once(&mut members.source_revision, "source_revision", &mut map)?;
                     if members.source_revision > Some(crate::REVISION_MAX) {
-                        return Err(A::Error::custom("source_revision is above 2^53"));
+                        return Err(A::Error::custom("source_revision is above 2^52"));
                     }
                 }
                 Member::Entries if members.has_entries => return Err(A::Error::duplicate_field("entries")),

@@ -34,6 +34,8 @@ pub(crate) struct Judge {
     health: Vec<Health>,
     /// The present leader, its term, and since when it leads.
     reign: Option<(usize, u64, Duration)>,
+    /// When a leader last applied slowly. It answers a write only after applying it, and is not replaced for being slow.
+    last_slow_leader: Duration,
     /// Whether all nodes run, vote, and have caught up.
     pub(crate) is_whole: bool,
 }
@@ -57,6 +59,7 @@ impl Judge {
             digests: BTreeMap::new(),
             health: vec![Health::default(); world.shape.nodes],
             reign: None,
+            last_slow_leader: Duration::ZERO,
             is_whole: false,
         }
     }
@@ -91,6 +94,9 @@ impl Judge {
                 self.world
                     .fail(format_args!("{} is ready as the leader, and takes no writes", name_of(node)));
             }
+            if status.role == Role::Leader && self.world.machine(node).conditions.apply_time_max.is_some() {
+                self.last_slow_leader = self.world.now();
+            }
             if server.is_leader() {
                 self.check_leader(&status);
                 if leader.is_none_or(|(_, term)| term < status.term) {
@@ -106,7 +112,7 @@ impl Judge {
         self.is_whole = leader.is_some_and(|(leader, _)| is_whole(&statuses, leader));
         clients.operator.look(self.is_whole, ready_count == self.world.shape.nodes);
         if let Some(written) = clients.last_probe() {
-            self.check_progress(written);
+            self.check_progress(written.max(self.last_slow_leader));
         }
     }
 

@@ -31,8 +31,11 @@ pub(crate) fn restore(world: &Arc<World>, nemesis: &mut Nemesis) {
         copies.extend(world.process(node).map(|process| (node, process.disk.copy())));
     }
     write(world, nemesis, world.random_time(0..500), || ());
+    // The newest copy usually starts last, when the others have gone on without its writes.
+    let newest = copies.last().map(|(node, _)| *node);
     for (node, copy) in copies {
-        nemesis.roll_back(node, copy, world.random_time(0..SPREAD_MS));
+        let downtime_max_ms = if Some(node) == newest { SPREAD_MS } else { SPREAD_MS / 8 };
+        nemesis.roll_back(node, copy, world.random_time(0..downtime_max_ms));
     }
     let mut digests = BTreeMap::new();
     let mut compare = || {

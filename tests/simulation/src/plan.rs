@@ -145,7 +145,8 @@ impl Plan {
         while at < FAULTY_TIME {
             let kind = kinds[rng.usize(..kinds.len())];
             let (victim, fault) = draw_fault(rng, kind, shape);
-            let lasts = draw_duration(rng);
+            // Only an operator frees a full disk.
+            let lasts = draw_duration(rng) * if fault == Fault::FullDisk { 3 } else { 1 };
             // A busy leader has entries in flight when its fault begins.
             if matches!(victim, Victim::Leader | Victim::Followers) && rng.u8(..3) > 0 {
                 incidents.push(Incident { at, victim: Victim::Leader, fault: Fault::Load, lasts: LOAD_TIME });

@@ -1,6 +1,9 @@
 //! A node is ready, leads, and counts as a spare only as a voter that can write.
 
+use std::time::{Duration, Instant};
+
 use vaylix_proto::Command;
+use vaylix_testkit::binary::CLIENT;
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Mount, http};
@@ -63,7 +66,30 @@ fn a_leader_whose_audit_log_fails_hands_over() {
         let health = client.entries(&Command::Health).unwrap();
         (health["role"] == "follower" && health["reason"] == "audit_failing").then_some(())
     });
-    cluster.set("k", b"v");
+    let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.address.to_string()).collect();
+    let url = format!("vaylix://vaylix:vaylix@{}", addresses.join(","));
+    let written = CLIENT.command().unwrap().args(["--url", &url, "set", "k", "v"]).output().unwrap();
+    assert_eq!(written.stdout, b"OK\n", "a client that lists this node first: {written:?}");
+}
+
+/// An election needs space for votes, and nodes that have lost their leader could take no delete.
+#[test]
+fn the_leader_stays_when_all_disks_are_full() {
+    let [Some(first), Some(second)] = [(); 2].map(|()| Mount::new(16)) else { return };
+    let mounts = [first, second];
+    let mut cluster = Cluster::prepare(2, &["--wal-segment-size-bytes", "65536"]);
+    (0..2).for_each(|node| cluster.nodes[node].move_to(mounts[node].data_dir()));
+    cluster.start_all();
+    let mut client = cluster.nodes[cluster.leader()].login();
+    mounts.iter().for_each(Mount::fill);
+    // Only the leader sees this write, so the follower still has the space that it had allocated ahead.
+    let too_large = set_command("k", noise(200_000, 0));
+    let end = Instant::now() + Duration::from_secs(5);
+    while Instant::now() < end {
+        mounts.iter().for_each(Mount::fill);
+        assert_eq!(client.call(&too_large).unwrap().unwrap_err().code, "ENG-002");
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 #[test]

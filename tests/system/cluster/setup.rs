@@ -153,6 +153,7 @@ fn emptied_hosts_found_no_second_cluster_until_the_operator_says_so() {
         host.server = None;
         fs::remove_dir_all(host.file("data")).unwrap();
     }
+    fs::remove_file(hosts[0].file("client.toml")).unwrap();
     // A tool for configuration repeats its steps.
     let addresses = hosts.each_ref().map(|host| host.address.to_string());
     hosts[0].set_up(&["init", &addresses[0], &addresses[1], &addresses[2]], "").unwrap();

@@ -141,9 +141,11 @@ impl Cluster {
             && self.0.leadership_state.is_caught_up()
             && self.0.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
         {
+            let survivor = &caller.name;
             refuse_data(&format!(
-                "SRV-030 this cluster is empty. {}",
-                ClusterError::Survivor(caller.name.clone())
+                "SRV-030 {survivor} is left of an earlier cluster of these nodes, and has its data; this cluster has no \
+                 keys. Mount the earlier volume, or empty this data directory and recover from {survivor} as after the \
+                 loss of a majority. To go on with the empty cluster, stop {survivor}"
             ));
         }
     }

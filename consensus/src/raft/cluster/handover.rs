@@ -1,17 +1,24 @@
 //! A leader that is not [ready](crate::readiness) hands over to a voter that is.
 //!
-//! Without such a voter the leader stays: it still serves reads, and the deletes that free space. The leader asks the
-//! voters for their condition all the time, because the status counts those that can store entries.
+//! That needs a majority with free space for the election: disks often fill up together. Otherwise the leader stays, and
+//! still serves reads and the deletes that free space. The leader asks the voters for their condition all the time,
+//! because the status counts those that can store entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+use super::super::membership::is_quorum;
 use super::rpc::NodeInfo;
 use super::{Cluster, leadership_transfer};
 use crate::clock;
+use crate::host;
 use crate::readiness::{self, Obstacle};
+
+/// With less free space, a disk may have none for a vote a moment later, although the log has some left.
+const FREE_BYTES_MIN: u64 = 4 << 20;
 
 /// What the other voters have last told this leader. It lacks those that have not answered.
 #[derive(Default)]
@@ -52,12 +59,28 @@ pub(super) async fn run(cluster: Cluster) {
     let mut ticks = clock::ticks(cluster.0.timing.election_min);
     loop {
         ticks.tick().await;
+        cluster.0.is_short_of_space.store(is_short_of_space(&cluster).await, Ordering::Release);
         let reports = query_voters(&cluster).await;
         *cluster.0.voter_reports.0.lock() = reports;
         if !has_fault!(cluster.0.leadership_state, UnreadyLeaderStays) {
             hand_over(&cluster).await;
         }
     }
+}
+
+/// A file system that does not tell its space counts as having enough.
+async fn is_short_of_space(cluster: &Cluster) -> bool {
+    let dir = cluster.0.log_store.dir().clone();
+    let space = host::blocking(move || dir.space()).await;
+    matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
+}
+
+/// The voters that can store a vote and the first entries of a new leader.
+fn voters_with_space(cluster: &Cluster) -> BTreeSet<u64> {
+    let own = cluster.node_info();
+    let reports = cluster.0.voter_reports.0.lock();
+    let has_space = |info: &&NodeInfo| !info.has_bad_disk && !info.is_short_of_space;
+    reports.values().chain([&own]).filter(has_space).map(|info| info.node).collect()
 }
 
 /// Asks the voters that answer the heartbeats of this node. A follower has none.
@@ -80,6 +103,11 @@ async fn hand_over(cluster: &Cluster) {
             return;
         }
         let Some(reason) = cluster.reason_not_to_lead() else { return };
+        let with_space = voters_with_space(cluster);
+        let membership = cluster.0.raft.server_metrics().borrow().membership_config.clone();
+        if !with_space.contains(&target) || !is_quorum(membership.membership(), &with_space) {
+            continue;
+        }
         match leadership_transfer::transfer_leadership_to(cluster, target).await {
             Ok(()) => {
                 return tracing::warn!(reason, "this node is not ready, and has handed its leadership over");

@@ -173,6 +173,8 @@ pub(crate) struct Inner {
     survivor: OnceLock<String>,
     /// See [`NodeInfo::has_founding_file`].
     has_founding_file: AtomicBool,
+    /// See [`NodeInfo::is_short_of_space`].
+    is_short_of_space: AtomicBool,
     /// See [`NodeInfo::archive`].
     archive: OnceLock<String>,
     /// Allows one membership change at a time.
@@ -225,6 +227,7 @@ impl Cluster {
             voter_contacts: VoterContacts::default(),
             voter_reports: handover::VoterReports::default(),
             has_founding_file: AtomicBool::new(false),
+            is_short_of_space: AtomicBool::new(false),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
             confirmations: ReadRounds::default(),
@@ -556,6 +559,7 @@ impl Cluster {
             has_founding_file: self.0.has_founding_file.load(Ordering::Acquire),
             reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),
+            is_short_of_space: self.0.is_short_of_space.load(Ordering::Acquire),
             archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

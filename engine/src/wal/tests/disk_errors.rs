@@ -202,6 +202,23 @@ fn closing_a_log_that_waits_for_the_disk_fails() {
 }
 
 #[test]
+fn a_disk_stays_full_until_the_refused_write_fits() {
+    let t = LogOnFaultyDisk::new(256 << 10);
+    t.disk.fill(true);
+    let large = single_record_bytes(500_000);
+    let mut indexes = 1..;
+    while t.log.wal.has_space(large, Purpose::Write) {
+        t.log.append(vec![record(indexes.next().unwrap(), 50_000)]);
+    }
+    t.request_space(large, Purpose::Write).unwrap_err();
+    // The log looks for space twice a second.
+    std::thread::sleep(std::time::Duration::from_millis(1_200));
+    assert!(t.log.wal.stats().is_disk_full);
+    t.disk.fill(false);
+    wait_until(|| !t.log.wal.stats().is_disk_full);
+}
+
+#[test]
 fn on_a_full_disk_writes_are_rejected_first_and_deletes_last_and_both_recover() {
     const RESERVE: u64 = 256 << 10;
     let t = LogOnFaultyDisk::new(RESERVE);

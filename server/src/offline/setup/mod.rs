@@ -3,7 +3,7 @@
 //!
 //! All founders get the same `cluster-peers`, so none founds a cluster alone: after a lost disk it would found a
 //! second one. A later node asks the leader to add it. Only `init` writes the founding file, and only when it changes
-//! the settings: a tool that repeats `init` and `join` on emptied hosts founds no second cluster.
+//! the founders: a tool that repeats `init` and `join` on emptied hosts founds no second cluster.
 
 mod invitation;
 mod node_files;

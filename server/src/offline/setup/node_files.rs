@@ -34,7 +34,7 @@ struct Wanted {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The node gets the founding file, if its settings name one.
+    /// The node gets the founding file, if its settings name one and its founders are new.
     Founds,
     Joins,
 }
@@ -47,8 +47,9 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
     let data_dir = settings.entry("data-dir").or_insert(path_value(&default_data_dir));
     let data_dir = PathBuf::from(texts(Some(data_dir)).concat());
     let has_data = exists(&data_dir.join("keyring.bin"))?;
+    let present = read_settings(dir)?;
     // An invitation from a host that was set up anew must not look like a change to a member of an earlier release.
-    if has_data && !read_settings(dir)?.contains_key(FOUNDING_SETTING) {
+    if has_data && !present.contains_key(FOUNDING_SETTING) {
         settings.remove(FOUNDING_SETTING);
     }
 
@@ -112,6 +113,7 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
         ));
     }
     if role == Role::Founds
+        && present.get("cluster-peers") != settings.get("cluster-peers")
         && let Some(file) = settings.get(FOUNDING_SETTING).and_then(Value::as_str)
     {
         write_founding_file(&data_dir, file, of_secrets)?;

@@ -44,6 +44,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         cluster: [7; 16],
         initialized: true,
         called_by: None,
+        is_short_of_space: false,
         has_founding_file: false,
         reason_not_to_lead: None,
         has_bad_disk: false,
