@@ -81,7 +81,8 @@ export const knowsAll = (status) =>
   (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
 
 /** How many more voters may fail; a lower bound if the state of some is not known. */
-export const tolerance = (status) => `${knowsAll(status) ? "" : "at least "}${whole(status.failureTolerance)}`;
+export const tolerance = (status) =>
+  `${knowsAll(status) ? "" : "at least "}${whole(status.failureTolerance)}`;
 
 const named = (members) => new Intl.ListFormat("en").format(members.map((member) => visible(member.name)));
 

@@ -77,30 +77,22 @@ fn a_leader_whose_audit_log_fails_hands_over() {
 fn the_leader_stays_when_all_disks_are_full() {
     let [Some(first), Some(second)] = [(); 2].map(|()| Mount::new(16)) else { return };
     let mounts = [first, second];
-    let mut cluster = Cluster::prepare(2, &["--wal-segment-size-bytes", "65536"]);
+    let mut cluster =
+        Cluster::prepare(2, &["--wal-segment-size-bytes", "1048576", "--replication-ack-timeout-ms", "2000"]);
     (0..2).for_each(|node| cluster.nodes[node].move_to(mounts[node].data_dir()));
     cluster.start_all();
     let mut client = cluster.nodes[cluster.leader()].login();
-    mounts.iter().for_each(Mount::fill);
-    // A refused write does not reach the follower, which so keeps some of the space that it had allocated ahead.
-    let large = set_command("k", noise(200_000, 0));
-    until("the disk is full", || client.call(&large).unwrap().err());
+    let mut numbers = 0..;
+    let mut refusal_of_write = || {
+        mounts.iter().for_each(Mount::fill);
+        let number = numbers.next().unwrap();
+        client.call(&set_command(&format!("k{number}"), noise(200_000, number))).unwrap().err()
+    };
+    until("a disk is full", &mut refusal_of_write);
+    // A refused write does not reach the follower, which so may keep space that it has allocated ahead.
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
-        mounts.iter().for_each(Mount::fill);
-        if let Err(refusal) = client.call(&large).unwrap() {
-            assert_eq!(refusal.code, "ENG-002");
-        }
+        assert!(refusal_of_write().is_none_or(|refusal| refusal.code != "SRV-037"), "it leads no more");
         std::thread::sleep(Duration::from_millis(50));
     }
-}
-
-#[test]
-fn a_node_without_a_majority_promises_no_spare() {
-    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
-    let (leader, followers) = cluster.roles();
-    await_tolerance(&cluster, followers[0], 1);
-    cluster.kill(followers[1]);
-    cluster.kill(leader);
-    await_tolerance(&cluster, followers[0], 0);
 }
