@@ -377,10 +377,11 @@ def test_a_restart_is_a_pause(restartable: Cluster) -> None:
 def test_stale_reads_need_no_leader(three: Cluster) -> None:
     with vaylix.connect(three.url(), stale_reads=True) as db:
         db.set("city", "Rome")
-        follower = three.followers()[0]
+        leader = three.leader()
+        follower, other = three.followers()
         with vaylix.connect(f"vaylix://{USER}:{PASSWORD}@127.0.0.1:{follower.port}", stale_reads=True) as one:
             eventually(lambda: one.get("city") == "Rome")
-        for node in three.nodes:
-            if node is not follower:
-                node.end()
+        # The leader ends last, or the two others could elect the one that is to stay a follower.
+        other.end()
+        leader.end()
         assert db.get("city") == "Rome"
