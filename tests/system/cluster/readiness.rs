@@ -96,3 +96,13 @@ fn the_leader_stays_when_all_disks_are_full() {
         std::thread::sleep(Duration::from_millis(50));
     }
 }
+
+#[test]
+fn a_node_without_a_majority_promises_no_spare() {
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    let (leader, followers) = cluster.roles();
+    await_tolerance(&cluster, followers[0], 1);
+    cluster.kill(followers[1]);
+    cluster.kill(leader);
+    await_tolerance(&cluster, followers[0], 0);
+}
