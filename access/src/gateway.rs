@@ -140,9 +140,8 @@ impl Gateway {
         if administrator.as_ref().is_some_and(|given| api_token::id_of(given.password.expose()).is_some()) {
             return Err(errors::token_as_password().into());
         }
-        let mut recorder = Recorder::new(audit);
-        recorder.is_clustered = node.rpc_handler().is_some();
-        let recorder = Arc::new(recorder);
+        let is_clustered = node.rpc_handler().is_some();
+        let recorder = Arc::new(Recorder { is_clustered, ..Recorder::new(audit) });
         if administrator.is_some() {
             let recorder = Arc::clone(&recorder);
             let load = move || recorder.token_uses.load(&recorder.audit.settings().path);

@@ -175,7 +175,8 @@ pub enum Admission {
     /// [`Gateway::admit`](crate::Gateway::admit) again with this command: executed now, it could overtake a write that
     /// has to be authorized again.
     AfterWrites(DeferredCommand),
-    /// The state of this node would refuse it, and may be old: call [`Gateway::catch_up`](crate::Gateway::catch_up), then ask again.
+    /// The state of this node would refuse it, and may be old.
+    /// Call [`Gateway::catch_up`](crate::Gateway::catch_up), then ask again.
     AfterCatchUp(DeferredCommand),
     /// Answer. An open transaction must not be executed any more: EXEC answers
     /// [`errors::transaction_aborted`](crate::errors::transaction_aborted).

@@ -108,7 +108,13 @@ fn a_node_with_the_data_of_a_single_server_does_not_start_in_a_cluster() {
     cluster.set("k", b"w");
 }
 
-pub(crate) fn copy(from: &Path, to: &Path) {
+pub(crate) fn stop_and_move(node: &mut Node, mount: &Mount) {
+    node.stop();
+    copy(node.dir(), &mount.data_dir());
+    node.move_to(mount.data_dir());
+}
+
+fn copy(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
     assert!(copied.success());
 }
@@ -217,9 +223,7 @@ fn a_follower_with_a_small_disk_drops_its_pitr_history_in_time() {
         Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", "4194304"]].concat());
     let (leader, followers) = cluster.roles();
     let [small, other] = followers[..] else { panic!("two follow") };
-    cluster.nodes[small].stop();
-    copy(cluster.nodes[small].dir(), &mount.data_dir());
-    cluster.nodes[small].move_to(mount.data_dir());
+    stop_and_move(&mut cluster.nodes[small], &mount);
     cluster.nodes[small].start();
     cluster.set("k", b"v");
     cluster.nodes[small].expect("k", b"v");
@@ -244,9 +248,7 @@ fn a_follower_frees_a_disk_that_is_full_of_its_own_log() {
     let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let (leader, followers) = cluster.roles();
     let [small, other] = followers[..] else { panic!("two follow") };
-    cluster.nodes[small].stop();
-    copy(cluster.nodes[small].dir(), &mount.data_dir());
-    cluster.nodes[small].move_to(mount.data_dir());
+    stop_and_move(&mut cluster.nodes[small], &mount);
     let mut client = cluster.nodes[leader].login();
     let mut overwrite = |count: u64| {
         for (number, kibibytes) in (0..count).zip([20, 64, 200].into_iter().cycle()) {
@@ -273,9 +275,7 @@ fn a_follower_takes_its_snapshot_as_soon_as_space_is_freed() {
     let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let (leader, followers) = cluster.roles();
     let small = followers[0];
-    cluster.nodes[small].stop();
-    copy(cluster.nodes[small].dir(), &mount.data_dir());
-    cluster.nodes[small].move_to(mount.data_dir());
+    stop_and_move(&mut cluster.nodes[small], &mount);
     cluster.nodes[small].start();
     let mut client = cluster.nodes[leader].login();
     let mut overwrite = |count: u64| {
@@ -357,9 +357,7 @@ fn a_paused_follower_resumes_before_its_disk_is_full() {
         Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", "4194304"]].concat());
     let (leader, followers) = cluster.roles();
     let [small, other] = followers[..] else { panic!("two follow") };
-    cluster.nodes[small].stop();
-    copy(cluster.nodes[small].dir(), &mount.data_dir());
-    cluster.nodes[small].move_to(mount.data_dir());
+    stop_and_move(&mut cluster.nodes[small], &mount);
     cluster.nodes[small].start();
     cluster.set("k", b"before");
     cluster.nodes[small].expect("k", b"before");
@@ -437,9 +435,7 @@ fn a_follower_without_space_for_a_snapshot_stays_up_and_catches_up_later() {
     cluster.expect_everywhere("k", b"v");
     let (leader, followers) = cluster.roles();
     let small = followers[0];
-    cluster.nodes[small].stop();
-    copy(cluster.nodes[small].dir(), &mount.data_dir());
-    cluster.nodes[small].move_to(mount.data_dir());
+    stop_and_move(&mut cluster.nodes[small], &mount);
     let mut client = cluster.nodes[leader].login();
     for number in 0..LARGE_WRITES / 2 {
         let write = set_command(&format!("large:{number}"), noise(64 << 10, number));

@@ -9,7 +9,7 @@ use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Mount, http};
 
 use crate::archive::ctl;
-use crate::disks::copy;
+use crate::disks::stop_and_move;
 use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
 
 fn await_tolerance(cluster: &Cluster, node: usize, count: usize) {
@@ -23,9 +23,7 @@ fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
     let mut cluster = Cluster::start(3, &["--wal-segment-size-bytes", "1048576"]);
     let (other, followers) = cluster.roles();
     let small = followers[0];
-    cluster.nodes[small].stop();
-    copy(cluster.nodes[small].dir(), &mount.data_dir());
-    cluster.nodes[small].move_to(mount.data_dir());
+    stop_and_move(&mut cluster.nodes[small], &mount);
     cluster.nodes[small].start();
     cluster.promote(small, TIMEOUT).unwrap();
     await_tolerance(&cluster, other, 1);

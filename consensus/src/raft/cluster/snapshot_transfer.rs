@@ -1,13 +1,14 @@
 //! Snapshot transfer (InstallSnapshot) from the leader to a node that is too far behind for the log.
 //!
-//! The leader encodes its current state, compresses it and sends it in chunks; the follower checks and stores them
-//! as they arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The follower acknowledges each
-//! chunk with the offset that it expects next, so a chunk that was lost with its connection is sent again and the
-//! transfer continues there. If the follower does not respond for so long that the leader gives up, the leader offers
-//! the same state again, for some minutes, and the follower says how much of it it has. The same state has the same
-//! bytes, so only the rest is sent. The follower passes the state to openraft only when it is complete and has the
-//! length that the leader reports. It is stored durably, in one step, before openraft deletes the log that it
-//! covers or conflicts with. After a crash in between, the next start does that (`conflicting_log`).
+//! The leader encodes its current state, compresses it and sends it in chunks; the follower checks and stores
+//! them as they arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The
+//! follower acknowledges each chunk with the offset that it expects next, so a chunk that was lost with its
+//! connection is sent again and the transfer continues there. If the follower does not respond for so long
+//! that the leader gives up, the leader offers the same state again, for some minutes, and the follower says
+//! how much of it it has. The same state has the same bytes, so only the rest is sent. The follower passes
+//! the state to openraft only when it is complete and has the length that the leader reports. It is stored
+//! durably, in one step, before openraft deletes the log that it covers or conflicts with. After a crash in
+//! between, the next start does that (`conflicting_log`).
 //!
 //! The follower then frees its own state, and loads the stored one: it needs the memory of one state. Only a
 //! [repair](super::state_repair) decodes the state beside the present one.

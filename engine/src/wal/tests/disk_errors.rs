@@ -211,8 +211,10 @@ fn a_disk_stays_full_until_the_refused_write_fits() {
         t.log.append(vec![record(indexes.next().unwrap(), 50_000)]);
     }
     t.request_space(large, Purpose::Write).unwrap_err();
-    // The log looks for space twice a second.
-    std::thread::sleep(std::time::Duration::from_millis(1_200));
+    // The log looks for space again by itself. Its thread answers the next request after that attempt.
+    let failures = t.disk.failures();
+    wait_until(|| t.disk.failures() > failures || !t.log.wal.stats().is_disk_full);
+    t.request_space(0, Purpose::Free).unwrap();
     assert!(t.log.wal.stats().is_disk_full);
     t.disk.fill(false);
     wait_until(|| !t.log.wal.stats().is_disk_full);
