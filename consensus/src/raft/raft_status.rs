@@ -64,7 +64,8 @@ pub(crate) fn current_status(raft: &Raft) -> RaftStatus {
             ServerState::Learner => Role::Learner,
             ServerState::Shutdown => Role::Stopped,
         },
-        term: metrics.current_term,
+        // `current_term` may not be on disk yet, and would then go back after a crash.
+        term: metrics.vote.leader_id.term,
         leader: metrics.current_leader.and_then(NodeId::new),
         last_index: metrics.last_log_index.map_or(0, |index| codec::sequence(index).get()),
         applied_index: codec::record_index(metrics.last_applied),

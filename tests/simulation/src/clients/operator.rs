@@ -53,7 +53,9 @@ impl Operator {
         let is_done = match *state {
             State::KeptOut(..) => false,
             State::AwaitingReady(_) => are_all_ready,
-            State::Forming | State::Whole | State::Returning(_) => is_whole,
+            // A joint configuration lists the new voter, and still needs a majority without it.
+            State::Returning(_) => is_whole && are_all_ready,
+            State::Forming | State::Whole => is_whole,
         };
         if is_done {
             *state = State::Whole;
