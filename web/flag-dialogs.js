@@ -22,19 +22,21 @@ export const linesOf = (text) =>
     .map((line) => line.trim())
     .filter(Boolean);
 
-/** Sends an edit, which the node refuses if the flag is no longer as the user has seen it. */
+/** Sends an edit, which the node refuses if the flag is no longer as the user has seen it. A pause always holds. */
 export const editFlag = ({ set, flag }, route, fields) =>
   post(`/v1/flags/${route}`, {
     set: set.name,
     name: flag.name,
-    expectedRevision: flag.modifiedRevision,
+    ...(route === "pause" ? { confirm: true } : { expectedRevision: flag.modifiedRevision }),
     ...fields,
   });
 
 /** Says what an edit has done. */
 export function edited({ changed }, answer) {
   const takeBack = () => undo({ undoRevision: answer.flag.modifiedRevision, key: answer.flag.key }, changed);
-  toast(answer.changed ? "Changed" : "Nothing to change", answer.changed && takeBack);
+  const nodes = answer.unconfirmedNodes?.map(visible).join(", ");
+  const doubt = nodes ? `. These nodes may still serve the old value: ${nodes}` : "";
+  toast((answer.changed ? "Changed" : "Nothing to change") + doubt, answer.changed && takeBack);
   changed();
 }
 
@@ -84,7 +86,7 @@ function enable({ flag, changed }) {
   });
 }
 
-/** Asks what the switch of a flag means now. It never removes rules or a rollout. */
+/** Asks what the switch of a flag means now. Off is always a pause, which no apply of a file ends. */
 export function flip(target) {
   const { flag } = target;
   const name = visible(flag.name);
@@ -96,7 +98,9 @@ export function flip(target) {
   const state = isOn(flag) ? "off" : "on";
   const variant = state === "on" ? flag.onVariant : flag.offVariant;
   const all = `All users get ${visible(variant)}.`;
-  if (isSwitch(flag) && !isTargeted(flag))
+  if (flag.disabledWhenResumed && state === "on")
+    return ask("resume", state, { intro: "The flag is disabled again: applications use their own default." });
+  if (state === "on" && isSwitch(flag) && !isTargeted(flag) && fallback(flag) !== variant)
     return ask("switch", state, { intro: all, fields: () => ({ variant }) });
   if (state === "on") {
     const intro = flag.hasRulesWhenResumed

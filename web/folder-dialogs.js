@@ -1,6 +1,6 @@
 // The dialogs that export, delete and configure a folder.
 
-import { post } from "./api.js";
+import { get, post, query } from "./api.js";
 import { h } from "./dom.js";
 import { asText, fromBase64, many, span, visible } from "./format.js";
 import { spanOf } from "./key-dialogs.js";
@@ -9,6 +9,15 @@ import { checkbox, formDialog, mono, textInput, toast, toastProblem } from "./pa
 import { planDialog } from "./plan.js";
 
 /** Downloads a file that `vaylixctl key apply FILE --prefix PREFIX` reads. */
+/** The text of a key, or null for other bytes. A flag loses its pause, which each later import would bring back. */
+async function exportedText({ key, value }) {
+  const text = asText(fromBase64(value));
+  const { flags: set, prefix = "" } = rulesOf(key) ?? {};
+  const name = key.slice(prefix.length);
+  if (!set || name.startsWith("$") || !/"if"\s*:\s*\[\s*true/.test(text)) return text;
+  return (await get(query("/v1/flag", { set, name, withResumed: true }))).resumedJson ?? text;
+}
+
 export function exportFolder(prefix) {
   const secrets = checkbox("Include secrets; the audit log records this", false);
   const name = `${prefix.replace(/[^\w.-]+/g, "-").replace(/^[-.]+|-$/g, "") || "keys"}.json`;
@@ -23,7 +32,7 @@ export function exportFolder(prefix) {
         mono(prefix || "the root"),
         ", at one revision, for ",
         h("code", {}, "vaylixctl key apply"),
-        ". It has no leased keys and no expiries.",
+        ". It has no leased keys, no expiries and no pauses of flags.",
       ),
       secrets.node,
     ],
@@ -31,8 +40,8 @@ export function exportFolder(prefix) {
     async act() {
       const all = await readFolder(prefix, secrets.box.checked);
       const entries = all.filter((entry) => secrets.box.checked || !entry.secret);
-      const member = ({ key, value }) => {
-        const text = asText(fromBase64(value));
+      for (const entry of entries) entry.text = await exportedText(entry);
+      const member = ({ key, text }) => {
         if (text === null)
           throw invalid(
             `the value of ${key} is no text`,

@@ -140,7 +140,7 @@ export function importFolder(prefix, done) {
       planDialog({
         title: "Import these keys?",
         label: "Import",
-        request: { prefix, entries, prune, keepSecrets: prune },
+        request: { prefix, entries, prune, keepSecrets: true },
         done,
       });
     },

@@ -16,7 +16,9 @@ const FOLDERS_FIRST = 8;
 /** Requests for one page of a search in values. The node examines about 8 MiB for each. */
 const SEARCH_REQUESTS_MAX = 8;
 
-export const isPattern = (glob) => /[*?]/.test(glob);
+/** The name in a grant on one key counts too: its user may not search for it. */
+export const isPattern = (glob) =>
+  /[*?]/.test(glob) || (!mayScan("") && readable().some(({ pattern }) => pattern === glob));
 
 /** A name in which a searched text is marked. */
 function marked(name, glob) {

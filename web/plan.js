@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import { ago, many, visible, whole } from "./format.js";
 import { keyFields } from "./key-bytes.js";
 import { messageInput } from "./key-edit.js";
+import { invalid } from "./key-store.js";
 import { badge, button, confirm, dialog, dialogActions, field, loading, problem, toast } from "./parts.js";
 
 /** Changes that are listed, and how many of them may be there for all to begin open. */
@@ -79,7 +80,17 @@ export async function lastChange({ key, prefix }) {
 }
 
 /** Sends an ApplyRequest. */
-const applyKeys = (request) => post("/v1/apply", { ...request, ...keyFields(request.key), binaryKeys: true });
+async function applyKeys(request) {
+  const fields = { ...keyFields(request.key), binaryKeys: true, details: true };
+  const plan = await post("/v1/apply", { ...request, ...fields });
+  const replaced = plan.changes?.find(({ secret, before, after }) => secret && before && after);
+  if (request.validateOnly && request.entries && !plan.plannerVersion && replaced)
+    throw invalid(
+      `the leader runs an earlier release, which may write a placeholder over ${visible(replaced.key)}`,
+      "Upgrade the leader, or edit that key first.",
+    );
+  return plan;
+}
 
 /**
  * `send` takes `request` with the fields that all plans have, and returns the plan. With `typed`, the user has to type
@@ -102,10 +113,11 @@ export function planDialog({
       .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
       .filter(([count]) => count > 0);
     const names = (plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ");
-    const skipped = `The plan skips ${many(plan.skippedCount, "key")} with a lease or ${skips}: ${names}`;
+    const skipped = `The plan skips ${many(plan.skippedCount, "key")} with a lease, paused, or ${skips}: ${names}`;
+    const kept = plan.keptSecrets && `These secrets stay: ${plan.keptSecrets.map(visible).join(", ")}`;
     if (counts.length === 0) {
       const warned = plan.warning && `Warning: ${visible(plan.warning)}`;
-      return toast(["Nothing to change", plan.skippedCount && skipped, warned].filter(Boolean).join(". "));
+      return toast(["Nothing to change", plan.skippedCount && skipped, kept, warned].filter(Boolean).join(". "));
     }
     const message = messageInput();
     message.control.removeAttribute("autofocus");
@@ -138,6 +150,7 @@ export function planDialog({
           ),
         plan.warning && h("p", { class: "banner warn" }, `Warning: ${visible(plan.warning)}.`),
         plan.skippedCount && h("p", { class: "banner warn" }, skipped),
+        kept && h("p", { class: "banner note break", id: "plan-kept" }, kept),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),
         isRecorded && field(message.label, message.control),
       ],

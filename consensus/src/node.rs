@@ -544,6 +544,14 @@ impl Node {
         }
     }
 
+    /// The names of the members that do not confirm soon that they have applied what this leader has.
+    pub fn members_behind(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let Some(cluster) = &self.0.cluster else { return Vec::new() };
+            cluster.members_behind().await
+        })
+    }
+
     /// The index of the last entry that this node has applied.
     #[must_use]
     pub fn applied_index(&self) -> u64 {

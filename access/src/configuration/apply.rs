@@ -103,16 +103,6 @@ impl Caller {
                 plan.writes
                     .iter()
                     .try_for_each(|write| check_key(identity, Permission::Write, &write.key))?;
-                // A pipeline must not undo a kill switch that its files know nothing of.
-                if let Some(flags) = &plan.resumed_flags
-                    && !planning.request.is_plain_undo()
-                    && planning.request.expected.is_none()
-                {
-                    return Err(conflict(format_args!(
-                        "these changes would end the pause of {flags}; run `vaylixctl flag resume` first, or \
-                         review the plan and pass its id"
-                    )));
-                }
                 let draft = (!plan.writes.is_empty()).then(|| Draft::Guarded(plan.payload()));
                 Ok((plan, draft))
             })

@@ -1,69 +1,163 @@
-//! Tells the placeholders for secrets in a file from new values, for an apply that is to keep secrets.
+//! The rule for secrets in files: a placeholder stands for text that the cluster has, and the rest must fit.
 //!
-//! Such an apply never removes a secret. A list is one value, and nothing tells which of its new items continues which
-//! old one. So a changed list must repeat each of its secrets, or have a new one in the very same place.
+//! Nothing is filled in or merged. A value with a placeholder either leaves its key as it is, or is refused.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 
 use serde_json::{Map, Value, json};
 
-/// How references begin to a secret in 1Password, in Vault, and in the stores of `vals`.
-const SECRET_STORES: [&str; 4] = ["op://", "vault:secret/", "ref+", "secretref+"];
-
-/// How references begin and end in shells, Spring, Helm, Kubernetes, Symfony and ERB.
+/// How placeholders begin and end. Only the first spelling counts unless secrets are kept. The table is closed:
+/// the others, like [`STORES`] and `$NAME`, are here because files for release 0.13 have them.
 const BRACKETS: [(&str, &str); 5] = [("${", "}"), ("{{", "}}"), ("$(", ")"), ("%env(", ")%"), ("<%", "%>")];
+const STORES: [&str; 4] = ["op://", "vault:secret/", "ref+", "secretref+"];
 
-/// What the value in a file means for a key.
+/// What the value in a file means for a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
     /// It is the value that the key should have.
     Value,
-    /// It is the present value, with placeholders for its secrets.
-    Unchanged,
-    /// It has a placeholder for a new secret, or would remove a present one.
-    Incomplete,
+    /// It is the stored value, with placeholders.
+    Fits,
+    /// It leaves secret text out, and is not the stored value.
+    Misfit,
 }
 
-/// `masks` tells whether a value of this key is a secret.
-pub(super) fn meaning(old: Option<&[u8]>, new: &[u8], masks: &dyn Fn(&[u8]) -> bool) -> Meaning {
-    let secrets = Secrets(masks);
-    let new_tree = tree(new);
-    let new_secrets = secrets.of(&new_tree);
-    let Some(old) = old else {
-        return if new_secrets.into_iter().any(is_reference) { Meaning::Incomplete } else { Meaning::Value };
-    };
-    let old_tree = tree(old);
-    let old_secrets = secrets.of(&old_tree);
-    if old == new || old_secrets.iter().all(|secret| vagueness(secret) == Vagueness::Whole) {
-        return Meaning::Value;
-    }
-    let references = |secrets: &[&Value]| secrets.iter().filter(|secret| is_reference(secret)).count();
-    let adds_reference = references(&new_secrets) > references(&old_secrets);
-    if !is_any_gone(&old_secrets, &new_secrets) {
-        return if adds_reference { Meaning::Incomplete } else { Meaning::Value };
-    }
-    // A source that has some secrets may leave another one out in order to remove it.
-    let has_no_secret = new_secrets.iter().all(|secret| is_placeholder(secret));
-    if stands_for(&old_tree, &new_tree) || secrets.only_lacks(&old_tree, &new_tree, has_no_secret) {
-        return Meaning::Unchanged;
-    }
-    // A key that is a secret as a whole has no other settings, so a file with real values has all of it.
-    let is_whole = secrets.masks(&json!(0))
-        && !has_no_secret
-        && !new_secrets.iter().any(|secret| is_placeholder(secret));
-    if is_whole || !adds_reference && secrets.replaces_in_place(&old_tree, &new_tree) {
-        Meaning::Value
-    } else {
-        Meaning::Incomplete
-    }
+/// The rule for one key.
+pub(super) struct Rule<'a> {
+    /// Whether a value of this key is masked.
+    pub(super) masks: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether an empty or missing secret counts as a placeholder too.
+    pub(super) keeps_secrets: bool,
 }
 
-/// Whether a real secret occurs less often among the `new` ones than among the `old` ones.
-fn is_any_gone(old: &[&Value], new: &[&Value]) -> bool {
-    let mut balance: HashMap<&Value, i64> = HashMap::new();
-    old.iter().for_each(|secret| *balance.entry(secret).or_default() += 1);
-    new.iter().for_each(|secret| *balance.entry(secret).or_default() -= 1);
-    balance.into_iter().any(|(secret, surplus)| surplus > 0 && vagueness(secret) != Vagueness::Whole)
+/// The secret parts of a value.
+#[derive(Default)]
+struct Parts {
+    /// For each secret that has any, its text around the placeholders.
+    texts: Vec<Vec<String>>,
+    placeholders: Vec<String>,
+    empty_count: usize,
+}
+
+impl Rule<'_> {
+    pub(super) fn meaning(&self, stored: Option<&[u8]>, given: &[u8]) -> Meaning {
+        // A binary file has the bytes of a placeholder only by chance.
+        if stored == Some(given) || str::from_utf8(given).is_err() {
+            return Meaning::Value;
+        }
+        let given_tree = tree(given);
+        let stored_tree = stored.map(tree).unwrap_or_default();
+        let [old, new] = [&stored_tree, &given_tree].map(|tree| self.parts(tree));
+        if stored.is_some() && self.keeps_secrets && is_empty(&given_tree) {
+            return Meaning::Fits;
+        } else if stored.is_some() && old.texts.is_empty() {
+            return Meaning::Value;
+        } else if contains_all(&new.texts, &old.texts) {
+            // Nothing is lost, but the cluster has no text for a further placeholder.
+            let has_more = new.placeholders.len() > old.placeholders.len();
+            return if self.keeps_secrets && has_more { Meaning::Misfit } else { Meaning::Value };
+        }
+        // A key that is a secret by its name has no other settings, so a file with real values has all of it.
+        let may_be_partial = new.texts.is_empty() || !self.is_masked(&json!(0));
+        let is_reshaped = new.texts.len() < old.texts.len()
+            || given_tree.as_array().map(Vec::len) != stored_tree.as_array().map(Vec::len);
+        let omits = new.empty_count > old.empty_count || may_be_partial && is_reshaped;
+        if contains_all(&old.placeholders, &new.placeholders) && !(self.keeps_secrets && omits) {
+            Meaning::Value
+        } else if self.fits(&stored_tree, &given_tree, given_tree.is_string()) {
+            Meaning::Fits
+        } else {
+            Meaning::Misfit
+        }
+    }
+
+    /// Whether `given` equals `stored`, with any text for each placeholder in a secret.
+    fn fits(&self, stored: &Value, given: &Value, is_secret: bool) -> bool {
+        match (stored, given) {
+            _ if stored == given => true,
+            (Value::Array(old), Value::Array(new)) => {
+                old.len() == new.len() && old.iter().zip(new).all(|(old, new)| self.fits(old, new, is_secret))
+            }
+            (Value::Object(old), Value::Object(new)) => {
+                let member_fits = |(name, value): (&String, &Value)| {
+                    let is_secret = is_secret || self.is_secret_member(old, name);
+                    new.get(name).map_or(is_secret, |given| self.fits(value, given, is_secret))
+                };
+                new.keys().all(|name| old.contains_key(name)) && old.iter().all(member_fits)
+            }
+            _ if !is_secret && !self.is_masked(&json!([stored])) => false,
+            _ => is_empty(given) || matches(&self.split(&text_of(given)).0, &text_of(stored)),
+        }
+    }
+
+    fn parts(&self, tree: &Value) -> Parts {
+        let mut parts = Parts::default();
+        let mut pending = vec![(tree, tree.is_string())];
+        while let Some((value, is_secret)) = pending.pop() {
+            match value {
+                Value::Array(items) => pending.extend(items.iter().map(|item| (item, is_secret))),
+                Value::Object(map) => pending.extend(
+                    map.iter().map(|(name, member)| (member, is_secret || self.is_secret_member(map, name))),
+                ),
+                _ if !is_secret && !self.is_masked(&json!([value])) => {}
+                _ if is_empty(value) => parts.empty_count += 1,
+                _ => {
+                    let (pieces, placeholders) = self.split(&text_of(value));
+                    parts.placeholders.extend(placeholders);
+                    if pieces.iter().any(|piece| !piece.is_empty()) {
+                        parts.texts.push(pieces);
+                    }
+                }
+            }
+        }
+        parts
+    }
+
+    /// The pieces of a text around its placeholders, and the placeholders.
+    fn split(&self, text: &str) -> (Vec<String>, Vec<String>) {
+        if self.keeps_secrets && names_other_store(text) {
+            return (vec![String::new(); 2], vec![text.to_owned()]);
+        }
+        let mut brackets = BRACKETS[..if self.keeps_secrets { BRACKETS.len() } else { 1 }].to_vec();
+        let mut pieces = vec![String::new()];
+        let mut placeholders = Vec::new();
+        let mut rest = text;
+        while let Some(letter) = rest.chars().next() {
+            let mut len = 0;
+            // A bracket that is never closed is dropped, which keeps the time linear.
+            brackets.retain(|(open, close)| {
+                let Some(inside) = rest.strip_prefix(open) else { return true };
+                if *open == "$(" && rest.len() < text.len() && !begins_with_name(inside) {
+                    return true;
+                }
+                let Some((name, behind)) = inside.split_once(close) else { return false };
+                let nested = behind.bytes().take(name.matches('{').count()).take_while(|byte| *byte == b'}');
+                len = rest.len() - behind.len() + nested.count();
+                true
+            });
+            if len > 0 {
+                placeholders.push(rest[..len].to_owned());
+                pieces.push(String::new());
+            } else {
+                pieces[placeholders.len()].push(letter);
+            }
+            rest = &rest[len.max(letter.len_utf8())..];
+        }
+        (pieces, placeholders)
+    }
+
+    /// A variable of Kubernetes has its name in another member.
+    fn is_secret_member(&self, map: &Map<String, Value>, name: &str) -> bool {
+        match map.get("name").filter(|variable| name == "value" && variable.is_string()) {
+            Some(variable) => self.is_masked(&json!({ "name": variable, "value": 0 })),
+            None => self.is_masked(&json!({ name: 0 })),
+        }
+    }
+
+    fn is_masked(&self, value: &Value) -> bool {
+        (self.masks)(value.to_string().as_bytes())
+    }
 }
 
 /// A list or a map as JSON, and any other value as one string.
@@ -74,37 +168,43 @@ fn tree(value: &[u8]) -> Value {
     }
 }
 
-/// How much of a value is left to variables or to other stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Vagueness {
-    /// It has so many references among other text, as `postgres://shop:${PASSWORD}@db` has.
-    Parts(usize),
-    /// It is empty, or nothing but one reference.
-    Whole,
+/// It is trimmed, because a file of a directory ends with a line break.
+fn text_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned())
 }
 
-fn vagueness(value: &Value) -> Vagueness {
-    // A file of a directory ends with a line break.
-    let Some(text) = value.as_str().map(str::trim) else {
-        return if value.is_null() { Vagueness::Whole } else { Vagueness::Parts(0) };
-    };
-    let is_enclosed =
-        |(open, close)| text.starts_with(open) && text.ends_with(close) && text.matches(open).count() == 1;
-    if text.is_empty()
-        || BRACKETS.into_iter().any(is_enclosed)
-        || text.strip_prefix('$').is_some_and(is_variable)
-        || SECRET_STORES.iter().any(|scheme| text.starts_with(scheme))
-        // Without the name of a field, it is a text that Vault has encrypted.
+fn is_empty(value: &Value) -> bool {
+    value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty())
+}
+
+/// Whether `text` consists of these pieces, with anything between them.
+fn matches(pieces: &[String], text: &str) -> bool {
+    let [first, middle @ .., last] = pieces else { return false };
+    let inner = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    inner
+        .and_then(|inner| middle.iter().try_fold(inner, |rest, piece| Some(rest.split_once(piece)?.1)))
+        .is_some()
+}
+
+/// Whether `all` has each of the `items`, as often as they occur.
+fn contains_all<T: Eq + Hash>(all: &[T], items: &[T]) -> bool {
+    let mut balance: HashMap<&T, i64> = HashMap::new();
+    all.iter().for_each(|item| *balance.entry(item).or_default() += 1);
+    items.iter().for_each(|item| *balance.entry(item).or_default() -= 1);
+    balance.values().all(|surplus| *surplus >= 0)
+}
+
+fn names_other_store(text: &str) -> bool {
+    text.strip_prefix('$').is_some_and(is_variable)
+        || STORES.iter().any(|scheme| text.starts_with(scheme))
         || text.starts_with("vault:") && text.contains('#')
-    {
-        return Vagueness::Whole;
-    }
-    let count = |(open, close): (&str, &str)| {
-        let enclosed = text.split(open).skip(1).filter_map(|rest| Some(rest.split_once(close)?.0));
-        // Generated passwords often have these two characters.
-        enclosed.filter(|inner| open != "$(" || is_variable(inner) || is_pipeline_variable(inner)).count()
-    };
-    Vagueness::Parts(BRACKETS.into_iter().map(count).sum())
+}
+
+/// Whether a name and `)` follow a `$(`. Generated passwords often have these two characters.
+fn begins_with_name(text: &str) -> bool {
+    let behind = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    let name = &text[..text.len() - behind.len()];
+    behind.starts_with(')') && (name.len() > 3 || is_variable(name))
 }
 
 /// `PW` and `db_password` are names of variables. `ecret` is rather the rest of a password.
@@ -114,104 +214,40 @@ fn is_variable(name: &str) -> bool {
         && (name == name.to_ascii_uppercase() || name.contains('_') && name == name.to_ascii_lowercase())
 }
 
-/// Azure Pipelines also has names such as `dbPassword` and `db.password`.
-fn is_pipeline_variable(name: &str) -> bool {
-    name.len() > 3 && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
-}
-
-fn is_placeholder(value: &Value) -> bool {
-    vagueness(value) > Vagueness::Parts(0)
-}
-
-fn is_reference(value: &Value) -> bool {
-    is_placeholder(value) && value.as_str().is_some_and(|text| !text.trim().is_empty())
-}
-
-/// Whether `new` has a placeholder where `old` has text. A real secret may contain a reference too.
-fn stands_for(old: &Value, new: &Value) -> bool {
-    vagueness(new) > vagueness(old)
-}
-
-/// Finds the secret parts of a value, by asking whether each would be masked alone.
-struct Secrets<'a>(&'a dyn Fn(&[u8]) -> bool);
-
-impl Secrets<'_> {
-    fn masks(&self, value: &Value) -> bool {
-        self.0(value.to_string().as_bytes())
-    }
-
-    /// A variable of Kubernetes has its name in another member.
-    fn has_member(&self, map: &Map<String, Value>, name: &str) -> bool {
-        match map.get("name").filter(|variable| name == "value" && variable.is_string()) {
-            Some(variable) => self.masks(&json!({ "name": variable, "value": 0 })),
-            None => self.masks(&json!({ name: 0 })),
-        }
-    }
-
-    /// The secrets in a value, and the placeholders for them.
-    fn of<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
-        match value {
-            Value::Array(items) => items.iter().flat_map(|item| self.of(item)).collect(),
-            Value::Object(map) => {
-                let each = map.iter().flat_map(|(name, member)| match self.has_member(map, name) {
-                    true => ALL.of(member),
-                    false => self.of(member),
-                });
-                each.collect()
-            }
-            scalar => Vec::from_iter(self.masks(&json!([scalar])).then_some(scalar)),
-        }
-    }
-
-    /// Whether `new` differs from `old` only by secrets that it has placeholders for, or that it `may_omit`.
-    fn only_lacks(&self, old: &Value, new: &Value, may_omit: bool) -> bool {
-        match (old, new) {
-            _ if old == new => true,
-            (Value::Array(old), Value::Array(new)) => {
-                old.len() == new.len()
-                    && old.iter().zip(new).all(|(old, new)| self.only_lacks(old, new, may_omit))
-            }
-            (Value::Object(old_map), Value::Object(new_map)) => {
-                let fits = |(name, old): (&String, &Value)| match new_map.get(name) {
-                    None => may_omit && self.has_member(old_map, name),
-                    Some(new) if self.has_member(old_map, name) => ALL.only_lacks(old, new, may_omit),
-                    Some(new) => self.only_lacks(old, new, may_omit),
-                };
-                new_map.keys().all(|name| old_map.contains_key(name)) && old_map.iter().all(fits)
-            }
-            _ => stands_for(old, new) && self.masks(&json!([old])),
-        }
-    }
-
-    /// Whether `new` has a value, and no placeholder, in the place of each secret of `old`.
-    fn replaces_in_place(&self, old: &Value, new: &Value) -> bool {
-        let has_no_secret = || self.of(old).into_iter().all(|secret| vagueness(secret) == Vagueness::Whole);
-        match (old, new) {
-            (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
-                old.iter().zip(new).all(|(old, new)| self.replaces_in_place(old, new))
-            }
-            // Another name tells that another item has moved here.
-            (Value::Object(old_map), Value::Object(new_map))
-                if old_map.get("name") == new_map.get("name") =>
-            {
-                old_map.iter().all(|(name, old)| {
-                    let inner = if self.has_member(old_map, name) { &ALL } else { self };
-                    inner.replaces_in_place(old, new_map.get(name).unwrap_or(&Value::Null))
-                })
-            }
-            (Value::Array(_) | Value::Object(_), _) => has_no_secret(),
-            _ => has_no_secret() || !stands_for(old, new) && self.masks(&json!([new])),
-        }
-    }
-}
-
-/// For the parts of a secret.
-const ALL: Secrets<'static> = Secrets(&|_| true);
-
 #[cfg(test)]
 mod tests {
-    use super::Meaning::{Incomplete, Unchanged, Value};
+    use super::Meaning::{Fits, Misfit, Value};
     use super::*;
+
+    fn meaning(stored: Option<&[u8]>, given: &[u8], masks: &dyn Fn(&[u8]) -> bool) -> Meaning {
+        Rule { masks, keeps_secrets: true }.meaning(stored, given)
+    }
+
+    #[test]
+    fn the_text_beside_a_placeholder_must_fit() {
+        for (stored, given, keeping, otherwise) in [
+            ("pg://shop:real@db1", "pg://shop:${PW}@db1", Fits, Fits),
+            ("pg://shop:real@db1", "pg://shop:${PW}@db2", Misfit, Misfit),
+            ("pg://shop:real@db1", "pg://${U}:${A:${B}}@db1", Fits, Fits),
+            ("pg://shop:real@${HOST}", "pg://shop:${PW}@db1", Misfit, Misfit),
+            ("pg://shop:${OLD}@db1", "pg://shop:${NEW}@db1", Value, Value),
+            ("pg://shop:${PW}@db1", "pg://shop:${PW}@db2", Value, Value),
+            ("a-real", "a-{{ pw }}", Fits, Value),
+            ("Password=real;", "Password=$(db.password);", Fits, Value),
+            ("é{{real", "é{{${PW}", Fits, Fits),
+            ("aba", "ab${PW}ba", Misfit, Misfit),
+            ("real", "x9<%Lq%>7f", Misfit, Value),
+            ("real", "", Fits, Value),
+            ("", "${PW}", Value, Value),
+            (r#"["a","b"]"#, "${LIST}", Fits, Fits),
+        ] {
+            let found = [true, false].map(|keeps_secrets| {
+                Rule { masks: &|_| true, keeps_secrets }.meaning(Some(stored.as_bytes()), given.as_bytes())
+            });
+            assert_eq!(found, [keeping, otherwise], "{stored} to {given}");
+        }
+        assert_eq!(meaning(Some(b"real"), b"\xff${a}", &|_| true), Value);
+    }
 
     #[test]
     fn a_secret_key_stays_for_a_placeholder_and_takes_any_other_value() {
@@ -220,26 +256,26 @@ mod tests {
             "",
             "$PW",
             "${PW:a}",
-            "a:${PW}@b",
+            "r${PW}l",
             "{{ pw }}",
             "$(PW)",
             "%env(PW)%",
             "op://a/b",
-            "Password=$(db.password);",
+            "${{ secrets.PW }}",
             "vault:kv/a#b",
             "$db_password",
             "${PW}\n",
         ] {
-            assert_eq!(of(Some("real"), new), Unchanged, "{new}");
-            assert_eq!(of(Some("${OLD}"), new), Value, "{new}");
-            assert_eq!(of(None, new), if new.is_empty() { Value } else { Incomplete }, "{new}");
+            assert_eq!(of(Some("real"), new), Fits, "{new}");
+            assert_eq!(of(Some("${OLD}"), new), if new.is_empty() { Fits } else { Value }, "{new}");
+            assert_eq!(of(None, new), if new.is_empty() { Value } else { Misfit }, "{new}");
         }
         for new in ["other", "pa$$word", "$2b$12$abc", "x7$(Kq9)zP2", "$ecret", "vault:v1:abc"] {
             assert_eq!([of(Some("real"), new), of(None, new)], [Value, Value], "{new}");
         }
-        assert_eq!(of(Some("real"), "\n"), Unchanged);
-        assert_eq!(of(Some(r#"["a","b"]"#), "[]"), Incomplete);
-        assert_eq!(of(Some(r#"["a","b"]"#), r#"["",""]"#), Unchanged);
+        assert_eq!(of(Some("real"), "\n"), Fits);
+        assert_eq!(of(Some(r#"["a","b"]"#), "[]"), Misfit);
+        assert_eq!(of(Some(r#"["a","b"]"#), r#"["",""]"#), Fits);
         assert_eq!(of(Some(r#"{"ann":"a","bob":"b"}"#), r#"{"ann":"a"}"#), Value);
     }
 
@@ -247,7 +283,7 @@ mod tests {
     fn a_secret_that_contains_a_reference_is_a_secret() {
         let of = |new: &str| meaning(Some(b"db://shop:real@${HOST}"), new.as_bytes(), &|_| true);
         for new in ["", "${URL}", "db://shop:${PW}@${HOST}"] {
-            assert_eq!(of(new), Unchanged, "{new}");
+            assert_eq!(of(new), Fits, "{new}");
         }
         assert_eq!(of("db://shop:other@${HOST}"), Value);
     }
@@ -257,18 +293,18 @@ mod tests {
         let masks = |value: &[u8]| vaylix_settings::names_in_json(value).any(|name| name == b"pw");
         let one = r#"[{"host":"a","pw":"x"}]"#;
         for (old, new, expected) in [
-            (one, r#"[{"host":"a"}]"#, Unchanged),
-            (one, r#"[{"host":"b"}]"#, Incomplete),
-            (one, r#"[{"host":"a"},{"host":"b","pw":"y"}]"#, Incomplete),
-            (one, r#"[{"host":"b","pw":"y"},{"host":"a"}]"#, Incomplete),
-            (one, "[]", Incomplete),
-            (one, r#"[{"host":"a","pw":"x"},{"host":"b","pw":"${PW}"}]"#, Incomplete),
+            (one, r#"[{"host":"a"}]"#, Fits),
+            (one, r#"[{"host":"b"}]"#, Misfit),
+            (one, r#"[{"host":"a"},{"host":"b","pw":"y"}]"#, Misfit),
+            (one, r#"[{"host":"b","pw":"y"},{"host":"a"}]"#, Misfit),
+            (one, "[]", Misfit),
+            (one, r#"[{"host":"a","pw":"x"},{"host":"b","pw":"${PW}"}]"#, Misfit),
             (one, r#"[{"host":"b","pw":"y"}]"#, Value),
             (one, r#"[{"host":"b","pw":""},{"host":"a","pw":"x"}]"#, Value),
-            (r#"[{"host":"c"},{"host":"a","pw":"x"}]"#, r#"[{"host":"a"}]"#, Incomplete),
-            (r#"[{"pw":"x"},{"pw":""}]"#, r#"[{"pw":"${A}"},{"pw":"y"}]"#, Incomplete),
-            (r#"[{"pw":"x"},{"pw":"x"}]"#, r#"[{"pw":"x"},{"host":"b"}]"#, Incomplete),
-            (r#"[{"name":"pw","value":"x"}]"#, r#"[{"name":"zone","value":"UTC"}]"#, Incomplete),
+            (r#"[{"host":"c"},{"host":"a","pw":"x"}]"#, r#"[{"host":"a"}]"#, Misfit),
+            (r#"[{"pw":"x"},{"pw":""}]"#, r#"[{"pw":"${A}"},{"pw":"y"}]"#, Misfit),
+            (r#"[{"pw":"x"},{"pw":"x"}]"#, r#"[{"pw":"x"},{"host":"b"}]"#, Misfit),
+            (r#"[{"name":"pw","value":"x"}]"#, r#"[{"name":"zone","value":"UTC"}]"#, Misfit),
         ] {
             assert_eq!(meaning(Some(old.as_bytes()), new.as_bytes(), &masks), expected, "{old} to {new}");
         }
@@ -289,7 +325,7 @@ mod tests {
             for new in &lists {
                 match meaning(Some(old.as_bytes()), new.as_bytes(), &masks) {
                     Value => assert!(count(new) >= count(old), "{old} to {new}"),
-                    Unchanged | Incomplete => assert!(count(old) > 0, "{old} to {new}"),
+                    Fits | Misfit => assert!(count(old) > 0, "{old} to {new}"),
                 }
             }
         }
@@ -304,20 +340,20 @@ mod tests {
             meaning(Some(old), new.as_bytes(), &masks)
         };
         for (from, to, expected) in [
-            (r#""pw":"a""#, r#""pw":"${PW}""#, Unchanged),
-            (r#""pw":"a""#, r#""pw":null"#, Unchanged),
-            (r#""pw":"a","#, "", Incomplete),
-            (r#""value":"b""#, r#""value":"""#, Unchanged),
-            ("pw=c", "pw=${PW}", Unchanged),
+            (r#""pw":"a""#, r#""pw":"${PW}""#, Fits),
+            (r#""pw":"a""#, r#""pw":null"#, Fits),
+            (r#""pw":"a","#, "", Fits),
+            (r#""value":"b""#, r#""value":"""#, Fits),
+            ("pw=c", "pw=${PW}", Fits),
             (r#""pw":"a""#, r#""pw":"new""#, Value),
             (r#""note":"""#, r#""note":"{{ .Alert }}""#, Value),
             (r#""user":"ann""#, r#""user":"""#, Value),
-            (r#"{"user":"ann","pw":"a","note":""},"#, "", Incomplete),
-            (r#""ann","pw":"a""#, r#""bob","pw":"${PW}""#, Incomplete),
+            (r#"{"user":"ann","pw":"a","note":""},"#, "", Misfit),
+            (r#""ann","pw":"a""#, r#""bob","pw":"${PW}""#, Misfit),
         ] {
             assert_eq!(changed(from, to), expected, "{from} to {to}");
         }
         assert_eq!(meaning(None, br#"[{"pw":"a","text":"{{ .Alert }}"}]"#, &masks), Value);
-        assert_eq!(meaning(None, br#"[{"pw":"${PW}"}]"#, &masks), Incomplete);
+        assert_eq!(meaning(None, br#"[{"pw":"${PW}"}]"#, &masks), Misfit);
     }
 }

@@ -11,10 +11,10 @@ use vaylix_engine::op::{Guard, KeyWrite};
 use vaylix_engine::prefixes::common_prefix;
 use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
-use vaylix_flags::Flag;
 use vaylix_proto::{Code, ErrorReply, Permission};
 
-use super::placeholders::{self, Meaning};
+use super::pauses::{self, Outcome};
+use super::placeholders::{Meaning, Rule};
 use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
 use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
@@ -46,7 +46,7 @@ pub enum PlanSource {
         entries: Vec<KeyWrite<'static>>,
         /// Whether all other keys under the prefix are deleted.
         prunes: bool,
-        /// Whether secrets stay all the same.
+        /// Whether a secret stays if the entries lack it, leave it empty, or have a placeholder for it.
         keeps_secrets: bool,
         /// Whether a key that has its value already keeps a deadline that the entry lacks.
         keeps_expiries: bool,
@@ -98,7 +98,7 @@ impl PlanRequest {
     }
 
     /// Whether it takes back one revision, and overwrites no later change.
-    pub(super) fn is_plain_undo(&self) -> bool {
+    fn is_plain_undo(&self) -> bool {
         matches!(self.source, PlanSource::Undo { .. }) && !self.is_forced
     }
 
@@ -137,9 +137,9 @@ pub struct Plan {
     pub unrecorded_count: u64,
     /// For the operator, if the plan has effects that its list of changes does not show.
     pub warning: Option<String>,
-    /// Names the paused flags that lose their pause or are deleted, if there are any.
-    pub(super) resumed_flags: Option<String>,
-    /// Keys that stay as they are, because they have a lease or no history has their old values.
+    /// The secrets that stay although the source lacks them, or has other text for them.
+    pub kept_secrets: Vec<String>,
+    /// Keys that stay as they are, because they have a lease or a pause, or no history has their old values.
     pub skipped_count: u64,
     /// The first of them, as far as their names are known.
     pub skipped_keys: Vec<String>,
@@ -178,15 +178,16 @@ struct Wanted<'a> {
     expiring: Vec<&'a [u8]>,
     /// The secrets that change, although the client wants secrets kept.
     changed_secrets: Vec<&'a [u8]>,
-    /// The secrets that stay, because the source only has a placeholder for them.
+    /// The secrets that stay, because the source lacks them or has placeholders for them.
     kept_secrets: Vec<&'a [u8]>,
+    /// The flags that get the definition of the source, and keep their pause.
+    paused_flags: Vec<&'a [u8]>,
+    /// The paused flags that stay as they are, because the source would end their pause.
+    held_flags: Vec<&'a [u8]>,
 }
 
 impl Wanted<'_> {
     fn warnings(&self) -> Vec<String> {
-        let named = |keys: &[&[u8]]| {
-            (!keys.is_empty()).then(|| name_some(keys.iter().map(|key| format!("{:?}", Shown(key)))))
-        };
         let warnings = [
             named(&self.revived).map(|keys| {
                 format!(
@@ -197,11 +198,21 @@ impl Wanted<'_> {
                 .map(|keys| format!("{keys} will still expire: `vaylixctl key persist` keeps a key")),
             named(&self.changed_secrets)
                 .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
-            named(&self.kept_secrets)
-                .map(|keys| format!("the secrets {keys} stay as they are: the source has only placeholders")),
+            named(&self.paused_flags).map(|keys| format!("the pause of {keys} stays: `vaylixctl flag resume` ends it")),
+            named(&self.held_flags).map(|keys| {
+                format!(
+                    "the paused flags {keys} are skipped, because the source deletes them or changes the variant of \
+                     their pause: run `vaylixctl flag resume` first"
+                )
+            }),
         ];
         warnings.into_iter().flatten().collect()
     }
+}
+
+/// Some of these keys, if there are any.
+fn named(keys: &[&[u8]]) -> Option<String> {
+    (!keys.is_empty()).then(|| name_some(keys.iter().map(|key| format!("{:?}", Shown(key)))))
 }
 
 /// One state, as one user sees it at one time.
@@ -216,7 +227,7 @@ impl<'a> Planner<'a> {
     pub(super) fn plan(&self, request: &'a PlanRequest) -> Result<Plan, ErrorReply> {
         let PlanRequest { source, is_forced, expected, .. } = request;
         let prefix = request.planned_prefix();
-        let wanted = match source {
+        let mut wanted = match source {
             PlanSource::Entries { entries, prunes, keeps_secrets, keeps_expiries } => {
                 let kept = Kept { secrets: *keeps_secrets, expiries: *keeps_expiries };
                 self.entries(prefix, entries, *prunes, kept, request.with_binary_keys)?
@@ -225,8 +236,16 @@ impl<'a> Planner<'a> {
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
         };
+        // A plain undo changes a pause only if its revision has made that pause.
+        let flags = if request.is_plain_undo() { BTreeMap::new() } else { self.keep_pauses(&mut wanted) };
         let mut warnings = wanted.warnings();
-        let Wanted { mut keys, present_count, mut skipped_keys, unnamed_count, .. } = wanted;
+        let Wanted { keys, present_count, mut skipped_keys, unnamed_count, kept_secrets, .. } = wanted;
+        let mut keys: Vec<(&[u8], Content<'_>)> = keys;
+        for (key, content) in &mut keys {
+            if let (Some(flag), Some((value, _))) = (flags.get(key), content) {
+                *value = flag;
+            }
+        }
         let guard = |revision, count| match source {
             PlanSource::Entries { .. } | PlanSource::Archived { .. } => {
                 Guard::Prefix { prefix: prefix.to_owned().into(), revision, count }
@@ -270,10 +289,6 @@ impl<'a> Planner<'a> {
         };
         let sizes = keys.iter().map(|(key, content)| (*key, self.record_bytes(key, *content)));
         warnings.extend(self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning));
-        let resumed_flags = self.resumed_flags(&keys);
-        if let Some(flags) = &resumed_flags {
-            warnings.push(format!("these changes end the pause of {flags}"));
-        }
         Ok(Plan {
             id: format!("{revision}-{present_count}-{hash}"),
             revision,
@@ -283,7 +298,7 @@ impl<'a> Planner<'a> {
             unchanged_count: (wanted_count - keys.len()) as u64,
             unrecorded_count: self.count_unrecorded(&keys),
             warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
-            resumed_flags,
+            kept_secrets: kept_secrets.into_iter().map(|key| Shown(key).to_string()).collect(),
             skipped_count,
             skipped_keys,
             guard: guard(revision, present_count),
@@ -303,7 +318,9 @@ impl<'a> Planner<'a> {
             return Err(invalid("pruning needs a prefix"));
         }
         let prefixes = self.root.key_history().prefixes();
-        let mut named = BTreeSet::new();
+        let mut given = BTreeSet::new();
+        let mut misfits = Vec::new();
+        let mut unasked = Vec::new();
         let mut expired = BTreeSet::new();
         let mut wanted = Wanted::default();
         for KeyWrite { key, value, expires_at_ms } in entries {
@@ -317,30 +334,26 @@ impl<'a> Planner<'a> {
                 expired.insert(&**key);
                 continue;
             }
-            if !named.insert(&**key) {
+            if !given.insert(&**key) {
                 return Err(invalid(format_args!("the key {key:?} is given twice")));
             }
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
             let old = present.map(|(old, _)| old);
             // Applications read a flag as it is, whatever its name.
-            let is_flag = prefixes.deciding(key).is_some_and(|managed| managed.rules.flags.is_some());
-            if keeps_secrets && !is_flag && prefixes.masks(key, old.unwrap_or(value)) {
-                match placeholders::meaning(old, value, &|value| prefixes.masks(key, value)) {
-                    Meaning::Unchanged => {
+            if self.flag_name(key).is_none() && prefixes.masks(key, old.unwrap_or(value)) {
+                let rule = Rule { masks: &|value| prefixes.masks(key, value), keeps_secrets };
+                match rule.meaning(old, value) {
+                    Meaning::Fits if keeps_secrets => {
                         wanted.keys.push((key, present));
                         wanted.kept_secrets.push(key);
                         continue;
                     }
-                    // A program would take it for its password, and the mask would hide that from the reviewer.
-                    Meaning::Incomplete => {
-                        return Err(invalid(format_args!(
-                            "the source has a placeholder in the secret {key:?} or lacks a part of it, and the cluster \
-                             has no value that fits: write that key with `vaylixctl key put` first, or apply without \
-                             --skip-secrets"
-                        )));
+                    Meaning::Fits => unasked.push(&**key),
+                    Meaning::Misfit => misfits.push(&**key),
+                    Meaning::Value if keeps_secrets && old.is_some_and(|old| old != value) => {
+                        wanted.changed_secrets.push(key);
                     }
-                    Meaning::Value if old.is_some_and(|old| old != value) => wanted.changed_secrets.push(key),
                     Meaning::Value => {}
                 }
             }
@@ -351,14 +364,28 @@ impl<'a> Planner<'a> {
             }
             wanted.keys.push((key, Some((value, expires_at_ms.or(kept)))));
         }
+        if let Some(keys) = named(&misfits) {
+            return Err(invalid(format_args!(
+                "the source has a placeholder in the secret {keys} or lacks a part of it, and the cluster has no \
+                 value that fits the rest: fill the secret in, or write the key with `vaylixctl key put` first"
+            )));
+        } else if let Some(keys) = named(&unasked) {
+            return Err(invalid(format_args!(
+                "a placeholder would replace the secret {keys}: --skip-secrets keeps the secret, and `vaylixctl key \
+                 put` stores any text"
+            )));
+        }
         let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
         let seen = present.iter().filter(|entry| with_binary_keys || !entry.has_binary_key());
         // A key whose old deadline has passed was renewed since, and the source has it.
-        let is_lacking = |key: &[u8]| !named.contains(key) && !expired.contains(key);
-        let others = seen.filter(|entry| prunes && is_lacking(entry.key_bytes()));
-        let pruned =
-            others.filter(|entry| !(keeps_secrets && prefixes.masks(entry.key_bytes(), entry.value())));
-        wanted.keys.extend(pruned.map(|entry| (entry.key_bytes(), None)));
+        let is_lacking = |key: &[u8]| !given.contains(key) && !expired.contains(key);
+        for entry in seen.filter(|entry| prunes && is_lacking(entry.key_bytes())) {
+            if keeps_secrets && prefixes.masks(entry.key_bytes(), entry.value()) {
+                wanted.kept_secrets.push(entry.key_bytes());
+            } else {
+                wanted.keys.push((entry.key_bytes(), None));
+            }
+        }
         Ok(Wanted { present_count: present.len() as u64, ..wanted })
     }
 
@@ -567,19 +594,36 @@ impl<'a> Planner<'a> {
         keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
     }
 
-    fn resumed_flags(&self, keys: &[(&[u8], Content<'_>)]) -> Option<String> {
-        let parse = |key: &[u8], content: Content<'_>| {
-            let set = self.root.key_history().prefixes().deciding(key)?;
-            set.rules.flags.as_ref()?;
-            Flag::parse(str::from_utf8(&key[set.prefix.len()..]).ok()?, content?.0).ok()
-        };
-        let resumed = keys.iter().filter(|(key, content)| {
-            let [old, new] = [self.present(key), *content].map(|content| parse(key, content));
-            let [old, new] = [&old, &new].map(|flag| flag.as_ref().and_then(Flag::paused_value));
-            old.is_some() && old != new
+    /// The name of a key in its flag set, if it is in one.
+    fn flag_name<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
+        let set = self.root.key_history().prefixes().deciding(key)?;
+        set.rules.flags.as_ref()?;
+        str::from_utf8(&key[set.prefix.len()..]).ok()
+    }
+
+    /// Skips the flags whose pause would end. Returns the values that other flags get instead of the wanted ones.
+    fn keep_pauses(&self, wanted: &mut Wanted<'a>) -> BTreeMap<&'a [u8], Vec<u8>> {
+        let mut values = BTreeMap::new();
+        wanted.keys.retain(|&(key, content)| {
+            let (Some(name), Some((stored, _))) = (self.flag_name(key), self.present(key)) else {
+                return true;
+            };
+            match pauses::outcome(name, stored, content.map(|(value, _)| value)) {
+                Outcome::AsWanted => {}
+                Outcome::Equal => drop(values.insert(key, stored.to_vec())),
+                Outcome::Paused(value) => {
+                    values.insert(key, value);
+                    wanted.paused_flags.push(key);
+                }
+                Outcome::Skipped => {
+                    wanted.held_flags.push(key);
+                    wanted.skipped_keys.push(Shown(key).to_string());
+                    return false;
+                }
+            }
+            true
         });
-        let names = name_some(resumed.map(|(key, _)| format!("{:?}", Shown(key))));
-        (!names.is_empty()).then_some(names)
+        values
     }
 
     /// The size of a change in the history.

@@ -98,6 +98,11 @@ impl Gateway {
         self.0.node.ask_member(node, request, time_max)
     }
 
+    /// The names of the members that do not confirm soon that they have applied what this leader has.
+    pub fn members_behind(&self) -> BoxFuture<'_, Vec<String>> {
+        self.0.node.members_behind()
+    }
+
     /// Sends a request to the leader, once, reads its response, and catches up. `None` if the leader has
     /// certainly not executed it.
     async fn forward<T>(

@@ -16,13 +16,29 @@ use crate::error::{ApiError, Result};
 use crate::limits::{CHANGE_BYTES, CHANGE_VALUES_BYTES_MAX, PAGE_BYTES_MAX};
 use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_key};
 
+/// The names of the kept secrets in one plan.
+const KEPT_SECRETS_BYTES_MAX: usize = 128 << 10;
+
 pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<ApplyResponse> {
-    let ApplyRequest { validate_only, reveal, keys_only, .. } = request;
+    let ApplyRequest { validate_only, reveal, keys_only, details, .. } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&request.message)?;
     let request = plan_request(request)?;
-    let plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
-    let response = describe(&mut caller, plan, reveal, keys_only).await?;
+    let mut plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
+    let mut kept = std::mem::take(&mut plan.kept_secrets).into_iter().peekable();
+    let mut response = describe(&mut caller, plan, reveal, keys_only).await?;
+    if details {
+        response.planner_version = vaylix_admin_proto::PLANNER_VERSION;
+        let mut room_bytes = KEPT_SECRETS_BYTES_MAX;
+        while let Some(key) = kept.next_if(|key| key.len() < room_bytes) {
+            room_bytes -= key.len();
+            response.kept_secrets.push(key);
+        }
+    }
+    if let Some(first) = kept.next() {
+        let more = if kept.peek().is_some() { format!(" and {} more", kept.len()) } else { String::new() };
+        warn(&mut response, &format!("the secrets {first:?}{more} stay as they are"));
+    }
     Ok(ApplyResponse { header: header(&caller), done: !validate_only, ..response })
 }
 
@@ -68,14 +84,18 @@ pub(super) async fn describe(
         }
     }
     if let Some(key) = unmasked {
-        let separator = if response.warning.is_empty() { "" } else { "; " };
-        response.warning += &format!(
-            "{separator}{} stops being masked: no name inside its new value matches a secret pattern",
-            Shown(key)
-        );
+        let reason = "no name inside its new value matches a secret pattern";
+        warn(&mut response, &format!("{} stops being masked: {reason}", Shown(key)));
     }
     values.secrets.audit(caller).await?;
     Ok(response)
+}
+
+fn warn(response: &mut ApplyResponse, text: &str) {
+    if !response.warning.is_empty() {
+        response.warning.push_str("; ");
+    }
+    response.warning.push_str(text);
 }
 
 fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {

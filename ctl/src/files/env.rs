@@ -118,12 +118,21 @@ pub(super) fn written(value: &str) -> Option<String> {
     if value.chars().all(is_plain) {
         return Some(value.to_owned());
     }
-    // Within single quotes, python-dotenv takes a backslash before a quote or a backslash for an escape.
-    let seems_escaped = value.ends_with('\\') || value.contains("\\\\");
-    if !value.contains(['\'', '\r']) && !seems_escaped {
+    let expands = value.contains(['$', '`']);
+    if !value.contains(['\'', '\r']) && (expands || !seems_escaped(value)) {
         return Some(format!("'{value}'"));
     }
-    (!value.contains(['$', '`'])).then(|| in_double_quotes(value))
+    (!expands).then(|| in_double_quotes(value))
+}
+
+/// Within single quotes, python-dotenv takes a backslash before a quote or a backslash for an escape.
+fn seems_escaped(value: &str) -> bool {
+    value.ends_with('\\') || value.contains("\\\\")
+}
+
+/// Whether no spelling of a value suits both a shell and python-dotenv.
+pub(super) fn is_ambiguous(value: &str) -> bool {
+    value.contains(['$', '`']) && seems_escaped(value)
 }
 
 /// A value in the place of one whose references, such as `${HOST}`, the program expands. Single quotes would end that.

@@ -1,6 +1,6 @@
 //! Writes keys as a file or a directory. Reading that again gives the same keys and values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::{
@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use super::documents::Choice;
 use super::like::{Model, Unusable};
 use super::statement;
-use super::{Format, flagd, is_standard_stream};
+use super::{Format, env, flagd, is_standard_stream};
 use crate::error::{Error, file_error};
 use crate::output;
 use crate::render::{escaped, yaml};
@@ -32,6 +32,16 @@ const YAML_NAME_BYTES_MAX: usize = 1000;
 
 /// Values by name, which is the key without its prefix.
 pub(crate) type Values = BTreeMap<String, Vec<u8>>;
+
+/// The secrets whose values an export lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Skipped {
+    pub(crate) names: Vec<String>,
+    /// Those whose text in the model does not fit the cluster.
+    pub(crate) misfits: BTreeSet<String>,
+    /// Those whose text in the base of the model does not fit.
+    pub(crate) base_misfits: BTreeSet<String>,
+}
 
 /// Where an export goes, and in which form.
 #[derive(Debug)]
@@ -109,24 +119,20 @@ impl<'a> Target<'a> {
             let problem = "sops has encrypted it, and the export would be plain text: export to another file";
             return Err(Error::Usage(escaped(&format!("{}: {problem}", self.path.display()))));
         }
-        if self.format == Format::Flagd
-            && replaced.is_some()
-            && Format::of_name(self.path) == Some(Format::Yaml)
-        {
-            let path = self.path.display();
-            self.warning = Some(escaped(&format!(
-                "{path}: --format flagd writes JSON, without the comments of the old file"
-            )));
-        }
+        let syntax = match (self.format, Format::of_name(self.path)) {
+            (Format::Flagd, Some(Format::Yaml)) => Format::Yaml,
+            (Format::Flagd, _) => Format::Json,
+            (format, _) => format,
+        };
         let mut paths: Vec<_> = like.iter().map(PathBuf::as_path).collect();
-        if paths.is_empty() && is_possible && replaced.is_some() {
+        if paths.is_empty() && self.format != Format::Directory && replaced.is_some() {
             paths.push(self.path);
         }
         // Release 0.12 replaced any file, and had none of these options.
         let needs_model = !like.is_empty() || !choice.numbers.is_empty() || !choice.profiles.is_empty();
         for path in paths {
             let in_file = |text: &str| escaped(&format!("{}: {text}", path.display()));
-            match Model::read(path, self.format, choice, self.model.take()) {
+            match Model::read(path, syntax, choice, self.model.take()) {
                 Ok(model) => self.model = model,
                 Err(Unusable::Unreadable(problem)) if !needs_model => {
                     self.warning = Some(in_file(&format!("nothing of the old file is kept: {problem}")));
@@ -142,12 +148,17 @@ impl<'a> Target<'a> {
         Ok(self)
     }
 
-    /// Writes all values or nothing, and returns remarks for the user. `skipped` names the secrets that are left
-    /// out. Only the owner can read an export that `has_secrets`.
+    /// The values that the model has for these names, and those that its base has.
+    pub(crate) fn texts_of(&self, names: &[String]) -> [Values; 2] {
+        self.model.as_ref().map(|model| model.texts_of(names, self.separator)).unwrap_or_default()
+    }
+
+    /// Writes all values or nothing, and returns remarks for the user. Only the owner can read an export that
+    /// `has_secrets`.
     pub(crate) fn write(
         &self,
         values: &Values,
-        skipped: &[String],
+        skipped: &Skipped,
         has_secrets: bool,
     ) -> Result<Vec<String>, Error> {
         let refused = |problem: String| Error::Usage(escaped(&problem));
@@ -158,7 +169,17 @@ impl<'a> Target<'a> {
             return Ok(Vec::new());
         }
         let mut warnings = Vec::from_iter(self.warning.clone());
+        if self.format == Format::Env {
+            let ambiguous =
+                values.iter().filter(|(_, value)| str::from_utf8(value).is_ok_and(env::is_ambiguous));
+            warnings.extend(
+                ambiguous.map(|(name, _)| format!("python-dotenv misreads the backslashes in {name}")),
+            );
+        }
         let content = match &self.model {
+            Some(model) if self.format == Format::Flagd || model.is_of_flagd(values, self.separator) => {
+                model.with_flags(values, &skipped.names, &mut warnings)
+            }
             Some(model) => model.with(values, skipped, self.separator, &mut warnings),
             None => document(values, self.format, self.separator).map(String::into_bytes),
         };

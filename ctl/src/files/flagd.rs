@@ -14,22 +14,28 @@ pub(super) const PARTS: [(&str, &str); 2] = [("$evaluators", "$evaluators"), ("m
 const SET_ID: &str = "flagSetId";
 
 pub(super) fn has_shape(root: &Node) -> bool {
-    let is_flag = |flag: &Node| {
-        matches!(flag.get("variants"), Some(Node::Map(_)))
-            && matches!(flag.get("state").and_then(Node::text), Some("ENABLED" | "DISABLED"))
-    };
     root.get("flags").is_some_and(|flags| flags.members().iter().any(|flag| is_flag(&flag.value)))
+}
+
+pub(super) fn is_flag(flag: &Node) -> bool {
+    matches!(flag.get("variants"), Some(Node::Map(_)))
+        && matches!(flag.get("state").and_then(Node::text), Some("ENABLED" | "DISABLED"))
+}
+
+/// The flags of a document by name, also if it has them in a list.
+pub(super) fn flags_of(root: &Node) -> Result<Vec<Member>, String> {
+    match root.member("flags") {
+        Some(Member { value: Node::Map(flags), .. }) => Ok(flags.to_vec()),
+        Some(Member { value: Node::List(flags), line, .. }) => {
+            flags.iter().map(|flag| named(flag, *line)).collect()
+        }
+        _ => Err("expected definitions for flagd: a map with the map or list \"flags\"".to_owned()),
+    }
 }
 
 pub(super) fn read(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
     check_names(root.members(), "")?;
-    let mut flags = match root.member("flags") {
-        Some(Member { value: Node::Map(flags), .. }) => flags.to_vec(),
-        Some(Member { value: Node::List(flags), line, .. }) => {
-            flags.iter().map(|flag| named(flag, *line)).collect::<Result<_, _>>()?
-        }
-        _ => return Err("expected definitions for flagd: a map with the map or list \"flags\"".to_owned()),
-    };
+    let mut flags = flags_of(root)?;
     let own_set = set_id(root).unwrap_or_default();
     let set_of = |flag: &Member| set_id(&flag.value).unwrap_or(own_set).to_owned();
     let sets: BTreeSet<_> = flags.iter().map(set_of).collect();
@@ -109,7 +115,7 @@ fn named(flag: &Node, line: usize) -> Result<Member, String> {
     Ok(Member { name: name.into(), line, value: without(flag, "key") })
 }
 
-fn set_id(definition: &Node) -> Option<&str> {
+pub(super) fn set_id(definition: &Node) -> Option<&str> {
     definition.get("metadata")?.get(SET_ID)?.text()
 }
 

@@ -367,7 +367,9 @@ impl<'a> Found<'a> {
     fn add(&mut self, name: &str, line: usize, value: impl Into<Vec<u8>>) -> Result<(), String> {
         let entry = Entry { value: value.into(), expires_at_ms: None };
         if name.starts_with("sops") && name.ends_with("mac") && entry.value.starts_with(b"ENC[") {
-            return Err("sops has encrypted it: apply the output of `sops --decrypt`".to_owned());
+            let advice =
+                "apply the output of `sops --decrypt` with --keys-only, or to a prefix with --secret '*'";
+            return Err(format!("sops has encrypted it: {advice}"));
         }
         self.count(name.len() + entry.value.len())?;
         match self.insert(name, line, entry)? {

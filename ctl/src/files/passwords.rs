@@ -47,7 +47,7 @@ pub(crate) fn usual_patterns(prefix: &str) -> impl Iterator<Item = String> {
 }
 
 pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
-    if is_placeholder(value) {
+    if is_harmless(value) {
         return false;
     }
     let lowered = key.to_ascii_lowercase();
@@ -62,9 +62,14 @@ pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
         || has_password_option(value)
 }
 
-/// Whether a text stands where a password could, and is none.
-pub(super) fn is_placeholder(text: &str) -> bool {
-    vaylix_settings::is_reference(text) || ["true", "false", "null", "[]", "{}"].contains(&text)
+/// Whether a text gives no password away. This guess only hides values, in plans and in copies of a file.
+pub(super) fn is_harmless(text: &str) -> bool {
+    let variable = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+    // Behind `:?` stands a message. Behind another colon stands a default, which may be a password.
+    let name = variable.map(|inner| inner.split_once(":?").map_or(inner, |(name, _)| name));
+    name.is_some_and(|name| !name.trim_end_matches([':', '-']).contains([':', '}']))
+        || text.starts_with("{{") && text.ends_with("}}")
+        || ["", "true", "false", "null", "[]", "{}"].contains(&text)
 }
 
 fn is_usual_name(name: &[u8]) -> bool {
@@ -85,7 +90,7 @@ fn has_address_with_password(value: &str) -> bool {
         Some(authority.rsplit_once('@')?.0)
     });
     let mut logins = in_urls.chain(value.split_once("@tcp(").map(|(login, _)| login));
-    logins.any(|login| login.split_once(':').is_some_and(|(_, password)| !is_placeholder(password)))
+    logins.any(|login| login.split_once(':').is_some_and(|(_, password)| !is_harmless(password)))
 }
 
 /// Finds `Password=…` in a connection string, a query or a command, and `password: …` in the lines of a file.
@@ -94,7 +99,7 @@ fn has_password_setting(value: &str) -> bool {
     let lines = value.lines().filter_map(|line| line.split_once(['=', ':']));
     parameters.chain(lines.filter(|(name, _)| !name.trim().contains(' '))).any(|(name, value)| {
         let trimmed = |text: &'_ str| text.trim_matches([' ', '\t', '"', '\'']).to_owned();
-        is_usual_name(trimmed(name).as_bytes()) && !is_placeholder(&trimmed(value))
+        is_usual_name(trimmed(name).as_bytes()) && !is_harmless(&trimmed(value))
     })
 }
 
@@ -105,7 +110,7 @@ fn has_password_option(value: &str) -> bool {
         option.starts_with("--")
             && is_usual_name(option.as_bytes())
             && !next.starts_with('-')
-            && !is_placeholder(next)
+            && !is_harmless(next)
     })
 }
 

@@ -6,7 +6,7 @@ use clap::Parser;
 use proptest::prelude::*;
 use serde_json::Value;
 
-use super::export::{Target, Values};
+use super::export::{Skipped, Target, Values};
 use super::*;
 
 const TWO_SETS: &str = r#"{"metadata": {"flagSetId": "shop", "team": "t"},
@@ -389,7 +389,10 @@ fn symbolic_links_are_followed_only_inside_the_directory() {
 
 fn export(path: &Path, format: Option<Format>, separator: &str, values: &Values) -> Result<(), String> {
     let target = Target::new(path, format, separator, false);
-    target.and_then(|target| target.write(values, &[], false)).map(drop).map_err(|error| error.to_string())
+    target
+        .and_then(|target| target.write(values, &Skipped::default(), false))
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 fn values_of(pairs: &[(&str, &[u8])]) -> Values {
@@ -442,7 +445,7 @@ fn an_export_replaces_only_on_request_and_hides_secrets_from_other_users() {
     assert!(export(&file, None, "/", &values).unwrap_err().contains("--replace"));
     assert!(export(folder.path(), None, "/", &values).unwrap_err().contains("new or empty directory"));
     for path in [&file, &folder.path().join("tree")] {
-        Target::new(path, None, "/", true).unwrap().write(&values, &[], true).unwrap();
+        Target::new(path, None, "/", true).unwrap().write(&values, &Skipped::default(), true).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
     assert_eq!(std::fs::read_to_string(file).unwrap(), "A=1\n");
@@ -457,7 +460,7 @@ fn an_export_keeps_the_directory_and_the_mode_that_it_finds() {
     let inode = tree.metadata().unwrap().ino();
     for (path, mode) in [(&file, 0o662), (&tree, 0o700)] {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
-        Target::new(path, None, "/", true).unwrap().write(&stored, &[], false).unwrap();
+        Target::new(path, None, "/", true).unwrap().write(&stored, &Skipped::default(), false).unwrap();
         assert_eq!(path.metadata().unwrap().mode() & 0o777, mode);
     }
     assert_eq!((tree.metadata().unwrap().ino(), std::fs::read_dir(&tree).unwrap().count()), (inode, 1));

@@ -90,6 +90,16 @@ impl Node {
         self.member(name).map(|member| &member.value)
     }
 
+    /// The value that an apply stores for it, unless JSON cannot hold that.
+    pub(super) fn stored(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Null(_) => Some(Vec::new()),
+            Self::Text(text) | Self::Literal(text) | Self::Typed(text) => Some(text.as_bytes().to_vec()),
+            Self::Bytes(bytes) => Some(bytes.to_vec()),
+            Self::List(_) | Self::Map(_) => compact_json(self, 0).ok().map(String::into_bytes),
+        }
+    }
+
     /// The text of a string, a number or a truth value.
     pub(super) fn text(&self) -> Option<&str> {
         if let Self::Text(text) | Self::Literal(text) | Self::Typed(text) = self { Some(text) } else { None }

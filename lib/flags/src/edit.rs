@@ -40,7 +40,9 @@ impl Flag {
     /// # Errors
     /// When the flag has no such variant.
     pub fn switch(&mut self, variant: &str) -> Result<(), Invalid> {
-        self.definition.default_variant = Some(self.variant_for(variant)?);
+        let variant = self.variant_for(variant)?;
+        self.resume();
+        self.definition.default_variant = Some(variant);
         (self.definition.state, self.definition.targeting) = (State::Enabled, None);
         Ok(())
     }

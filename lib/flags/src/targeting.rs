@@ -1,15 +1,18 @@
 //! Pauses a flag, and lists, adds and removes its rules.
 //!
 //! The rules are the conditions of the `if` that is the targeting, and of each `if` in its last branch. A pause
-//! is one more `if` around them, whose condition is `true`. So a paused flag is plain flagd: providers, exported
-//! files and nodes of release 0.12 all give its variant.
+//! is one more `if` around them, whose condition is `true`. So a paused flag is plain flagd: providers
+//! and nodes of release 0.12 all give its variant.
 
 use serde_json::{Value, json};
 
 use crate::edit::variant_name;
-use crate::flag::Flag;
+use crate::flag::{Flag, State};
 use crate::rule::{self, operation};
 use crate::{Invalid, refuse};
+
+/// The metadata of a flag that is enabled only for its pause. A disabled flag gives the application's default.
+const DISABLED_WHEN_RESUMED: &str = "disabledWhenResumed";
 
 /// A comparison of one property of the context.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,17 +138,33 @@ impl Flag {
     /// Gives all users this variant, and keeps the targeting and the default variant.
     ///
     /// # Errors
-    /// When the flag is disabled, or has no such variant.
+    /// When the flag has no such variant.
     pub fn pause(&mut self, variant: &str) -> Result<(), Invalid> {
-        self.check_enabled()?;
-        let kept = self.split_pause().1.clone();
-        self.set_targeting(Some(self.variant_for(variant)?), kept);
+        let variant = self.variant_for(variant)?;
+        if self.is_disabled_when_resumed() {
+            self.definition.metadata.insert(DISABLED_WHEN_RESUMED.to_owned(), true.into());
+        } else {
+            self.definition.metadata.remove(DISABLED_WHEN_RESUMED);
+        }
+        self.definition.state = State::Enabled;
+        self.set_targeting(Some(variant), self.split_pause().1.clone());
         Ok(())
     }
 
     /// Ends a pause. A flag without one stays as it is.
     pub fn resume(&mut self) {
+        if self.is_disabled_when_resumed() {
+            self.definition.state = State::Disabled;
+        }
+        self.definition.metadata.remove(DISABLED_WHEN_RESUMED);
         self.set_targeting(None, self.split_pause().1.clone());
+    }
+
+    /// Whether it is disabled, or will be at the end of its pause.
+    #[must_use]
+    pub fn is_disabled_when_resumed(&self) -> bool {
+        !self.is_enabled()
+            || self.paused_variant().is_some() && self.definition.metadata.contains_key(DISABLED_WHEN_RESUMED)
     }
 
     /// Its rules in order, also while it is paused.

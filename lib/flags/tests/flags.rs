@@ -301,9 +301,14 @@ fn a_pause_gives_all_users_one_variant_and_a_resume_gives_each_its_own_again() {
     let staff = json!({ "ends_with": [{ "var": "email" }, "@example.com"] });
     let split = json!({ "fractional": [["on", 5], ["off", 95]] });
     let plain = with_rule(&json!({})).replace(r#""defaultVariant":"off""#, r#""defaultVariant":"on""#);
-    for text in
-        [plain, with_rule(&split), with_rule(&staff), with_rule(&json!({ "if": [staff, "on", split] }))]
-    {
+    let disabled = plain.replace("ENABLED", "DISABLED");
+    for text in [
+        plain,
+        disabled,
+        with_rule(&split),
+        with_rule(&staff),
+        with_rule(&json!({ "if": [staff, "on", split] })),
+    ] {
         let original = Flag::parse("f", text.as_bytes()).unwrap();
         let mut flag = original.clone();
         for variant in ["on", "off", "off"] {

@@ -33,7 +33,6 @@ mod lookalike;
 mod number;
 pub mod pem;
 mod piped;
-mod reference;
 mod secret;
 mod text;
 #[cfg(feature = "files")]
@@ -54,7 +53,6 @@ pub use json_names::names_in_json;
 pub use lookalike::Lookalike;
 pub use number::{NumberError, Unit, number};
 pub use piped::has_piped_input;
-pub use reference::is_reference;
 pub use secret::Secret;
 pub use text::{FileError, TextError, decode, line_of, may_be_secret, read_text};
 #[cfg(feature = "files")]

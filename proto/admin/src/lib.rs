@@ -10,6 +10,9 @@ mod codec;
 
 pub use codec::EncodedMessages;
 
+/// The `planner_version` of this release. It rises when the same request may give a safer plan than before.
+pub const PLANNER_VERSION: u32 = 1;
+
 /// Messages and services of Vaylix.
 pub mod v1 {
     tonic::include_proto!("vaylix.admin.v1");

@@ -333,7 +333,7 @@ fn a_flag_is_paused_and_switched_at_the_memory_limit() {
 }
 
 #[test]
-fn only_a_reviewed_plan_ends_a_pause() {
+fn a_reviewed_plan_keeps_a_pause_too() {
     let server = Server::start(&[]).unwrap();
     change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
     let mut apply = json!({ "prefix": "f/", "entries": [{ "key": "f/a", "text": FLAG }] });
@@ -341,15 +341,15 @@ fn only_a_reviewed_plan_ends_a_pause() {
     change(&server, "POST", "/v1/flags/pause", json!({ "name": "a", "variant": "off" }));
     let pause = || call(&server, "GET", "/v1/flag?name=a", "").1["flag"]["pausedVariant"].clone();
 
-    let refusal = call(&server, "POST", "/v1/apply", &apply.to_string()).1;
-    assert_eq!((&refusal["code"], pause()), (&json!("SRV-108"), json!("off")), "{refusal}");
+    change(&server, "POST", "/v1/apply", apply.clone());
+    assert_eq!(pause(), "off");
     apply["validateOnly"] = true.into();
     let plan = change(&server, "POST", "/v1/apply", apply.clone());
-    assert_eq!(plan["warning"], r#"these changes end the pause of "f/a""#);
+    assert_eq!(plan["warning"], r#"the pause of "f/a" stays: `vaylixctl flag resume` ends it"#);
     apply["validateOnly"] = false.into();
     apply["expectedPlan"] = plan["planId"].clone();
     change(&server, "POST", "/v1/apply", apply);
-    assert_eq!(pause(), Value::Null);
+    assert_eq!(pause(), "off");
 }
 
 #[test]

@@ -62,4 +62,12 @@ fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() 
     }
     post(&cluster, "/v1/flags/resume", json!({ "name": "a" }));
     serves(&cluster, true);
+
+    let pause = |cluster: &Cluster| post(cluster, "/v1/flags/pause", json!({ "name": "a", "confirm": true }));
+    let down = json!([cluster.name(others[1])]);
+    until("the pause names the node that is down", || {
+        (pause(&cluster)["unconfirmedNodes"] == down).then_some(())
+    });
+    cluster.start_node(others[1]).unwrap();
+    until("all nodes confirm the pause", || (pause(&cluster)["confirmed"] == true).then_some(()));
 }

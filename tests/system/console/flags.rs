@@ -239,3 +239,19 @@ fn an_open_page_of_another_origin_sees_a_switch() {
     post("/v1/flags/pause", r#"{"name":"checkout"}"#);
     sees(false);
 }
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn the_switch_pauses_a_flag_without_rules_that_has_just_changed() {
+    let node = SingleNode::logged_in(&[]);
+    let browser = &node.browser;
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"f/","flags":"shop"}"#);
+    node.call("POST", "/v1/flags", r#"{"name":"checkout","defaultVariant":"on"}"#);
+    browser.route("#/flags");
+    browser.click("[role=switch]");
+    browser.await_text("dialog", "Turn checkout off");
+    node.call("POST", "/v1/flags/describe", r#"{"name":"checkout","description":"new"}"#);
+    browser.click(SUBMIT);
+    browser.await_text("main", "Paused");
+    assert_eq!(variant(&node, &json!({})), "off");
+}

@@ -49,6 +49,10 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     let values =
         ["db/id", "db/x/y", "tags", "none", "on"].map(|name| node.get(&format!("shop/{name}")).unwrap());
     assert_eq!(values, ["12345678901234567890", "", r#"["é",{"a":1.10}]"#, "{}", "true"].map(Vec::from));
+    browser.pick("#folder-menu", "Import");
+    browser.type_into("#import-text", r#"{"password": "${PW}"}"#);
+    browser.click(SUBMIT);
+    browser.await_text("#toast", "These secrets stay: shop/password");
     browser.click("#folder-tab-all");
     browser.await_texts(".key-link", &["db/host", "db/id", "db/x/y", "none", "on", "password", "tags"]);
 }

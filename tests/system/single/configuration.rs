@@ -21,7 +21,11 @@ pub(crate) struct Desk {
 
 impl Desk {
     pub(crate) fn new() -> Self {
-        Self { server: Server::start(&[]).unwrap(), folder: TempDir::new().unwrap() }
+        Self::with(&[])
+    }
+
+    pub(crate) fn with(server_flags: &[&str]) -> Self {
+        Self { server: Server::start(server_flags).unwrap(), folder: TempDir::new().unwrap() }
     }
 
     /// The same with history for `shop/`, where passwords are secrets.
@@ -64,7 +68,7 @@ impl Desk {
         keys.map(|key| (key["key"].as_str().unwrap().to_owned(), value(key))).collect::<Map<_, _>>().into()
     }
 
-    fn keys(&self) -> Value {
+    pub(crate) fn keys(&self) -> Value {
         self.listed("--reveal")
     }
 

@@ -76,13 +76,13 @@ fn a_switch_asks_at_a_terminal_before_it_drops_a_rollout() {
 }
 
 #[test]
-fn off_and_on_again_needs_a_confirmation_to_end_a_rollout() {
+fn a_script_needs_a_confirmation_to_end_a_pause_by_a_switch() {
     let (_server, at) = rolled_out();
-    for (off, advice) in [("flag pause f", "flag resume"), ("flag off f", "key undo")] {
-        run(&at, off);
-        assert!(ctl(&at, &["flag", "on", "f"]).failed(2, "use --yes").contains(advice));
-        run(&at, "flag resume f");
-    }
+    run(&at, "flag pause f");
+    assert!(ctl(&at, &["flag", "on", "f"]).failed(2, "use --yes").contains("flag resume"));
+    run(&at, "flag resume f");
+    run(&at, "flag off f");
+    ctl(&at, &["flag", "on", "f"]).failed(0, "warning: only some users had");
     // Scripts may end a rollout, and switch a flag that has none.
     for line in ["flag on f --yes", "flag off f", "flag on f", "flag rollout f 30", "flag on f", "flag on f"]
     {

@@ -10,6 +10,7 @@ fn an_export_is_like_the_file_that_it_names_or_replaces() {
     let file = |pool| format!("# The shop\npool: {pool} # connections\ntls: false\nresources: {{}}\n");
     desk.apply(&(file(10) + "password: hunter2\n"));
     desk.run("key put shop/pool 20").ok();
+    desk.run("key put shop/password rotated").ok();
     let export = |options| desk.run(&format!("key export --prefix shop/ --skip-secrets {options}"));
 
     assert_eq!(export("--like shop.yaml").ok(), file(20));
@@ -81,8 +82,11 @@ fn an_export_without_secrets_and_its_apply_change_no_secret() {
     desk.apply("password: hunter2\n");
     for placeholder in ["${DB_PASSWORD}", "${PW:?required}", "''", "null"] {
         desk.write("git.yaml", &format!("pool: 1\npassword: {placeholder}\n"));
-        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
-            .failed(0, "stay as they are");
+        assert!(
+            desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
+                .ok()
+                .contains("(secret, kept)")
+        );
         assert_eq!(desk.run("key get shop/password --raw").ok().trim(), "hunter2", "{placeholder}");
     }
     desk.write("base.yaml", "pool: 1\npassword: dev\n");
@@ -97,11 +101,13 @@ fn an_export_without_secrets_and_its_apply_change_no_secret() {
 fn an_apply_without_secrets_keeps_the_passwords_inside_of_a_list() {
     let desk = Desk::managed();
     desk.apply("pools: [{host: db1, password: hunter2}]\n");
-    for rest in [", password: '${PW}'", ", password: 'a-{{ pw }}'", ", password: ''", ", password: null", ""]
-    {
+    for rest in [", password: '${PW}'", ", password: 'h{{ pw }}'", ", password: ''", ", password: null", ""] {
         desk.write("git.yaml", &format!("pools: [{{host: db1{rest}}}]\n"));
-        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
-            .failed(0, "stay as they are");
+        assert!(
+            desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
+                .ok()
+                .contains("(secret, kept)")
+        );
         assert!(desk.run("key get shop/pools --raw").ok().contains("hunter2"), "{rest}");
     }
 }
@@ -165,48 +171,19 @@ fn the_flags_of_several_files_keep_their_shared_rules() {
 }
 
 #[test]
-fn no_unreviewed_plan_ends_a_pause() {
-    let desk = Desk::new();
-    for line in ["prefix set f/ --flags shop", "flag create other", "flag create k", "flag rollout k 50"] {
-        desk.run(line).ok();
-    }
-    let before: serde_json::Value = serde_json::from_str(&desk.run("key list --json").ok()).unwrap();
-    desk.run("flag pause k").ok();
-    let flag = r#""state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"off""#;
-    desk.write("lacking.json", &format!(r#"{{"flags":{{"other":{{{flag}}}}}}}"#));
-    desk.write(
-        "on.json",
-        &format!(r#"{{"flags":{{"k":{{{flag},"targeting":{{"if":[true,"on","off"]}}}}}}}}"#),
-    );
-    let disabled = flag.replace("ENABLED", "DISABLED");
-    desk.write(
-        "disabled.json",
-        &format!(r#"{{"flags":{{"k":{{{disabled},"targeting":{{"if":[true,"off",null]}}}}}}}}"#),
-    );
-    desk.run("key apply disabled.json --format flagd --prefix f/ --yes").failed(1, "SRV-108");
-    let rollback = format!("key rollback --to {}", before["revision"].to_string().trim_matches('"'));
-    for line in
-        [&rollback, "key apply lacking.json --format flagd --prune", "key apply on.json --format flagd"]
-    {
-        desk.run(&format!("{line} --prefix f/ --yes")).failed(1, "SRV-108");
-    }
-    assert!(desk.run("flag off k --yes").ok().contains("paused at off"));
-}
-
-#[test]
-fn a_flag_that_was_switched_off_needs_a_confirmation_also_after_other_edits() {
+fn a_flag_that_was_switched_off_gets_a_warning_also_after_other_edits() {
     let desk = Desk::new();
     for line in
         ["prefix set f/ --flags shop", "flag create k", "flag rollout k 5", "flag off k", "flag describe k a"]
     {
         desk.run(line).ok();
     }
-    desk.run("flag on k").failed(2, "only some users had f/k");
+    desk.run("flag on k").failed(0, "only some users had f/k");
     for line in ["prefix set f/ --secret *password", "flag create password", "flag rollout password 5"] {
         desk.run(line).ok();
     }
     desk.run("flag off password").ok();
-    desk.run("flag on password").failed(2, "only some users had f/password");
+    desk.run("flag on password").failed(0, "only some users had f/password");
     desk.run("flag rule add k org --equals 1234567890123456789").ok();
     assert!(desk.run("key get f/k --raw").ok().contains(r#""1234567890123456789""#));
 }
@@ -246,25 +223,22 @@ fn a_placeholder_never_becomes_a_secret() {
     assert!(!desk.run("key list").ok().contains("password"));
     apply("pa$$word").ok();
     for text in ["$PW", "${PW:changeme}", "${env:PW}", "${{ secrets.PW }}", "op://shop/db/password"] {
-        apply(text).failed(0, "stay as they are");
+        assert!(apply(text).ok().contains("(secret, kept)"));
         assert_eq!(desk.run("key get shop/password --raw").ok().trim(), "pa$$word", "{text}");
     }
 }
 
 #[test]
-fn an_export_neither_copies_the_secrets_of_other_documents_nor_decrypts_a_file() {
+fn an_export_warns_of_other_documents_and_decrypts_no_file() {
     let desk = Desk::managed();
     desk.apply("host: a\npassword: dev\n");
     desk.write("both.yaml", "host: a\npassword: dev\n---\nhost: b\npassword: hunter2\n");
     desk.run("key export --prefix shop/ --skip-secrets --like both.yaml --document 1")
-        .failed(2, "another document");
+        .failed(0, "other documents are copied unread");
     desk.write("sops.yaml", "password: ENC[a]\nsops:\n  mac: ENC[b]\n");
     desk.run("key export --prefix shop/ --to sops.yaml --replace --reveal").failed(2, "sops");
     desk.run("key export --prefix shop/ --to sops.yaml --like both.yaml --document 1 --replace --reveal")
         .failed(2, "sops");
-    desk.write("both.yaml", "host: a\n---\ntoken: hunter2\n");
-    desk.run("key export --prefix shop/ --skip-secrets --like both.yaml --document 1")
-        .failed(0, "token of another document");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{Cluster, Server, wait};
 
 use crate::binary_keys::{Etcd, FLAGS, run};
+use crate::configuration::Desk;
 use crate::support::get;
 
 /// Names a folder with the server of release 0.12.
@@ -116,4 +117,22 @@ fn a_node_with_an_outdated_password_does_not_bring_it_back() {
     });
     run(leader(&cluster), "whoami").ok();
     assert!(!cluster.log(2).iter().any(|line| line.contains("administrator created or updated")));
+}
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn an_older_leader_replaces_no_secret_and_ends_no_pause() {
+    let desk = Desk::with(&[&previous_release()]);
+    desk.run("prefix set shop/ --secret *password").ok();
+    let flag = r#""state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"on""#;
+    desk.apply(&format!("password: real\nflag: '{{{flag},\"targeting\":{{\"if\":[true,\"off\",null]}}}}'\n"));
+    let before = desk.keys();
+    let apply = |text: &str| {
+        desk.write("git.yaml", text);
+        desk.run("key apply git.yaml --prefix shop/ --skip-secrets --keys-only --yes")
+    };
+    apply("password: ${PW}").failed(1, "the plan changes shop/password");
+    apply(&format!("flag: '{{{flag}}}'")).failed(1, "the plan changes shop/flag");
+    assert_eq!(desk.keys(), before);
+    apply("host: db1").failed(0, "runs an earlier release");
 }

@@ -16,6 +16,7 @@ use vaylix_client::Options;
 use super::keys::{Keys, Selection, Snapshot, Voice};
 use super::renderer::{self, Renderer};
 use super::target::{Method, Target};
+use super::template::Rendered;
 use super::{PAUSE_MAX, PAUSE_MIN, hook, tell, tell_problem};
 use crate::error::TaskError;
 use crate::output::print_document;
@@ -265,10 +266,13 @@ impl Render {
 
     fn text(&self, snapshot: &Snapshot) -> Result<String, Failure> {
         let layers = snapshot.layers(&self.words.selection).map_err(Failure::Text)?;
-        let text = self.template.render(&layers).map_err(|error| match error {
+        let Rendered { text, warning } = self.template.render(&layers).map_err(|error| match error {
             renderer::Error::Template(reason) => Failure::Text(reason),
             renderer::Error::Process(reason) => Failure::File(reason),
         })?;
+        if let Some(warning) = warning {
+            tell_problem(LOG, &warning);
+        }
         if text.trim().is_empty() && !self.words.selection.allow_empty {
             return Err(Failure::Text(
                 "the result of the template is empty; --allow-empty accepts that".to_owned(),

@@ -66,6 +66,7 @@
 //!   ends its leadership.
 
 mod append_queue;
+mod applied_everywhere;
 mod bootstrap;
 mod commit_notifier;
 mod disk_speed;
@@ -560,6 +561,7 @@ impl Cluster {
             reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),
             is_short_of_space: self.0.is_short_of_space.load(Ordering::Acquire),
+            applied_index: Some(self.0.applied_state.applied_record_index()),
             archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

@@ -119,6 +119,9 @@ pub(super) struct NodeInfo {
     /// Whether its disk is nearly full. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_short_of_space: bool,
+    /// The last entry that it has applied. Releases up to 0.13 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) applied_index: Option<u64>,
     /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) archive: Option<String>,

@@ -42,12 +42,18 @@ pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result
 }
 
 pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<GetFlagResponse> {
-    let GetFlagRequest { set, name } = request;
+    let GetFlagRequest { set, name, with_resumed } = request;
     let mut caller = auth.identify().await?;
     let set = caller.set_of_flag(&set, &name)?;
     let (flag, revision) = read(&mut caller, &set, &name, None).await?;
     let valid = flag.as_ref().ok();
+    let mut resumed_json = String::new();
+    if with_resumed && let Some(mut flag) = valid.filter(|flag| flag.paused_variant().is_some()).cloned() {
+        flag.resume();
+        resumed_json = flag.to_json();
+    }
     Ok(GetFlagResponse {
+        resumed_json,
         header: header(&caller),
         flag: Some(with_details(summary(&set, &name, flag.as_ref(), revision), valid)),
         rules: valid.iter().flat_map(|flag| flag.rules()).map(|rule| rules::describe(&rule)).collect(),
@@ -107,12 +113,14 @@ pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> 
 }
 
 pub(crate) async fn pause(auth: RequestAuth, request: PauseFlagRequest) -> Result<PauseFlagResponse> {
-    let PauseFlagRequest { set, name, variant, expected_revision, message } = request;
+    let PauseFlagRequest { set, name, variant, expected_revision, message, confirm } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
     let edit = |flag: &mut Flag| flag.pause(if variant.is_empty() { "off" } else { &variant });
     let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
-    Ok(PauseFlagResponse { header: header(&caller), flag: Some(flag), changed })
+    let unconfirmed_nodes = if confirm { caller.gateway().members_behind().await } else { Vec::new() };
+    let confirmed = confirm && unconfirmed_nodes.is_empty();
+    Ok(PauseFlagResponse { header: header(&caller), flag: Some(flag), changed, unconfirmed_nodes, confirmed })
 }
 
 pub(crate) async fn resume(auth: RequestAuth, request: ResumeFlagRequest) -> Result<ResumeFlagResponse> {
@@ -306,6 +314,7 @@ fn summary(set: &SetName, name: &str, flag: Result<&Flag, &Invalid>, modified_re
             has_rules: flag.has_rules(),
             paused_variant: flag.paused_variant().unwrap_or_default().into(),
             has_rules_when_resumed: !flag.rules().is_empty() || flag.other_targeting().is_some(),
+            disabled_when_resumed: flag.is_enabled() && flag.is_disabled_when_resumed(),
             description: flag.description().into(),
             ..named
         },

@@ -9,7 +9,7 @@ use vaylix_admin_proto::v1::*;
 use super::options::{Diff, Shown};
 use super::snapshot::Snapshot;
 use super::source::Source;
-use super::{passwords, plan};
+use super::{older_leader, passwords, plan};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -22,20 +22,22 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
     let request = source.request(&mut session, shown).await?;
     let (reveal, keys_only) = (shown.reveal, shown.keys_only || request.keys_only);
     let (prefix, prune) = (request.prefix.clone(), request.prune);
-    let request = ApplyRequest { validate_only: true, reveal, keys_only, ..request };
+    let request = ApplyRequest { validate_only: true, reveal, keys_only, details: true, ..request };
     // A comparison changes nothing, so it has nothing to undo.
     let mut plan =
         ApplyResponse { unrecorded_count: 0, ..session.client.call_large(Kind::READ, request).await? };
+    older_leader::warn(&plan)?;
     passwords::hide_and_warn(&mut plan, shown)?;
     print_status(&format!("at {}:", session.cluster()))?;
     show(&session, &plan, &plan::text(&plan, Style::of(&io::stdout(), keys_only)))?;
-    if plan::change_count(&plan) == 0 && !plan.warning.is_empty() {
+    if (plan::change_count(&plan) == 0 || plan.skipped_count > 0) && !plan.warning.is_empty() {
         print_status(&format!("warning: {}", plan.warning))?;
     }
     if !prune && !prefix.is_empty() {
         let request = ListKeysRequest { prefix, count: true, binary_keys: true, ..Default::default() };
         let count = session.client.call(Kind::READ, request).await?.count();
-        let other_count = count.saturating_sub(plan.updated_count + plan.unchanged_count);
+        let other_count =
+            count.saturating_sub(plan.updated_count + plan.unchanged_count + plan.skipped_count);
         if other_count > 0 {
             print_status(&format!(
                 "note: the files lack {} of the prefix: --prune shows which",
@@ -43,7 +45,7 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
             ))?;
         }
     }
-    Ok(plan::change_count(&plan) > 0)
+    Ok(plan::change_count(&plan) + plan.skipped_count > 0)
 }
 
 /// Compares with another prefix of the same cluster, or with a prefix of the `other` one.

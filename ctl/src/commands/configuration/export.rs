@@ -1,16 +1,21 @@
 //! `key export`.
 
-use vaylix_admin_proto::v1::KeyEntry;
+use std::collections::BTreeSet;
+
+use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest, KeyEntry, ListPrefixesRequest};
+use vaylix_flags::Flag;
+use vaylix_proto::Code;
 
 use super::options::{Export, Moment};
-use super::prefixes::lacks_separator;
+use super::prefixes::{deciding, lacks_separator};
 use super::snapshot::Snapshot;
 use super::source::APPLY_BYTES_MAX;
 use crate::commands::Session;
+use crate::connection::Kind;
 use crate::error::Error;
 use crate::files::Format;
 use crate::files::documents::Choice;
-use crate::files::export::Target;
+use crate::files::export::{Skipped, Target, Values};
 use crate::files::passwords::looks_like_password;
 use crate::output::print_status;
 use crate::render::{bytes, escaped, keys};
@@ -77,10 +82,74 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         ))?;
     }
     let count = keys(entries.len() as u64);
-    let values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();
+    let mut values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();
+    leave_pauses_out(&mut session, &choice.prefix, &mut values).await?;
+    let [own, base] = target.texts_of(&skipped);
+    let skipped = Skipped {
+        names: skipped,
+        misfits: misfits(&mut session, &choice.prefix, own).await?,
+        base_misfits: misfits(&mut session, &choice.prefix, base).await?,
+    };
     for remark in target.write(&values, &skipped, choice.reveal && secret_count > 0)? {
         print_status(&remark)?;
     }
     let moment = choice.at.unwrap_or(Moment::Revision(revision));
     Ok(print_status(&format!("{count} exported from {} at {moment}", session.cluster()))?)
+}
+
+/// The names whose text an apply with `--skip-secrets` would store or refuse. The leader judges, so no secret is
+/// revealed.
+async fn misfits(session: &mut Session, prefix: &str, texts: Values) -> Result<BTreeSet<String>, Error> {
+    let texts = Vec::from_iter(texts);
+    let mut misfits = BTreeSet::new();
+    let mut pending = vec![&texts[..]];
+    while let Some(part) = pending.pop().filter(|part| !part.is_empty()) {
+        let entry = |(name, value): &(String, Vec<u8>)| ApplyEntry {
+            key: format!("{prefix}{name}"),
+            value: Some(value.clone()),
+            ..Default::default()
+        };
+        let request = ApplyRequest {
+            prefix: prefix.to_owned(),
+            entries: part.iter().map(entry).collect(),
+            keep_secrets: true,
+            validate_only: true,
+            keys_only: true,
+            ..Default::default()
+        };
+        let refusals = [Code::InvalidArguments, Code::InvalidFlag, Code::QuotaExceeded];
+        match (session.client.call_large(Kind::READ, request).await, part) {
+            (Ok(plan), _) => misfits.extend(
+                plan.changes.iter().filter_map(|change| change.key.strip_prefix(prefix)).map(str::to_owned),
+            ),
+            (Err(error), _) if !refusals.into_iter().any(|code| error.is(code)) => return Err(error),
+            (Err(_), [(name, _)]) => drop(misfits.insert(name.clone())),
+            // One misfit refuses the whole plan.
+            (Err(_), _) => pending.extend(part.chunks(part.len().div_ceil(2))),
+        }
+    }
+    Ok(misfits)
+}
+
+/// In a file, a pause would come back with each apply after the resume.
+async fn leave_pauses_out(session: &mut Session, prefix: &str, values: &mut Values) -> Result<(), Error> {
+    let flags =
+        values.iter_mut().filter_map(|(name, value)| Some((name, Flag::parse("flag", value).ok()?, value)));
+    let paused = Vec::from_iter(flags.filter(|(_, flag, _)| flag.paused_value().is_some()));
+    if paused.is_empty() {
+        return Ok(());
+    }
+    let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
+    for (name, mut flag, value) in paused {
+        let key = format!("{prefix}{name}");
+        if deciding(&managed, &key).is_some_and(|set| !set.flags.is_empty()) {
+            flag.resume();
+            *value = flag.to_json().into_bytes();
+            print_status(&format!(
+                "warning: {} is paused, and is exported without its pause",
+                escaped(&key)
+            ))?;
+        }
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 mod compare;
 mod export;
 mod history;
+mod older_leader;
 mod options;
 mod passwords;
 mod plan;

@@ -6,7 +6,7 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
 use super::options::Execution;
-use super::{passwords, prefixes};
+use super::{older_leader, passwords, prefixes};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -47,14 +47,18 @@ pub(super) async fn run(
         expected_plan: execution.expect.clone().unwrap_or_default(),
         reveal: execution.shown.reveal,
         keys_only,
+        details: true,
         ..request
     };
+    let trial = ApplyRequest { validate_only: true, reveal: false, keys_only: false, ..request.clone() };
+    let mut plan = session.client.call_large(Kind::READ, trial).await?;
+    older_leader::check(&request, &plan)?;
     let asks = execution.expect.is_none() && session.ui.asks();
     if execution.plan || asks {
-        let mut plan = session
-            .client
-            .call_large(Kind::READ, ApplyRequest { validate_only: true, ..request.clone() })
-            .await?;
+        if request.reveal || keys_only {
+            let shown = ApplyRequest { validate_only: true, ..request.clone() };
+            plan = session.client.call_large(Kind::READ, shown).await?;
+        }
         passwords::hide_and_warn(&mut plan, execution.shown)?;
         if execution.plan {
             let text =
@@ -169,6 +173,7 @@ pub(super) fn text(plan: &ApplyResponse, style: Style) -> String {
     if unlisted > 0 {
         lines.push(format!("... and {unlisted} more changes"));
     }
+    lines.extend(plan.kept_secrets.iter().map(|key| format!("= {}: (secret, kept)", escaped(key))));
     lines.extend(plan.skipped_keys.iter().map(|key| format!("! {}: (skipped)", escaped(key))));
     lines.push(summary(plan));
     lines.join("\n")
@@ -191,7 +196,9 @@ fn summary(plan: &ApplyResponse) -> String {
     }
     if plan.skipped_count > 0 {
         let skipped = keys(plan.skipped_count);
-        text.push_str(&format!("; {skipped} skipped, with a lease or without old values in the history"));
+        text.push_str(&format!(
+            "; {skipped} skipped, with a lease, paused, or without old values in the history"
+        ));
     }
     text
 }

@@ -124,7 +124,11 @@ pub(crate) struct Change {
 
 impl Choice {
     async fn get(&self, session: &mut Session) -> Result<GetFlagResponse, Error> {
-        let request = GetFlagRequest { set: self.set.clone().unwrap_or_default(), name: self.name.clone() };
+        let request = GetFlagRequest {
+            set: self.set.clone().unwrap_or_default(),
+            name: self.name.clone(),
+            with_resumed: false,
+        };
         session.client.call(Kind::READ, request).await
     }
 }
@@ -187,8 +191,14 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
         FlagVerb::Off(change) => switch(session, change, "off").await,
         FlagVerb::Pause { change, variant } => {
             let (set, name, message) = change.parts();
-            let request =
-                PauseFlagRequest { set, name, variant: variant.clone(), expected_revision: None, message };
+            let request = PauseFlagRequest {
+                set,
+                name,
+                variant: variant.clone(),
+                expected_revision: None,
+                message,
+                confirm: true,
+            };
             let answer = session.client.call(Kind::CHANGE, request).await;
             if answer.as_ref().is_err_and(|error| {
                 error.is(Code::UnsupportedRemoteCommand) || error.is(Code::FeatureNotActive)
@@ -199,6 +209,15 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
             }
             hint_at_variant(answer.as_ref().err())?;
             let answer = answer?;
+            for node in &answer.unconfirmed_nodes {
+                print_status(&format!(
+                    "warning: the node {} has not confirmed the pause, and may still serve the old value",
+                    escaped(node)
+                ))?;
+            }
+            if !answer.confirmed && answer.unconfirmed_nodes.is_empty() {
+                print_status("note: an earlier release does not tell whether all nodes have the pause")?;
+            }
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
         FlagVerb::Resume(change) => {
@@ -299,6 +318,7 @@ fn gives(flag: &FlagSummary) -> String {
         _ if !flag.problem.is_empty() => format!("not served: {}", flag.problem),
         _ if !flag.enabled => "disabled: the application's default".to_owned(),
         "" => by_targeting(flag, flag.has_rules),
+        variant if flag.disabled_when_resumed => format!("paused at {variant}; after a resume: disabled"),
         variant => {
             format!(
                 "paused at {variant}; after a resume: {}",

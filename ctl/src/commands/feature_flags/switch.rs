@@ -16,8 +16,7 @@ const LATER_EDITS_MAX: usize = 16;
 /// What a switch does that its user may not expect.
 struct Surprise {
     effect: String,
-    /// Whether a script needs --yes too: the switch looks like the end of an incident, and gives a feature to users who
-    /// have never had it.
+    /// Whether a script needs --yes too, because the switch ends a pause.
     stops_scripts: bool,
 }
 
@@ -40,7 +39,12 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
     let request = SwitchFlagRequest { set, name, variant: variant.to_owned(), expected_revision, message };
     let answer = session.client.call(Kind::CHANGE, request).await?;
     if let Some(note) = note {
-        print_status(&format!("note: {note}"))?;
+        print_status(&format!("warning: {note}"))?;
+    }
+    if variant == "off" && answer.changed && before.paused_variant.is_empty() {
+        print_status(
+            "note: the next apply of its file can turn the flag on again; `flag pause` prevents that",
+        )?;
     }
     show_change(&session, &answer, answer.flag.clone(), answer.changed)
 }
@@ -57,7 +61,7 @@ async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> O
         && let Some(revision) = switched_off_at(session, flag).await
     {
         let past = format!("only some users had {} before it was switched off", flag.key);
-        (format!("{past}; `key undo {revision}` returns to that"), true)
+        (format!("{past}; `key undo {revision}` returns to that"), false)
     } else {
         return None;
     };

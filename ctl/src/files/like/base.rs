@@ -3,11 +3,10 @@
 
 use std::collections::HashSet;
 
-use super::is_reference;
 use super::places::{Place, Places, has_names_below, names_above, places, put};
 use crate::files::export::Values;
 use crate::files::overlay::list_of;
-use crate::files::tree::{Node, compact_json};
+use crate::files::tree::Node;
 
 #[derive(Debug, Default)]
 pub(super) struct Base {
@@ -42,7 +41,10 @@ impl Base {
         let leaves = self.leaves(separator);
         let is_above = |name: &str| above.iter().any(|places| places.contains_key(name));
         let is_given = |name: &str| {
-            leaves.get(name).zip(values.get(name)).is_some_and(|(leaf, value)| holds(&leaf.node, value))
+            leaves
+                .get(name)
+                .zip(values.get(name))
+                .is_some_and(|(leaf, value)| leaf.node.stored().as_ref() == Some(value))
         };
         // Spring takes a list such as `hosts[0]`, `hosts[1]` from one document only.
         let own_lists: HashSet<_> = (leaves.keys().chain(values.keys()))
@@ -95,20 +97,8 @@ impl Base {
         overlay
     }
 
-    /// A secret that the base has a value for, and whose own value the export leaves out.
-    pub(super) fn exposed_secret<'s>(
-        &self,
-        secrets: &'s [String],
-        separator: &str,
-        is_left_out: &dyn Fn(&str) -> bool,
-    ) -> Option<&'s String> {
-        let leaves = self.leaves(separator);
-        let has_value = |name: &str| leaves.get(name).is_some_and(|place| !is_reference(&place.node));
-        secrets.iter().find(|name| has_value(name) && is_left_out(name))
-    }
-
     /// The values that an apply of the base stores.
-    fn leaves(&self, separator: &str) -> Places {
+    pub(super) fn leaves(&self, separator: &str) -> Places {
         let mut leaves = Places::new();
         for root in &self.roots {
             let mut layer = places(root, separator);
@@ -133,15 +123,5 @@ impl Base {
             leaves.retain(|name, _| !removing.contains(name));
         }
         leaves
-    }
-}
-
-/// Whether an apply stores this value for the node.
-fn holds(node: &Node, value: &[u8]) -> bool {
-    match node {
-        Node::Null(_) => value.is_empty(),
-        Node::Text(text) | Node::Literal(text) | Node::Typed(text) => text.as_bytes() == value,
-        Node::Bytes(bytes) => **bytes == *value,
-        Node::List(_) | Node::Map(_) => compact_json(node, 0).is_ok_and(|json| json.as_bytes() == value),
     }
 }

@@ -6,8 +6,8 @@
 mod base;
 mod edits;
 mod encoding;
+mod flagd;
 mod json;
-mod leaks;
 mod places;
 mod retype;
 mod statements;
@@ -24,8 +24,9 @@ use self::encoding::Encoding;
 use self::places::{Places, places};
 use self::retype::Retyping;
 use super::documents::{Choice, Chosen, Document, Part};
-use super::export::Values;
-use super::tree::{Node, check_names, compact_json};
+use super::export::{Skipped, Values};
+use super::passwords::is_harmless;
+use super::tree::{Node, check_names};
 use super::{Format, read_bytes};
 
 /// A file that an export is like.
@@ -106,31 +107,40 @@ impl Model {
         }
     }
 
-    /// The content of the file with these values and no others. The values of the `secrets` are unknown.
+    /// The values that the written documents have for these names, and those that the base has.
+    pub(super) fn texts_of(&self, names: &[String], separator: &str) -> [Values; 2] {
+        let own = self.chosen.parts.iter().flat_map(|part| places(&part.root, separator)).collect();
+        [own, self.base.leaves(separator)].map(|places: Places| {
+            names.iter().filter_map(|name| Some((name.clone(), places.get(name)?.node.stored()?))).collect()
+        })
+    }
+
+    /// The content of the file with these values and no others.
     pub(super) fn with(
         &self,
         values: &Values,
-        secrets: &[String],
+        skipped: &Skipped,
         separator: &str,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<u8>, String> {
         warnings.extend_from_slice(&self.chosen.warnings);
-        let revisions = self.revisions(values, secrets, separator, warnings)?;
-        let is_unchanged = revisions.iter().all(|revision| *revision.old == revision.new);
-        let text = if is_unchanged { self.text.clone() } else { self.edited(&revisions, warnings)? };
-        if !self.is_replaced {
-            self.check_other_documents(secrets, separator, warnings)?;
-            for part in &self.chosen.parts {
-                leaks::check_repeated(&text, &places(&part.root, separator), values, secrets, warnings)?;
-            }
-            if !secrets.is_empty() {
-                leaks::check_comments(&text, warnings);
-            }
+        if !self.is_replaced && !skipped.names.is_empty() {
+            warnings
+                .push("comments and other documents are copied unread, with any secret in them".to_owned());
         }
-        if is_unchanged {
+        let revisions = self.revisions(values, skipped, separator, warnings)?;
+        self.content_with(&revisions, warnings)
+    }
+
+    fn content_with(
+        &self,
+        revisions: &[Revision<'_>],
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<u8>, String> {
+        if revisions.iter().all(|revision| *revision.old == revision.new) {
             return Ok(self.content.clone());
         }
-        Ok(Encoding::of(&self.content, self.format).encode(&text))
+        Ok(Encoding::of(&self.content, self.format).encode(&self.edited(revisions, warnings)?))
     }
 
     /// The text of the file with the new trees.
@@ -155,41 +165,15 @@ impl Model {
         Ok(edited.ok_or("the values cannot be written in the layout of that file: export to a new one")?)
     }
 
-    /// The documents that are not written anew go into the export as they are, with their passwords.
-    fn check_other_documents(
-        &self,
-        secrets: &[String],
-        separator: &str,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), String> {
-        let documents = if self.document_count > 1 { self.format.parse(&self.text)? } else { Vec::new() };
-        let is_written = |index: usize| self.chosen.parts.iter().any(|part| part.index == index);
-        let others = documents.iter().enumerate().filter(|(index, _)| !is_written(*index));
-        let roots = others.filter_map(|(_, document)| document.root.as_ref().ok());
-        for (name, place) in roots.flat_map(|root| places(root, separator)) {
-            if !place.node.members().is_empty() {
-                continue;
-            }
-            if secrets.contains(&name) && leaks::may_hold_secret(&place.node) {
-                return Err(format!(
-                    "another document of the file has a value for the secret {name}, and the export would copy it: \
-                     export into that file with --replace"
-                ));
-            } else if !leaks::passwords_in(&name, &place.node).is_empty() {
-                warnings.push(format!("{name} of another document seems to hold a password, and is copied"));
-            }
-        }
-        Ok(())
-    }
-
     /// A value goes to the last written document that has its name, and any other to the last of all.
     fn revisions(
         &self,
         all_values: &Values,
-        secrets: &[String],
+        skipped: &Skipped,
         separator: &str,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<Revision<'_>>, String> {
+        let secrets = &skipped.names;
         let parts = &self.chosen.parts;
         let last = parts.len() - 1;
         let mut known: Vec<_> = parts.iter().map(|part| places(&part.root, separator)).collect();
@@ -200,16 +184,7 @@ impl Model {
         {
             warnings.push("the file has none of these keys: check --prefix and --separator".to_owned());
         }
-        let is_left_out = |name: &str| {
-            let mut own = known.iter().filter_map(|places| places.get(name));
-            own.any(|place| !is_reference(&place.node) && !self.keeps_whole(&place.node))
-        };
-        if let Some(name) = self.base.exposed_secret(secrets, separator, &is_left_out) {
-            return Err(format!(
-                "{name} is a secret; without its line, an apply would replace it by the value of the shared base: \
-                 write ${{NAME}} for it in this file, or export with --reveal"
-            ));
-        }
+        let staying = self.staying_secrets(&known, skipped, warnings)?;
         let Overlay { values, template, nulls } =
             self.base.overlay(&known, &parts[last].root, all_values, secrets, separator, warnings);
         known[last] = places(&template, separator);
@@ -225,7 +200,7 @@ impl Model {
             let mut kept: HashSet<_> = known[index].keys().filter(is_overridden).cloned().collect();
             kept.extend(part.condition.iter().map(|path| path.join(separator)));
             kept.extend(nulls.iter().cloned());
-            kept.extend(self.staying_secrets(&known[index], secrets, warnings));
+            kept.extend(staying.iter().cloned());
             let mut retyping =
                 Retyping { format: self.format, separator, values: &own[index], kept: &kept, warnings };
             let new = retyping.document(if index == last { &template } else { &part.root }, &known[index])?;
@@ -234,40 +209,33 @@ impl Model {
         Ok(revisions)
     }
 
-    /// The secrets that keep the text of the file. A reference such as `${DB_PASSWORD}` gives nothing away.
+    /// The secrets that keep the text of the model: it fits, and a copy gives nothing away.
     fn staying_secrets(
         &self,
-        places: &Places,
-        secrets: &[String],
+        documents: &[Places],
+        skipped: &Skipped,
         warnings: &mut Vec<String>,
-    ) -> Vec<String> {
+    ) -> Result<Vec<String>, String> {
+        let may_copy =
+            |node: &Node| node.stored().is_some_and(|text| str::from_utf8(&text).is_ok_and(is_harmless));
         let mut staying = Vec::new();
-        for (name, place) in secrets.iter().filter_map(|name| places.get_key_value(name)) {
-            if is_reference(&place.node) {
+        for name in &skipped.names {
+            let mut nodes = documents.iter().filter_map(|places| Some(&places.get(name)?.node));
+            if !skipped.misfits.contains(name) && (self.is_replaced || nodes.all(may_copy)) {
                 staying.push(name.clone());
-            } else if self.keeps_whole(&place.node) {
-                warnings.push(format!(
-                    "{name} holds a secret, and stays as the file has it, which an apply writes back; --reveal updates it"
+            } else if skipped.base_misfits.contains(name) {
+                return Err(format!(
+                    "{name} is a secret; without its line, an apply would replace it by the value of the shared \
+                     base: write ${{NAME}} for it in this file, or export with --reveal"
                 ));
-                staying.push(name.clone());
             } else {
                 warnings.push(format!("{name} is a secret, and its text in the file is left out"));
             }
         }
-        staying
+        Ok(staying)
     }
 
-    /// Whether a secret stays as the file has it: a switch, or a list with other settings. A password in that list
-    /// may be outdated, and an apply would bring it back.
-    fn keeps_whole(&self, secret: &Node) -> bool {
-        let has_names = |json: String| vaylix_settings::names_in_json(json.as_bytes()).next().is_some();
-        matches!(secret.text(), Some("true" | "false"))
-            || self.is_replaced
-                && compact_json(secret, 0).is_ok_and(has_names)
-                && leaks::passwords_in("", secret).is_empty()
-    }
-
-    /// Whether a text has the new trees.
+    /// Whether parsing the edited text gives the wanted documents.
     fn gives(&self, text: &str, revisions: &[Revision<'_>]) -> bool {
         let Ok(documents) = self.format.parse(text) else { return false };
         revisions.iter().all(|Revision { index, new, .. }| match documents.get(*index) {
@@ -276,11 +244,6 @@ impl Model {
             _ => false,
         })
     }
-}
-
-/// Whether an apply with `--skip-secrets` keeps a secret for which the file has this. It would store `[]`.
-fn is_reference(node: &Node) -> bool {
-    matches!(node, Node::Null(_)) || node.text().is_some_and(vaylix_settings::is_reference)
 }
 
 fn check_root(root: &Node) -> Result<(), String> {

@@ -20,7 +20,7 @@ fn round_trip(line: &str, content: &[u8], change: impl FnOnce(&mut Values)) -> (
     let profiles: Vec<_> = words.iter().skip(2).map(ToString::to_string).collect();
     let choice = Choice { numbers: &[], profiles: &profiles };
     let target = Target::new(&path, None, "/", true).unwrap().like(&[], choice).unwrap();
-    let remarks = target.write(&stored, &[], false).unwrap();
+    let remarks = target.write(&stored, &Skipped::default(), false).unwrap();
     (std::fs::read(path).unwrap(), remarks.join("\n"))
 }
 
@@ -42,63 +42,6 @@ fn change(stored: &mut Values, changes: &str) {
 fn check(line: &str, content: &str, changes: &str, expected: &str) {
     let (written, remarks) = exported(line, content, changes);
     assert_eq!((String::from_utf8(written).unwrap().as_str(), remarks.as_str()), (expected, ""), "{content}");
-}
-
-/// Exports the keys of a YAML file like that file to another one, without the secret `db/password`.
-fn without_secret(model: &str) -> Result<String, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let [like, to] = ["model.yaml", "new.yaml"].map(|name| folder.path().join(name));
-    std::fs::write(&like, model).unwrap();
-    let mut stored = values(folder.path(), &["model.yaml"]).unwrap();
-    stored.remove("db/password").unwrap();
-    let choice = Choice { numbers: &[], profiles: &[] };
-    let target = Target::new(&to, None, "/", false).unwrap().like(&[like], choice).unwrap();
-    let written = target.write(&stored, &["db/password".to_owned()], false);
-    assert_eq!(to.exists(), written.is_ok());
-    written.map(|remarks| remarks.join("\n")).map_err(|error| error.to_string())
-}
-
-#[test]
-fn an_export_copies_no_secret_from_its_model_unnoticed() {
-    let refusal = without_secret("# psql -W hunter2\ndb:\n  host: a\n  password: hunter2\n").unwrap_err();
-    assert!(refusal.contains("repeats the secret db/password in a comment"), "{refusal}");
-    let remarks = without_secret("db:\n  host: a\n  password: &p hunter2\nlogin: *p\n").unwrap();
-    assert!(remarks.contains("login repeats the secret db/password"), "{remarks}");
-    let remarks = without_secret("db:\n  # password: earlier1\n  host: a\n  password: hunter2\n").unwrap();
-    assert!(remarks.contains("the comment in line 2 seems to hold a password"), "{remarks}");
-
-    for comment in
-        ["a: 1 # password: x1", "# OLD_PASSWORD=x1 # until May", "# - name: PASSWORD\n#   value: x1"]
-    {
-        let remarks = without_secret(&format!("{comment}\ndb:\n  host: a\n  password: b\n")).unwrap();
-        assert!(remarks.contains("seems to hold a password"), "{comment}: {remarks}");
-    }
-    without_secret("# hunter2\ndb:\n  host: a\n  password: [{token: hunter2}]\n").unwrap_err();
-
-    let harmless =
-        "# See postgres.\ndb:\n  # password: that of the user\n  user: postgres\n  password: postgres\n";
-    let remarks = without_secret(harmless).unwrap();
-    assert_eq!(remarks, "warning: db/password is a secret, and its text in the file is left out");
-}
-
-#[test]
-fn a_secret_list_of_another_document_is_copied_only_with_placeholders() {
-    let folder = tempfile::tempdir().unwrap();
-    let like = folder.path().join("model.yaml");
-    for (list, is_copied) in [
-        ("[abc123]", false),
-        ("[{dsn: abc123}]", false),
-        ("[{host: a, password: '${PW}'}]", true),
-        ("[]", true),
-    ] {
-        std::fs::write(&like, format!("a: 1\n---\ntokens: {list}\n")).unwrap();
-        let to = folder.path().join("new.yaml");
-        let choice = Choice { numbers: &[1], profiles: &[] };
-        let target =
-            Target::new(&to, None, "/", true).unwrap().like(std::slice::from_ref(&like), choice).unwrap();
-        let values = Values::from([("a".to_owned(), b"1".to_vec())]);
-        assert_eq!(target.write(&values, &["tokens".to_owned()], false).is_ok(), is_copied, "{list}");
-    }
 }
 
 #[test]
@@ -250,7 +193,7 @@ fn the_file_of_an_environment_gets_only_what_differs_from_its_base() {
         change(&mut stored, changes);
         let target =
             Target::new(&paths[1], None, "/", true).unwrap().like(&paths, Choice::default()).unwrap();
-        assert_eq!(target.write(&stored, &[], false).unwrap(), [""; 0], "{own}");
+        assert_eq!(target.write(&stored, &Skipped::default(), false).unwrap(), [""; 0], "{own}");
         assert_eq!(std::fs::read_to_string(&paths[1]).unwrap(), expected);
         assert_eq!(applied(), stored, "{own}");
     }
@@ -265,14 +208,21 @@ fn skipped_secrets_keep_their_references_and_lose_their_passwords() {
     let passwords = "c: hunter2\npools: [{host: a, password: hunter2}]\n";
     std::fs::write(&model, format!("a: 1\nb: ${{B}}\n{passwords}{list}")).unwrap();
     let values = Values::from([("a".to_owned(), b"1".to_vec())]);
-    let skipped = ["b", "c", "env", "pools"].map(str::to_owned);
+    let skipped = Skipped {
+        names: ["b", "c", "env", "pools"].map(str::to_owned).into(),
+        misfits: ["c", "pools"].map(str::to_owned).into(),
+        ..Skipped::default()
+    };
     for (name, rest) in [("copy.yaml", ""), ("a.yaml", list)] {
         let path = folder.path().join(name);
         let target = Target::new(&path, None, "/", true).unwrap();
         let target = target.like(std::slice::from_ref(&model), Choice::default()).unwrap();
         let remarks = target.write(&values, &skipped, false).unwrap().join("\n");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("a: 1\nb: ${{B}}\n{rest}"));
-        assert!(remarks.contains("c is a secret") && remarks.contains("env "), "{remarks}");
+        assert!(
+            remarks.contains("c is a secret") && remarks.contains("env ") == rest.is_empty(),
+            "{remarks}"
+        );
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value, escape_formatter};
+use serde::{Deserialize, Serialize};
 use vaylix_settings::Lookalike;
 
 use self::filters::{DEPTH_MAX, check_defined};
@@ -36,6 +37,14 @@ pub(super) fn texts(layers: &[(&str, &Values)]) -> Texts {
         }
     }
     keys
+}
+
+/// The result of a template.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Rendered {
+    pub(super) text: String,
+    /// Names the first condition that takes a text such as `off` for true. Its author may mean "is not empty".
+    pub(super) warning: Option<String>,
 }
 
 /// A template without errors of syntax.
@@ -86,18 +95,25 @@ impl<'a> Template<'a> {
     }
 
     /// The text for these keys.
-    pub(super) fn render(&self, keys: Texts) -> Result<String, String> {
+    pub(super) fn render(&self, keys: Texts) -> Result<Rendered, String> {
         let context = context(keys);
         let template = self.environment.get_template(self.name).map_err(|error| describe(&error))?;
         let text = template.render(context.clone());
-        if text.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutOfFuel) {
-            return text.map_err(|error| describe(&error));
+        if let Err(error) = &text
+            && error.kind() == ErrorKind::OutOfFuel
+        {
+            return Err(describe(error));
         }
-        match (operators::check(&self.environment, &template, context), text) {
+        let check = |with_conditions| {
+            operators::check(&self.environment, &template, context.clone(), with_conditions)
+        };
+        let warning = check(true).err().map(|error| describe(&error).replace("invalid operation: ", ""));
+        let checked = if warning.is_some() { check(false) } else { Ok(()) };
+        match (checked, text) {
             // Only the first rendering can name what is undefined.
             (Err(other), Err(error)) if !misuse::is_cause_of(&other) => Err(describe(&error)),
             (Err(error), _) | (Ok(()), Err(error)) => Err(describe(&error)),
-            (Ok(()), Ok(text)) => Ok(text),
+            (Ok(()), Ok(text)) => Ok(Rendered { text, warning }),
         }
     }
 }

@@ -46,11 +46,12 @@ const GUARDS: [Guard; 12] = [
     SLICED,
 ];
 
-/// Fails where the template misuses a text, and wherever it fails anyway.
+/// Fails where the template misuses a text, and wherever it fails anyway. Conditions count only `with_conditions`.
 pub(super) fn check<'a>(
     environment: &'a Environment<'a>,
     template: &'a Template<'a, 'a>,
     context: Value,
+    with_conditions: bool,
 ) -> Result<(), Error> {
     let mut environment = environment.clone();
     environment.set_fuel(environment.fuel().map(|fuel| FUEL_FACTOR * fuel));
@@ -58,6 +59,7 @@ pub(super) fn check<'a>(
     for Guard { name, operands, check } in GUARDS {
         environment.add_test(name, move |arguments: Rest<Value>| {
             match &arguments[..] {
+                _ if name == CONDITION.name && !with_conditions => {}
                 [packed] if operands > 1 => check(&Vec::from_iter(packed.try_iter()?))?,
                 operands => check(operands)?,
             }

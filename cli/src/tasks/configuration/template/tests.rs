@@ -1,6 +1,12 @@
 use super::*;
 
 fn render(text: &str) -> Result<String, String> {
+    let Rendered { text, warning } = render_and_warn(text)?;
+    assert_eq!(warning, None);
+    Ok(text)
+}
+
+fn render_and_warn(text: &str) -> Result<Rendered, String> {
     let values = |keys: &[(&str, &[u8])]| -> Values {
         keys.iter().map(|&(name, value)| (name.into(), value.to_vec().into())).collect()
     };
@@ -109,12 +115,12 @@ fn a_text_that_is_used_as_what_it_spells_asks_for_its_conversion() {
                    W is divisibleby 2; W is gt 16; W is eq 4; [W] | select('>', 16) | list; range(W); W | round; \
                    W | abs; [W] | sum; [W, '16'] | max; [W, 16] | min; [W, '16'] | sort; [1, 2][keys.zero]; \
                    [1, 2][:W]; under('limit/') | dictsort(by='value'); under('limit/') | items | sort(attribute='1'); \
-                   (W | trim) * 2; 1 if keys.zero else 2; not keys.zero; keys.zero and 1; 1 if keys.zero or 0 else 2";
+                   (W | trim) * 2; W * 2 if keys.off else 1";
     let lists = "L | join(' '); L | length; L | count; L | first; L | last; L | list; L | sort; L | reverse; L | unique; \
                  L | max; L | map('upper'); L | select; L | batch(2); [1] | chain(L); [1] | zip(L); L[0]; L[1:]; L * 2; \
                  L + L; L + ['a']; L == []; '10.0.0.2' in L; 'a' not in L; 'a' is in L; keys.json.on | default(1); \
-                 keys.json['on']; keys.json | items; 1 if keys.empty else 2";
-    let switches = "1 if keys.off else 2; 1 if keys.off | replace('false', 'No') else 2; keys.off == false; keys.off is false";
+                 keys.json['on']; keys.json | items";
+    let switches = "keys.off == false; keys.off is false";
     let statements = [
         ("{% for a in L %}{% endfor %}", "fromjson"),
         ("{% for a in W %}{% endfor %}", "| int"),
@@ -137,6 +143,24 @@ fn a_text_that_is_used_as_what_it_spells_asks_for_its_conversion() {
         (!result.as_ref().is_err_and(is_right)).then_some((template, result))
     });
     assert_eq!(Vec::from_iter(wrong), []);
+}
+
+#[test]
+fn a_text_that_spells_false_is_true_with_a_warning() {
+    for (expression, expected, conversion) in [
+        ("1 if keys.zero else 2", "1", "| int"),
+        ("not keys.zero", "false", "| int"),
+        ("keys.zero and 1", "1", "| int"),
+        ("1 if keys.zero or 0 else 2", "1", "| int"),
+        ("1 if keys.empty else 2", "1", "fromjson"),
+        ("1 if keys.off else 2", "1", "| bool"),
+        ("1 if keys.off | replace('false', 'No') else 2", "1", "| bool"),
+    ] {
+        let Rendered { text, warning } = render_and_warn(&format!("{{{{ {expression} }}}}")).unwrap();
+        let warning = warning.expect(expression);
+        assert!(text == expected && warning.starts_with("site.html:1: "), "{expression}: {text}, {warning}");
+        assert!(warning.contains(conversion), "{expression}: {warning}");
+    }
 }
 
 #[test]

@@ -1,0 +1,40 @@
+//! The rule for paused flags in plans: a plan changes the flag, and keeps its pause.
+
+use vaylix_flags::Flag;
+
+/// What a plan does to a stored flag.
+pub(super) enum Outcome {
+    /// It gets the wanted value, or is deleted.
+    AsWanted,
+    /// It has the wanted definition in another spelling, as after a pause and a resume.
+    Equal,
+    /// It gets this value: the wanted definition with the stored pause.
+    Paused(Vec<u8>),
+    /// It stays, because its users would no longer get the value of the pause.
+    Skipped,
+}
+
+/// `wanted` is none for a deletion.
+pub(super) fn outcome(name: &str, stored: &[u8], wanted: Option<&[u8]>) -> Outcome {
+    if wanted == Some(stored) {
+        return Outcome::AsWanted;
+    }
+    // An invalid flag has no pause, and the write refuses a new one.
+    let (Ok(old), Ok(new)) =
+        (Flag::parse(name, stored), wanted.map(|value| Flag::parse(name, value)).transpose())
+    else {
+        return Outcome::AsWanted;
+    };
+    if new.as_ref().is_some_and(|new| new.to_json() == old.to_json()) {
+        return Outcome::Equal;
+    }
+    let (Some(variant), Some(value)) = (old.paused_variant(), old.paused_value()) else {
+        return Outcome::AsWanted;
+    };
+    let Some(mut new) = new else { return Outcome::Skipped };
+    if new.pause(variant).is_ok() && new.paused_value() == Some(value) {
+        Outcome::Paused(new.to_json().into_bytes())
+    } else {
+        Outcome::Skipped
+    }
+}

@@ -1,0 +1,42 @@
+//! Finds the members that may still serve what the leader has replaced.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::super::codec;
+use super::super::raft_status::matched;
+use super::Cluster;
+
+/// An operator waits this long for the answer while a member is down.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Cluster {
+    pub(crate) async fn members_behind(&self) -> Vec<String> {
+        let index = self.0.applied_state.applied_record_index();
+        self.announce_commit();
+        let mut waits = JoinSet::new();
+        for listed in self.members() {
+            let cluster = self.clone();
+            waits.spawn(async move {
+                let applied = async {
+                    while cluster.applied_index_of(listed.node).await < Some(index) {
+                        sleep(POLL_INTERVAL).await;
+                    }
+                };
+                timeout(WAIT_MAX, applied).await.is_err().then_some(listed.member.name)
+            });
+        }
+        let mut names = Vec::from_iter(waits.join_all().await.into_iter().flatten());
+        names.sort();
+        names
+    }
+
+    /// For a member of release 0.13, which does not tell it, this is the last entry that it has stored.
+    async fn applied_index_of(&self, node: u64) -> Option<u64> {
+        let stored = || codec::record_index(matched(&self.0.raft.metrics().borrow(), node));
+        Some(self.query_member(node).await?.applied_index.unwrap_or_else(stored))
+    }
+}

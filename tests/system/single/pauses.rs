@@ -1,0 +1,88 @@
+//! A pause belongs to the operator: plans keep it, and exports leave it out.
+
+use crate::configuration::Desk;
+
+const FILE: &str = "\
+# The flags of the shop
+$schema: https://flagd.dev/schema/v0/flags.json
+flags:
+  search:
+    variants: {'on': true, 'off': false} # two
+    state: ENABLED
+    defaultVariant: 'off'
+  wallet:
+    variants: {'on': true, 'off': false}
+    state: ENABLED
+    defaultVariant: 'on'
+    targeting: {}
+";
+const SOURCE: &str = "flags.yaml --format flagd --prefix f/ --prune";
+
+/// The flags of [`FILE`] with `wallet` paused, and the revision before that pause.
+fn paused() -> (Desk, String) {
+    let desk = Desk::new();
+    desk.run("prefix set f/ --flags shop").ok();
+    desk.write("flags.yaml", FILE);
+    let applied = desk.run(&format!("key apply {SOURCE} --yes --json")).json();
+    desk.run("flag pause wallet").ok();
+    (desk, applied["revision"].as_str().unwrap().to_owned())
+}
+
+fn value(desk: &Desk, flag: &str) -> String {
+    desk.run(&format!("flag eval {flag} --json")).json()["valueJson"].as_str().unwrap_or("default").to_owned()
+}
+
+#[test]
+fn no_plan_ends_a_pause() {
+    let (desk, revision) = paused();
+    for (file, is_skipped) in [
+        (FILE.replace("Variant: 'off'", "Variant: 'on'"), false),
+        (FILE.replace("{}", "{if: [true, 'on', 'off']}"), false),
+        (FILE.replace("ENABLED", "DISABLED"), false),
+        (FILE.replace("false", "true"), true),
+        (FILE.replace("'off'", "none"), true),
+        (FILE.replace("wallet", "other"), true),
+    ] {
+        desk.write("flags.yaml", &file);
+        let plan = desk.run(&format!("key apply {SOURCE} --yes")).ok();
+        assert_eq!((plan.contains("! f/wallet"), &*value(&desk, "wallet")), (is_skipped, "false"), "{file}");
+        assert_eq!(desk.run(&format!("key diff {SOURCE}")).status, i32::from(is_skipped), "{file}");
+    }
+    for line in [format!("key undo {revision} --force"), format!("key rollback --to {revision} --prefix f/")]
+    {
+        desk.run(&format!("{line} --yes")).failed(0, "flag resume");
+        assert_eq!(value(&desk, "wallet"), "false", "{line}");
+    }
+    assert!(desk.run("flag off wallet --yes").ok().contains("paused at off"));
+}
+
+#[test]
+fn a_resume_gives_what_the_file_says() {
+    let (desk, _) = paused();
+    for (file, resumed) in [(FILE.replace("ENABLED", "DISABLED"), "default"), (FILE.to_owned(), "true")] {
+        desk.write("flags.yaml", &file);
+        desk.run(&format!("key apply {SOURCE} --yes")).ok();
+        desk.run("flag resume wallet").ok();
+        assert_eq!(value(&desk, "wallet"), resumed);
+        desk.run(&format!("key diff {SOURCE}")).ok();
+        desk.run("flag pause wallet").ok();
+        assert_eq!(value(&desk, "wallet"), "false");
+    }
+}
+
+#[test]
+fn an_export_keeps_a_file_of_flagd_and_leaves_the_pause_out() {
+    let (desk, _) = paused();
+    desk.run("flag on search").ok();
+    for format in ["", " --format flagd"] {
+        desk.write("flags.yaml", FILE);
+        desk.run(&format!("key export --prefix f/ --to flags.yaml --replace{format}")).failed(0, "is paused");
+        assert_eq!(desk.read("flags.yaml"), FILE.replace("Variant: 'off'", "Variant: 'on'"));
+        assert!(!desk.run(&format!("key export --prefix f/{format}")).ok().contains("if"));
+    }
+    desk.run("key put shop/host db1").ok();
+    desk.run("key export --prefix shop/ --to flags.yaml --replace").failed(2, "cannot carry");
+    let other = "  other: {state: ENABLED, variants: {a: 1}, metadata: {flagSetId: blog}}\n";
+    desk.write("flags.yaml", &format!("{FILE}{other}"));
+    desk.run("key export --prefix f/ --to flags.yaml --replace").failed(2, "several flag sets");
+}

@@ -1,0 +1,103 @@
+//! The rule for secrets in files, on random files, stored values and options.
+
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+use serde_json::{Map, Value, json};
+
+use crate::configuration::Desk;
+
+const NAMES: [&str; 4] = ["password", "url_password", "pools", "host"];
+const REAL: [&str; 2] = ["real-1", "real-2"];
+/// The first two count without `--skip-secrets` too.
+const PLACEHOLDERS: [&str; 4] = ["${HOLE}", "${HOLE:x}", "{{ HOLE }}", "$(HOLE)"];
+
+/// A document that has most of the names, each with one of these passwords.
+fn document(rng: &mut Rng, passwords: &[&str]) -> Map<String, Value> {
+    let mut members = Map::from_iter([("pool".to_owned(), json!("1"))]);
+    for name in NAMES {
+        let password = rng.choice(passwords).unwrap();
+        let host = if rng.u8(..8) == 0 { "db2" } else { "db1" };
+        let value = match name {
+            "password" => json!(password),
+            "url_password" => json!(format!("pg://shop:{password}@{host}")),
+            "pools" => json!([{ "host": host, "password": password }]),
+            _ => json!(host),
+        };
+        if rng.u8(..6) > 0 {
+            members.insert(name.to_owned(), value);
+        }
+    }
+    members
+}
+
+fn stored_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+#[test]
+fn no_apply_stores_a_placeholder_over_a_secret_or_skips_a_change_in_silence() {
+    let desk = Desk::managed();
+    let mut seen = BTreeSet::new();
+    for seed in 0..40 {
+        let mut rng = Rng::with_seed(seed);
+        desk.apply(&Value::from(document(&mut rng, &REAL)).to_string());
+        let before = desk.keys();
+        let skips = rng.u8(..3) > 0;
+        let prunes = rng.bool();
+        let placeholders = &PLACEHOLDERS[..if skips { 4 } else { 2 }];
+        let file = document(&mut rng, &[&REAL, &[""][..], placeholders].concat());
+        let name = rng.choice(["git.json", "git.yaml"]).unwrap();
+        let text = format!("{:#}\n", Value::from(file.clone()));
+        desk.write(name, &text);
+        let options = " --skip-secrets".repeat(skips.into()) + &" --prune".repeat(prunes.into());
+        let outcome = desk.run(&format!("key apply {name} --prefix shop/ --yes{options}"));
+        let after = desk.keys();
+        let case = format!("seed {seed}: {before} with {text}{options} gives {after}: {outcome:?}");
+        if outcome.status != 0 {
+            outcome.failed(1, "placeholder");
+            assert_eq!(before, after, "{case}");
+            assert_ne!(desk.run(&format!("key diff {name} --prefix shop/{options}")).status, 0, "{case}");
+            seen.insert("refused");
+            continue;
+        }
+        let plan = outcome.ok();
+        for name in NAMES {
+            let key = format!("shop/{name}");
+            let [old, new] = [&before, &after].map(|keys| keys.get(&key).map(stored_text));
+            let wanted = file.get(name).map(stored_text);
+            assert!(old.is_none() || !new.as_ref().is_some_and(|new| new.contains("HOLE")), "{case}");
+            if new == wanted {
+                seen.insert("applied");
+            } else if wanted.is_some() || prunes {
+                assert!(old == new && plan.contains(&format!("= {key}: (secret, kept)")), "{case}");
+                let host =
+                    ["db1", "db2"].into_iter().find(|host| wanted.iter().any(|text| text.contains(host)));
+                assert!(host.is_none_or(|host| new.unwrap().contains(host)), "{case}");
+                seen.insert("kept");
+            }
+        }
+        // Without --prune, the export adds a host that the file lacks.
+        if prunes || file.contains_key("host") {
+            desk.run(&format!("key export --prefix shop/ --to {name} --replace --skip-secrets")).ok();
+            assert_eq!(desk.read(name), text, "{case}");
+            seen.insert("exported");
+        }
+    }
+    assert_eq!(Vec::from_iter(seen), ["applied", "exported", "kept", "refused"]);
+}
+
+#[test]
+fn an_export_in_place_keeps_what_fits_and_a_copy_gets_only_placeholders() {
+    let desk = Desk::managed();
+    desk.apply(
+        "{host: a, a_password: one, b_password: two, c_password: three, d_password: x@db2, e_password: new}",
+    );
+    let copied = "host: a\na_password: ${A}\n";
+    let fitting = format!("{copied}b_password: op://shop/b\nc_password: three\n");
+    desk.write("git.yaml", &format!("{fitting}d_password: ${{D}}@db1\ne_password: old\n"));
+    let export = |options| desk.run(&format!("key export --prefix shop/ --skip-secrets {options}"));
+    assert_eq!(export("--like git.yaml").ok(), copied);
+    assert!(export("--to git.yaml --replace").failed(0, "d_password is a secret").contains("e_password"));
+    assert_eq!(desk.read("git.yaml"), fitting);
+}
