@@ -8,7 +8,7 @@ use crate::incoming::Incoming;
 use crate::kv::key_value;
 use crate::outgoing::Outgoing;
 use crate::request::Request;
-use crate::status::{Code, Result, Status};
+use crate::status::{Result, Status};
 
 pub(crate) async fn range_stream(
     mut request: Request,
@@ -18,9 +18,12 @@ pub(crate) async fn range_stream(
     let message: RangeRequest = incoming.only().await?;
     let is_serializable = message.serializable;
     let range = checks::range(message)?;
-    // With this code, as from etcd, clients fall back to Range.
-    if range.sort != Sort::Key || range.is_descending || range.created != (0, 0) || range.modified != (0, 0) {
-        return Err(Status::own(Code::Unimplemented, "RangeStream neither sorts nor filters: use Range"));
+    // After these refusals, as from etcd, clients fall back to Range.
+    if range.sort != Sort::Key || range.is_descending {
+        return Err(Status::SORTED_STREAM);
+    }
+    if range.created != (0, 0) || range.modified != (0, 0) {
+        return Err(Status::FILTERED_STREAM);
     }
     let room = request.room();
     let mut counting = None;

@@ -68,6 +68,8 @@ impl Status {
         TOO_MANY_OPERATIONS InvalidArgument "etcdserver: too many operations in txn request";
         DUPLICATE_KEY InvalidArgument "etcdserver: duplicate key given in txn request";
         INVALID_SORT InvalidArgument "etcdserver: invalid sort option";
+        SORTED_STREAM Unimplemented "RangeStream does not support custom sort orders";
+        FILTERED_STREAM Unimplemented "RangeStream does not support revision filters";
         TOO_LARGE InvalidArgument "etcdserver: request is too large";
         COMPACTED OutOfRange "etcdserver: mvcc: required revision has been compacted";
         FUTURE_REVISION OutOfRange "etcdserver: mvcc: required revision is a future revision";

@@ -297,9 +297,15 @@ async fn the_parts_of_a_range_are_together_its_answer() {
         assert!(parts.iter().all(|part| part.encoded_len() < 2 * LARGE_BYTES), "{request:?}");
         assert!(joined(parts) == admin.range(request.clone()).await, "{request:?}");
     }
+    for (request, lacking) in [
+        (RangeRequest { sort_order: 2, ..everything() }, "custom sort orders"),
+        (RangeRequest { min_mod_revision: 2, ..everything() }, "revision filters"),
+    ] {
+        let refusal = admin.all::<RangeStreamResponse>(RANGE_STREAM, request).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::Unimplemented);
+        assert_eq!(refusal.message(), format!("RangeStream does not support {lacking}"));
+    }
     for (request, code) in [
-        (RangeRequest { sort_order: 2, ..everything() }, Code::Unimplemented),
-        (RangeRequest { min_mod_revision: 2, ..everything() }, Code::Unimplemented),
         (RangeRequest { revision: 9999, ..everything() }, Code::OutOfRange),
         (RangeRequest::default(), Code::InvalidArgument),
     ] {
