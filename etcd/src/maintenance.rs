@@ -22,6 +22,7 @@ pub(crate) async fn hash_kv(request: &mut Request, message: HashKvRequest) -> Re
         header: request.header(revision),
         hash,
         compact_revision: if compacted == 0 { -1 } else { compacted.cast_signed() },
+        hash_revision: if wanted == 0 { revision.cast_signed() } else { message.revision },
     })
 }
 

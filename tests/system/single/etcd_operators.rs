@@ -357,6 +357,10 @@ async fn the_hash_of_a_revision_stays_until_it_is_compacted() {
     let second = admin.put("a", "2", 0).await;
     let now = hash(&mut admin, 0).await.unwrap();
     assert_ne!(now, then);
+    for (revision, hashed) in [(0, second), (first, first)] {
+        let answer: HashKvResponse = admin.call(HASH_KV, HashKvRequest { revision }).await.unwrap();
+        assert_eq!(answer.hash_revision, hashed);
+    }
     assert_eq!(hash(&mut admin, first).await, Ok(then));
     assert_eq!(hash(&mut admin, second + 1).await, Err(Code::OutOfRange));
     admin.compact(second).await;
