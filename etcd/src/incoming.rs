@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod fuzz;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
@@ -54,6 +54,11 @@ impl Incoming {
             bytes_max,
             permit: None,
         }
+    }
+
+    /// Whether the client has said how long its request is. Otherwise it may wait for the response before it sends.
+    pub(crate) fn has_length(&self) -> bool {
+        HttpBody::size_hint(&self.body).exact().is_some()
     }
 
     /// The one message of a call.

@@ -6,7 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -73,18 +73,10 @@ impl Form {
         }
     }
 
-    /// The response of a stream, and what writes it.
-    pub(crate) fn stream(self, room: Room) -> (Response<Body>, Outgoing) {
-        let (sender, mut receiver) = mpsc::channel::<Result<Bytes>>(1);
-        let messages = stream::poll_fn(move |context| receiver.poll_recv(context));
-        let response = match self {
-            Self::Grpc => grpc::stream(messages.map_err(|status| grpc_status(&status))),
-            Self::Json => {
-                let lines = messages.map(|message| message.unwrap_or_else(error_line));
-                json_response(Body::from_stream(lines.map(Ok::<_, Infallible>)))
-            }
-        };
-        (response, Outgoing { room, form: self, sender })
+    /// The two ends of a stream.
+    pub(crate) fn stream(self, room: Room) -> (Messages, Outgoing) {
+        let (sender, receiver) = mpsc::channel(1);
+        (Messages { form: self, receiver }, Outgoing { room, form: self, sender })
     }
 
     /// The response of a call that has failed before its first message.
@@ -98,6 +90,30 @@ impl Form {
             let escaped = reason.as_bytes().escape_ascii().to_string().replace("\\'", "'");
             response.headers_mut().insert(REASON_HEADER, escaped.try_into().expect("it is escaped"));
         }
+        response
+    }
+}
+
+/// What an [`Outgoing`] has written.
+pub(crate) struct Messages {
+    form: Form,
+    receiver: mpsc::Receiver<Result<Bytes>>,
+}
+
+impl Messages {
+    /// The response of the stream. In JSON it waits for the first message if it `may_wait`: a refusal then has
+    /// its status of HTTP, as in etcd.
+    pub(crate) async fn into_response(self, may_wait: bool) -> Response<Body> {
+        let Self { form, mut receiver } = self;
+        let mut messages = stream::poll_fn(move |context| receiver.poll_recv(context));
+        if form == Form::Grpc {
+            return grpc::stream(messages.map_err(|status| grpc_status(&status)));
+        }
+        let first = if may_wait { messages.next().await } else { None };
+        let status = if let Some(Err(refusal)) = &first { refusal.code.http() } else { StatusCode::OK };
+        let lines = stream::iter(first).chain(messages).map(|message| message.unwrap_or_else(error_line));
+        let mut response = json_response(Body::from_stream(lines.map(Ok::<_, Infallible>)));
+        *response.status_mut() = status;
         response
     }
 }
@@ -163,9 +179,11 @@ pub(crate) fn json_response(body: Body) -> Response<Body> {
     response
 }
 
-/// The last line of a stream in JSON that has failed.
+/// The last line of a stream in JSON that has failed. etcd 3.7 writes `code`; clients of earlier releases read
+/// `grpc_code` and `http_code`.
 fn error_line(Status { code, message, .. }: Status) -> Bytes {
-    let error = json!({ "grpc_code": code as u8, "http_code": code.http().as_u16(), "message": message });
+    let (code, http_code) = (code as u8, code.http().as_u16());
+    let error = json!({ "code": code, "grpc_code": code, "http_code": http_code, "message": message });
     format!("{}\n", json!({ "error": error })).into()
 }
 

@@ -62,20 +62,21 @@ pub(crate) fn grpc_methods() -> impl Iterator<Item = (&'static str, &'static str
 
 macro_rules! methods {
     ($($grpc:literal $json:tt $kind:ident $handler:path;)+) => {
-        const METHODS: &[Method] = &[$(Method { grpc: $grpc, json: &$json, kind: Kind::$kind, run: methods!(@$kind $handler) },)+];
+        const METHODS: &[Method] = &[$(Method { grpc: $grpc, json: &$json, kind: Kind::$kind, run: methods!(@$kind $grpc $handler) },)+];
     };
-    (@Stream $handler:path) => {
+    (@Stream $grpc:tt $handler:path) => {
         |request, incoming, form, call| {
-            let (response, outgoing) = form.stream(request.room());
+            let may_wait = incoming.has_length() && !WAITING.contains(&$grpc);
+            let (messages, outgoing) = form.stream(request.room());
             vaylix_fairness::spawn(async move {
                 outgoing.run($handler(request, incoming, &outgoing).inspect(|ended| call.end(ended))).await
             });
-            Box::pin(std::future::ready(Ok(response)))
+            Box::pin(async move { Ok(messages.into_response(may_wait).await) })
         }
     };
-    (@Parts $handler:path) => { methods!(@Stream $handler) };
-    (@OpenParts $handler:path) => { methods!(@Stream $handler) };
-    (@$unary:ident $handler:path) => {
+    (@Parts $grpc:tt $handler:path) => { methods!(@Stream $grpc $handler) };
+    (@OpenParts $grpc:tt $handler:path) => { methods!(@Stream $grpc $handler) };
+    (@$unary:ident $grpc:tt $handler:path) => {
         |mut request, mut incoming, form, call| {
             Box::pin(async move {
                 let message = incoming.only().await?;

@@ -344,6 +344,23 @@ async fn a_range_in_parts_stays_at_its_revision_or_fails() {
 }
 
 #[tokio::test]
+async fn a_refused_snapshot_in_json_has_the_status_and_the_code_of_its_refusal() {
+    let node = Node::start(&[]);
+    let save = |token: &str| {
+        let headers = [("authorization", token)];
+        http::request(node.address, "POST", "/v3/maintenance/snapshot", &headers, b"{}").unwrap()
+    };
+    let refused = save(&node.app("app", "app/"));
+    assert_eq!(refused.status, 403);
+    let line: serde_json::Value = serde_json::from_str(&refused.text()).unwrap();
+    assert_eq!(line["error"]["code"], 7);
+
+    let saved = save(&node.admin().await.token);
+    assert_eq!(saved.status, 200);
+    assert!(saved.text().starts_with(r#"{"result":{"header":"#), "the first message is sent too");
+}
+
+#[tokio::test]
 async fn the_hash_of_a_revision_stays_until_it_is_compacted() {
     let node = Node::start(&[]);
     let mut admin = node.admin().await;
