@@ -22,6 +22,7 @@ mod checks;
 mod cluster;
 mod concurrency;
 mod documents;
+mod expired_watch;
 mod health;
 mod incoming;
 mod kv;

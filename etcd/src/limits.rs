@@ -51,6 +51,11 @@ pub(crate) const JSON_VALUES_MAX: usize = 65_536;
 pub(crate) const WAITING_PROBES_MAX: usize = 256;
 pub(crate) const HEALTH_WATCHES_MAX: usize = 4096;
 
+/// Streams of watches whose token does not hold. One address has a quarter of them.
+pub(crate) const EXPIRED_WATCHES_MAX: usize = 4096;
+/// How long the client of such a stream has to close its half.
+pub(crate) const EXPIRED_WATCH_GRACE: Duration = Duration::from_secs(5);
+
 /// A message of a snapshot. It stays below [`LARGE_MESSAGE_BYTES`], and so never waits behind large answers.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 60 * 1024;
 

@@ -22,8 +22,8 @@ use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
     ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX, CONNECTION_WINDOW_BYTES,
-    HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE, TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
-    WAITING_PROBES_MAX,
+    EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE, TERM_AGE_MAX,
+    VALUE_BYTES_DEFAULT, WAITING_PROBES_MAX,
 };
 use crate::metrics::Metrics;
 use crate::room::{ConnectionRooms, UserRooms};
@@ -84,6 +84,7 @@ pub fn serve(
         anonymous_bodies: PendingBodies::new(ANONYMOUS_BODIES_MAX),
         probes: PendingBodies::new(WAITING_PROBES_MAX),
         health_watches: ShareLimit::new(HEALTH_WATCHES_MAX, HEALTH_WATCHES_MAX / 4),
+        expired_watches: ShareLimit::new(EXPIRED_WATCHES_MAX, EXPIRED_WATCHES_MAX / 4),
         metrics,
         rooms,
         header: Mutex::default(),
@@ -111,6 +112,7 @@ pub(crate) struct Shared {
     /// Probes that wait for a majority.
     pub(crate) probes: PendingBodies,
     pub(crate) health_watches: ShareLimit<User>,
+    pub(crate) expired_watches: ShareLimit<User>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) rooms: UserRooms,
     /// The last header, and when its term was read.

@@ -20,7 +20,10 @@ use crate::metrics::Call;
 use crate::outgoing::{Form, Respond as _};
 use crate::request::{Origin, Request};
 use crate::status::{Code, Result, Status};
-use crate::{cluster, concurrency, health, kv, lease, maintenance, metrics, range_stream, snapshot, watch};
+use crate::{
+    cluster, concurrency, expired_watch, health, kv, lease, maintenance, metrics, range_stream, snapshot,
+    watch,
+};
 
 /// A method that is served.
 struct Method {
@@ -123,13 +126,19 @@ methods! {
     "/grpc.health.v1.Health/Watch" [] OpenParts health::watch;
 }
 
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// Takes the place of Watch for a client of gRPC whose token does not hold.
+static EXPIRED_WATCH: Method = Method {
+    grpc: WATCH,
+    json: &[],
+    kind: Kind::OpenParts,
+    run: methods!(@Stream WATCH expired_watch::cancel),
+};
+
 /// The methods that wait for other clients, without a limit on the time.
-const WAITING: [&str; 4] = [
-    "/etcdserverpb.Watch/Watch",
-    "/v3lockpb.Lock/Lock",
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Observe",
-];
+const WAITING: [&str; 4] =
+    [WATCH, "/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign", "/v3electionpb.Election/Observe"];
 
 /// What is not served, by the beginnings of its paths in gRPC and in JSON, and what to do instead.
 const REFUSED: &[(&str, &str, &str)] = &[
@@ -211,6 +220,9 @@ async fn serve(
                 // `etcdctl endpoint health` takes a denial as proof that a majority answers.
                 shared.gateway.etcd_require_majority().await?;
                 return Err(status);
+            }
+            Err(status) if status == Status::INVALID_TOKEN && method.grpc == WATCH && form == Form::Grpc => {
+                return Ok((&EXPIRED_WATCH, origin.anonymous(), None));
             }
             request => request?,
         };

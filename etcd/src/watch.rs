@@ -22,7 +22,7 @@ use crate::request::{Origin, Request};
 use crate::status::{Code, Result, Status};
 
 /// The id in a response that is about no single watch.
-const NO_WATCH: i64 = -1;
+pub(crate) const NO_WATCH: i64 = -1;
 
 /// The id by which a client leaves the choice to the server.
 const ANY_ID: i64 = 0;

@@ -3,9 +3,11 @@
 
 use std::io::Cursor;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use prost::Message;
 use prost::bytes::Bytes;
+use tokio_stream::StreamExt as _;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -358,6 +360,36 @@ async fn a_refused_snapshot_in_json_has_the_status_and_the_code_of_its_refusal()
     let saved = save(&node.admin().await.token);
     assert_eq!(saved.status, 200);
     assert!(saved.text().starts_with(r#"{"result":{"header":"#), "the first message is sent too");
+}
+
+#[tokio::test]
+async fn an_expired_token_cancels_a_watch_and_fails_only_a_stream_whose_client_waits_on() {
+    const WATCH: &str = "/etcdserverpb.Watch/Watch";
+    let node = Node::start(&[]);
+    let mut client = node.client("expired.1").await;
+    let create = WatchCreateRequest { key: "a".into(), start_revision: 70, ..Default::default() };
+    let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
+    let mut half_closed: Streaming<WatchResponse> = client.open(WATCH, create.clone()).await.unwrap();
+
+    let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
+    request.metadata_mut().insert("token", client.token.parse().unwrap());
+    client.grpc.ready().await.unwrap();
+    let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
+    let opened = client.grpc.streaming(request, PathAndQuery::from_static(WATCH), codec).await;
+    let mut waiting = opened.unwrap().into_inner();
+
+    for stream in [&mut half_closed, &mut waiting] {
+        let answer = stream.message().await.unwrap().unwrap();
+        assert_eq!((answer.created, answer.canceled, answer.watch_id), (true, true, -1));
+        assert_eq!(
+            answer.cancel_reason,
+            "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
+        );
+        assert_eq!(answer.header.unwrap().revision, 69);
+    }
+    assert_eq!(waiting.message().await.unwrap_err().code(), Code::Unauthenticated);
+    let end = tokio::time::timeout(Duration::from_millis(100), half_closed.message()).await;
+    assert!(end.is_err(), "the earlier stream is still open: {end:?}");
 }
 
 #[tokio::test]
