@@ -94,6 +94,7 @@ class Watches:
     def __init__(self, pair: Pair) -> None:
         self._pair, self._client, self._created = pair, pair.random.choice(pair.clients), 0
         self._reference, self._tested = Side(pair.etcd), Side(self._client)
+        self._latest_start = 0
 
     def live(self) -> list[int]:
         return sorted(self._reference.numbers.values())
@@ -109,6 +110,8 @@ class Watches:
         pair.note(
             "watch", number=self._created, request=request, canceled=canceled, reason=reason, id=watch_id
         )
+        if not canceled:
+            self._latest_start = max(self._latest_start, request.start_revision)
         pair.counts[reason or "Watch"] += 1
         if expected != seen:
             pair.differ("the creation of a watch (canceled, reason, id)", expected, seen)
@@ -123,6 +126,10 @@ class Watches:
     def settle(self) -> None:
         """Compares what the watches have got before the progress response for the current revision."""
         pair = self._pair
+        # etcd reports no progress before the revision at which a watch starts.
+        while pair.now < self._latest_start:
+            pair.put(b"-")
+            pair.delete(b"-")
         self._reference.settle(pair.now)
         self._tested.settle(pair.high[pair.now])
         pair.note("settle", revision=pair.now, compacted=pair.compacted, heard=self._reference.heard)
