@@ -1,8 +1,0 @@
-// etcdctl, in the version that go.mod names.
-package main
-
-import "go.etcd.io/etcd/etcdctl/v3/ctlv3"
-
-func main() {
-	ctlv3.MustStart()
-}
