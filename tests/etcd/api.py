@@ -12,9 +12,10 @@ import grpc
 from aetcd.rpc import rpc_pb2 as pb
 from aetcd.rpc import rpc_pb2_grpc as stubs
 from google.protobuf.message import Message
+from google.protobuf.wrappers_pb2 import BytesValue
 
 from harness.processes import WAIT_SECONDS
-from scenario import FaultError
+from scenario import FaultError, expect
 
 SERVICES = "KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth"
 SETTINGS = {
@@ -43,20 +44,39 @@ def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def post(address: str, path: str, body: object) -> http.client.HTTPResponse:
+def post(address: str, path: str, body: object, *, token: str = "") -> http.client.HTTPResponse:
     """A call of the JSON gateway. The response can be read line by line."""
     connection = http.client.HTTPConnection(address, timeout=WAIT_SECONDS)
-    connection.request("POST", f"/v3/{path}", json.dumps(body))
+    connection.request("POST", f"/v3/{path}", json.dumps(body), {"Authorization": token} if token else {})
     return connection.getresponse()
+
+
+def metadata(token: str) -> list[tuple[str, str]]:
+    return [("token", token)] if token else []
+
+
+def range_part(message: bytes) -> pb.RangeResponse:
+    """aetcd has no RangeStreamResponse. Like BytesValue, that message has only the field 1."""
+    return pb.RangeResponse.FromString(BytesValue.FromString(message).value)
+
+
+def joined(parts: list[pb.RangeResponse]) -> pb.RangeResponse:
+    """The parts of a RangeStream as one response."""
+    for part in parts[:-1]:
+        expect(part == pb.RangeResponse(kvs=part.kvs), "only the last part of a range has more than keys")
+    whole = pb.RangeResponse()
+    for part in parts:
+        whole.MergeFrom(part)
+    return whole
 
 
 class Stream:
     """One stream of the service Watch."""
 
-    def __init__(self, client: "Client") -> None:
+    def __init__(self, client: "Client", token: str = "") -> None:
         self._requests: queue.Queue[pb.WatchRequest | None] = queue.Queue()
         self._responses: queue.Queue[pb.WatchResponse | Exception] = queue.Queue()
-        self._call = client.methods["Watch"](iter(self._requests.get, None))
+        self._call = client.methods["Watch"](iter(self._requests.get, None), metadata=metadata(token))
         threading.Thread(target=self._receive, daemon=True).start()
 
     def _receive(self) -> None:
@@ -114,11 +134,16 @@ class Client:
         self.methods: dict[str, Any] = {}
         for service in SERVICES:
             self.methods |= vars(getattr(stubs, f"{service}Stub")(self.channel))
+        self.methods["RangeStream"] = self.channel.unary_stream(
+            "/etcdserverpb.KV/RangeStream", pb.RangeRequest.SerializeToString, range_part
+        )
 
     def call(self, method: str, request: Message, *, token: str = "", seconds: float = WAIT_SECONDS) -> Any:
-        settings = {"timeout": seconds, "metadata": [("token", token)] if token else []}
+        settings = {"timeout": seconds, "metadata": metadata(token)}
         if method == "LeaseKeepAlive":
             return next(self.methods[method](iter([request]), **settings))
+        if method == "RangeStream":
+            return joined(list(self.methods[method](request, **settings)))
         return self.methods[method](request, **settings)
 
     def log_in(self, user: str, password: str) -> str:
@@ -136,5 +161,5 @@ class Client:
     def revision(self) -> int:
         return self.range(b"-").header.revision
 
-    def stream(self) -> Stream:
-        return Stream(self)
+    def stream(self, token: str = "") -> Stream:
+        return Stream(self, token)

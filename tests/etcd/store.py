@@ -15,7 +15,7 @@ from api import Client
 from harness.certificates import make_certificates
 from harness.processes import to_flags, wait_for
 from harness.servers import LOOPBACK, Etcd, Group, Vaylix, free_port
-from scenario import MissingError, Options, attempt, needs, output
+from scenario import ETCD_3_5, MissingError, Options, attempt, needs, output
 
 # A name and a password.
 User = tuple[str, str]
@@ -34,8 +34,22 @@ def start_store(options: Options, *, logins: bool = False, certificate_user: str
     if certificate_user:
         needs("openssl", "Debian's package openssl")
         make_certificates(Path(), certificate_user)
-    kind = EtcdStore if options.server == "etcd" else VaylixStore
+    kind = VaylixStore if options.server == "vaylix" else EtcdStore
     return kind(options, logins=logins or bool(certificate_user), tls=bool(certificate_user))
+
+
+def start_etcd(release: str, *, logins: bool = False) -> "EtcdStore":
+    """One member of etcd, beside the server under test."""
+    return EtcdStore(
+        Options(server=release, nodes=1, server_options="", busy=False), logins=logins, tls=False
+    )
+
+
+def tool(name: str, release: str) -> str:
+    """The program etcdctl or etcdutl of a release of etcd."""
+    program = release.replace("etcd", name)
+    needs(program, f"tests/etcd/setup {release}")
+    return program
 
 
 class Store(ABC):
@@ -85,10 +99,13 @@ class Store(ABC):
             node.end(number)
         self.start()
 
-    def etcdctl(self, user: User | None = None, node: int | None = None) -> list[str]:
+    def etcdctl(
+        self, user: User | None = None, node: int | None = None, release: str = ETCD_3_5
+    ) -> list[str]:
         """The start of a command line of etcdctl, for all nodes or for one."""
         endpoints = ",".join(self.urls) if node is None else self.urls[node]
-        command = ["etcdctl", *to_flags(endpoints=endpoints, dial_timeout="60s", command_timeout="60s")]
+        command = [tool("etcdctl", release)]
+        command += to_flags(endpoints=endpoints, dial_timeout="60s", command_timeout="60s")
         if self.tls:
             command += to_flags(cacert="ca.pem", cert="client.pem", key="client.key")
         return command + ([f"--user={':'.join(user)}"] if user else [])
@@ -108,6 +125,9 @@ class Store(ABC):
 
 class EtcdStore(Store):
     def __init__(self, options: Options, *, logins: bool, tls: bool) -> None:
+        self.release = options.server
+        needs(self.release, f"tests/etcd/setup {self.release}")
+        self.etcdutl = tool("etcdutl", self.release)
         super().__init__(options, logins=False, tls=tls)
         if logins:
             for words in f"user add {':'.join(ROOT)}", "user grant-role root root", "auth enable":
@@ -115,11 +135,12 @@ class EtcdStore(Store):
             self.logins = True
 
     def configure(self, *, is_busy: bool) -> Group:
-        group = Etcd("etcd", [LOOPBACK] * len(self.ports))
+        group = Etcd(self.release, [LOOPBACK] * len(self.ports))
+        stage = "experimental_" if self.release == ETCD_3_5 else ""
         for node, url in zip(group.nodes, self.urls, strict=True):
             node.options.update(listen_client_urls=url, advertise_client_urls=url)
             node.options.update(listen_metrics_urls=f"http://{node.http}", bcrypt_cost=4)
-            node.options.update(experimental_watch_progress_notify_interval="5s")
+            node.options[f"{stage}watch_progress_notify_interval"] = "5s"
             if is_busy:
                 node.options.update(election_timeout=BUSY_ELECTION_MS)
             if self.tls:
@@ -134,7 +155,7 @@ class EtcdStore(Store):
             shutil.rmtree(node.data_dir)
             names = "name", "data_dir", "initial_cluster", "initial_advertise_peer_urls"
             member = to_flags(**{name: node.options[name] for name in names})
-            output("etcdutl", "snapshot", "restore", snapshot, *member, *flags)
+            output(self.etcdutl, "snapshot", "restore", snapshot, *member, *flags)
         self.start()
 
     def grant(self, user: User, prefixes: Sequence[str], *, may_write: bool) -> None:

@@ -1,4 +1,4 @@
-"""Runs the commands of etcdctl 3.5, with logins."""
+"""Runs the commands of etcdctl, with logins."""
 
 import json
 import signal
@@ -10,8 +10,11 @@ from aetcd.rpc import rpc_pb2 as pb
 
 from api import Client
 from scenario import (
+    ETCD_3_5,
+    ETCD_3_7,
     Options,
     Program,
+    add_reference,
     attempt,
     becomes,
     check,
@@ -31,22 +34,25 @@ DENIED = "etcdserver: permission denied"
 class Etcdctl:
     """etcdctl of one user."""
 
-    def __init__(self, store: Store, user: User | None) -> None:
-        self.store, self.user = store, user
+    def __init__(self, store: Store, user: User | None, release: str) -> None:
+        self.store, self.user, self.release = store, user, release
+
+    def command(self, line: str, node: int | None = None) -> list[str]:
+        return [*self.store.etcdctl(self.user, node, self.release), *line.split()]
 
     def __call__(self, line: str, *, node: int | None = None, stdin: str = "") -> str:
-        return output(*self.store.etcdctl(self.user, node), *line.split(), stdin=stdin)
+        return output(*self.command(line, node), stdin=stdin)
 
     def json(self, line: str) -> Any:
         return json.loads(self(f"{line} -w json"))
 
     def refusal(self, line: str, *, node: int | None = None, stdin: str = "") -> str:
-        return refusal(*self.store.etcdctl(self.user, node), *line.split(), stdin=stdin)
+        return refusal(*self.command(line, node), stdin=stdin)
 
     def start(self, name: str, line: str) -> Program:
         """Each on one node, in turn: etcd refuses a watch whose token another node has just issued."""
         node = len(Program.started) % len(self.store.nodes)
-        return Program(name, *self.store.etcdctl(self.user, node), *line.split())
+        return Program(name, *self.command(line, node))
 
 
 def sees(watch: Program, words: str, claim: str) -> None:
@@ -121,7 +127,7 @@ def cluster(app: Etcdctl, root: Etcdctl) -> None:
     check(
         len(leaders) == 1 and all(state["dbSize"] for state in states), "they agree, and have sizes", states
     )
-    status, *said = attempt(*root.store.etcdctl(ROOT), "endpoint", "health")
+    status, *said = attempt(*root.command("endpoint health"))
     check(not status and "".join(said).count("is healthy") == len(members), "endpoint health", said)
     check(root("alarm list") == "" and "Finished" in root("defrag"), "alarm list, defrag")
 
@@ -150,10 +156,10 @@ def maintenance(app: Etcdctl, root: Etcdctl) -> None:
 
 def rights(app: Etcdctl) -> None:
     store = app.store
-    reader = Etcdctl(store, store.add_user("reader", "app/", "literal/a", may_write=False))
-    said = Etcdctl(store, None).refusal("get app/k")
+    reader = Etcdctl(store, store.add_user("reader", "app/", "literal/a", may_write=False), app.release)
+    said = Etcdctl(store, None, app.release).refusal("get app/k")
     check(said == "etcdserver: user name is empty", "a call without a login is refused", said)
-    said = Etcdctl(store, ("app", "wrong-password-1")).refusal("get app/k")
+    said = Etcdctl(store, ("app", "wrong-password-1"), app.release).refusal("get app/k")
     check(said == "etcdserver: authentication failed, invalid user ID or password", "a wrong password", said)
     outside = {
         app: ["get other", "get --prefix app", "get --from-key app/", "get app/a app1", "del --prefix ap"],
@@ -190,6 +196,24 @@ def tokens(store: Store, user: User) -> None:
     check(said == "UNAUTHENTICATED: etcdserver: invalid auth token", "a wrong token is refused", said)
 
 
+def new_in_3_7(app: Etcdctl, root: Etcdctl) -> None:
+    for number in range(4):
+        app(f"put app/large/{number}", stdin=str(number) * 900_000)
+    for flags in "", "--limit=3", "--keys-only":
+        line = f"get --prefix app/large/ {flags}"
+        check(app(f"{line} --stream") == app(line), f"get --stream {flags}".strip())
+    check((said := app.refusal("get --stream other")) == DENIED, "get --stream needs the rights", said)
+    revision = app.json("put app/latest 1")["header"]["revision"]
+    said = app(f"get --prefix app/ --keys-only --min-mod-rev={revision}")
+    check(said == "app/latest", "get --min-mod-rev", said)
+    token = app.store.clients[0].log_in(*ROOT)
+    said = Etcdctl(app.store, None, app.release)(f"get app/latest --auth-jwt-token={token}", node=0)
+    check(said.split() == ["app/latest", "1"], "--auth-jwt-token", said)
+    for line in "endpoint status -w table", "endpoint status -w fields", "member list --consistency=s":
+        said = root(line)
+        check(all(url in said for url in root.store.urls), line, said)
+
+
 def beside_native_clients(store: VaylixStore, app: Etcdctl) -> None:
     revision = app.json("put app/shared from-etcdctl")["header"]["revision"]
     check("from-etcdctl" in store.native("get", "app/shared"), "vaylix-client reads what etcdctl wrote")
@@ -203,7 +227,7 @@ def beside_native_clients(store: VaylixStore, app: Etcdctl) -> None:
 def scenario(options: Options) -> None:
     store = start_store(options, logins=True)
     user = store.add_user("app", "app/")
-    app, root = Etcdctl(store, user), Etcdctl(store, ROOT)
+    app, root = (Etcdctl(store, login, options.reference) for login in (user, ROOT))
     keys(app, root)
     leases(app, root)
     lock_and_elect(app)
@@ -211,8 +235,12 @@ def scenario(options: Options) -> None:
     maintenance(app, root)
     rights(app)
     tokens(store, user)
+    if options.reference == ETCD_3_7 and options.server != ETCD_3_5:
+        new_in_3_7(app, root)
     if isinstance(store, VaylixStore):
         beside_native_clients(store, app)
 
 
-main(scenario, parser(__doc__, nodes=3))
+given = parser(__doc__, nodes=3)
+add_reference(given, "the release of etcdctl")
+main(scenario, given)

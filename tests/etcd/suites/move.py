@@ -1,6 +1,5 @@
 """Moves keys and leases from etcd to Vaylix, and back by a snapshot. With --kubernetes, a control plane."""
 
-import argparse
 import json
 import os
 import signal
@@ -12,8 +11,8 @@ from suites.kubernetes import apiserver
 
 from api import DELETE, prefix
 from harness.processes import to_flags
-from scenario import Options, attempt, check, expect, main, needs, output, parser, until
-from store import ROOT, EtcdStore, Store, start_store
+from scenario import Options, add_reference, attempt, check, expect, main, output, parser, until
+from store import ROOT, EtcdStore, Store, start_etcd, start_store
 
 OWNER = "kube-apiserver-etcd-client"
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -147,7 +146,7 @@ def leave_by_snapshot(source: Store, target: EtcdStore) -> None:
     expected, leases = keys_of(source, root), leases_of(source, root)
     revision = source.clients[0].call("Range", pb.RangeRequest(key=b"-"), token=root).header.revision
     save(source, "vaylix.db")
-    status = json.loads(output("etcdutl", "snapshot", "status", "vaylix.db", "--write-out=json"))
+    status = json.loads(output(target.etcdutl, "snapshot", "status", "vaylix.db", "--write-out=json"))
     check(status["revision"] == revision, "etcdutl finds the snapshot of Vaylix sound", status)
 
     target.restore("vaylix.db")
@@ -173,7 +172,7 @@ def leave_by_snapshot(source: Store, target: EtcdStore) -> None:
     expected, revision = keys_of(target, ""), etcd.revision()
     etcd.call("Compact", pb.CompactionRequest(revision=revision, physical=True))
     save(target, "compacted.db")
-    output("etcdutl", "snapshot", "status", "compacted.db")
+    output(target.etcdutl, "snapshot", "status", "compacted.db")
     output(*target.etcdctl(), "defrag")
     target.restart(signal.SIGKILL)
     check(
@@ -236,18 +235,12 @@ def take_over(store: Store, before: dict[str, Any], version: apiserver.Object) -
     return server
 
 
-def start_etcd() -> EtcdStore:
-    needs("etcdutl", "tests/etcd/setup etcd")
-    options = argparse.Namespace(nodes=1, server_options="", busy=False)
-    return EtcdStore(options, logins=False, tls=False)
-
-
 def scenario(options: Options) -> None:
     if options.kubernetes:
-        move_kubernetes(start_etcd(), start_store(options, certificate_user=OWNER))
+        move_kubernetes(start_etcd(options.reference), start_store(options, certificate_user=OWNER))
         return
-    move_keys(start_etcd(), start_store(options, logins=True))
-    etcd = start_etcd()
+    move_keys(start_etcd(options.reference), start_store(options, logins=True))
+    etcd = start_etcd(options.reference)
     vaylix = start_store(options, logins=True)
     arrive_by_snapshot(etcd, vaylix)
     leave_by_snapshot(vaylix, etcd)
@@ -255,4 +248,5 @@ def scenario(options: Options) -> None:
 
 given = parser(__doc__, nodes=3)
 given.add_argument("--kubernetes", action="store_true", help="move kube-apiserver's objects")
+add_reference(given, "the etcd to move from and back to")
 main(scenario, given)

@@ -3,7 +3,7 @@
 Random sequences come first, then fixed cases. The first difference prints the last calls and both answers.
 """
 
-from scenario import FaultError, Options, main, parser, passed
+from scenario import ETCD_3_5, FaultError, Options, add_reference, expect, main, parser, passed
 
 from .cases import CASES, beginning, limits
 from .pair import Pair
@@ -38,6 +38,7 @@ def find_plant(options: Options, plant: str) -> None:
 
 
 def record(options: Options) -> None:
+    expect(options.reference == ETCD_3_5, "the recording is of etcd 3.5, the version that Vaylix reports")
     recorder = Recorder(options)
     beginning(recorder)
     run_seeds(recorder, options.seeds or RECORDED_SEEDS, options.calls)
@@ -82,6 +83,7 @@ def numbers(text: str) -> range:
 
 
 options = parser(__doc__)
+add_reference(options, "the etcd to compare with")
 options.add_argument("--seeds", type=numbers, metavar="FIRST[-LAST]", help="default: 1-20 and all cases")
 options.add_argument("--calls", type=int, default=300, help="the length of a sequence; default: 300")
 options.add_argument("--case", choices=[*CASES, "all"], action="append", help="may be given again")

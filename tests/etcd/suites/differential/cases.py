@@ -1,8 +1,10 @@
-"""What random sequences do not reach: limits, sizes, time, concurrent writers and restarts."""
+"""What random sequences do not reach: limits, sizes, time, concurrent writers, restarts and logins."""
 
 import collections
+import contextlib
 import json
 import random
+import re
 import signal
 import time
 from collections.abc import Iterable, Iterator
@@ -11,12 +13,15 @@ from typing import Any
 
 from aetcd.rpc import rpc_pb2 as pb
 
-from api import DELETE, Stream, encoded, post, prefix
+from api import DELETE, Client, Stream, encoded, post, prefix
 from harness.processes import WAIT_SECONDS
 from harness.servers import request
 from scenario import expect, until
+from store import start_etcd, start_store
 
 from .pair import EVERYTHING, Pair
+from .releases import DIFFERENCES
+from .subject import KEY, Subject
 from .watches import Watches
 
 # Long enough that a busy machine renews a lease in time.
@@ -65,6 +70,9 @@ def many_keys(pair: Pair) -> None:
     span, full, watches = prefix(b"m/"), pair.now, Watches(pair)
     watches.create(**span, prev_kv=True)
     pair.range(**span)
+    if pair.has_range_stream:
+        for limit in 0, 11_999, 12_000:
+            pair.call("RangeStream", pb.RangeRequest(**span, limit=limit))
     pair.call("LeaseTimeToLive", pb.LeaseTimeToLiveRequest(ID=lease, keys=True))
     pair.revoke(lease)
     pair.put(b"m/x")
@@ -82,6 +90,8 @@ def fragments(pair: Pair) -> None:
         watches.create(**span, prev_kv=True, fragment=fragment)
     stream.create(**span, prev_kv=True, fragment=True, start_revision=pair.high[pair.now] + 1)
     pair.range(**span)
+    if pair.has_range_stream:
+        pair.call("RangeStream", pb.RangeRequest(**span))
     pair.delete(**span)
     watches.close()
     parts: list[pb.WatchResponse] = []
@@ -169,6 +179,27 @@ def gateway(pair: Pair) -> None:
         pair.differ("the JSON of events", expected, events)
 
 
+def probes(pair: Pair) -> None:
+    """/health, /livez and /readyz have etcd's answers, also for each check that etcd lists"""
+
+    def compare(path: str) -> None:
+        def answer_of(client: Client) -> object:
+            return request(client.address, "GET", path, timeout=WAIT_SECONDS)
+
+        # A node of a new cluster may not have its vote yet.
+        if not until(lambda: answer_of(pair.etcd) == answer_of(pair.clients[-1])):
+            pair.differ(path, answer_of(pair.etcd), answer_of(pair.clients[-1]))
+
+    for path in "/health", "/health?serializable=true", "/livez", "/readyz":
+        compare(path)
+    for probe in "/livez", "/readyz":
+        listed = request(pair.etcd.address, "GET", f"{probe}?verbose", timeout=WAIT_SECONDS).text
+        names = re.findall(r"\[\+\](\w+) ok", listed)
+        expect(names, f"etcd lists the checks of {probe}", listed)
+        for name in names:
+            compare(f"{probe}/{name}?verbose")
+
+
 def race(pair: Pair) -> None:
     """beside four writers, each list equals the events up to its revision, and progress overtakes none"""
     client, span, stream = pair.clients[-1], prefix(b"r/"), pair.clients[-1].stream()
@@ -239,7 +270,55 @@ def restart(pair: Pair) -> None:
         watches.close()
 
 
+@contextlib.contextmanager
+def with_logins(pair: Pair) -> Iterator[list[Subject]]:
+    """Another reference and another tested server."""
+    stores = start_etcd(pair.options.reference, logins=True), start_store(pair.options, logins=True)
+    yield [Subject(store) for store in stores]
+    for node in stores[0].nodes + stores[1].nodes:
+        node.end()
+
+
+def releases(pair: Pair) -> None:
+    """where etcd 3.5 and 3.7 differ, both servers answer as the table in releases.py says"""
+    with with_logins(pair) as subjects:
+        wrong = [
+            f"{row.question}: {server} answers {seen!r}, and not {row.answer_of(server)!r}"
+            for row in DIFFERENCES
+            for server, subject in zip(pair.servers, subjects, strict=True)
+            if (seen := row.ask(subject)) != row.answer_of(server)
+        ]
+    expect(not wrong, "each row of the table is true", "\n".join(wrong))
+
+
+def refused_streams(pair: Pair) -> None:
+    """an expired token cancels a watch, and not its stream; a refused renewal in JSON has etcd's status"""
+
+    def refusals(subject: Subject) -> tuple[object, ...]:
+        # etcd refuses a renewal only if the user may not write a key of the lease.
+        subject.call("Put", pb.PutRequest(key=b"other", lease=1))
+        status, line = subject.post("lease/keepalive", "app", ID=1)
+        return subject.watch("expired", key=KEY), status, line["error"].get("code"), line["error"]["message"]
+
+    with with_logins(pair) as subjects:
+        expected, seen = map(refusals, subjects)
+    if expected != seen:
+        pair.differ("the refusal of streams", expected, seen)
+
+
 CASES = {
     case.__name__: case
-    for case in (limits, many_keys, fragments, expiry, quiet_watches, gateway, race, restart)
+    for case in (
+        limits,
+        many_keys,
+        fragments,
+        expiry,
+        quiet_watches,
+        gateway,
+        probes,
+        race,
+        restart,
+        releases,
+        refused_streams,
+    )
 }

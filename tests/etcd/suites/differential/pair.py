@@ -2,13 +2,15 @@
 
 Requests have the revisions and lease ids of the reference. The tested server may count otherwise: the state
 that the reference has at revision r, it has from `low[r]` to `high[r]`. A key that was written at r must
-show exactly `low[r]`. Error codes and messages must be equal.
+show exactly `low[r]`. Error codes and messages must be equal. releases.py has what depends on the
+release of etcd.
 """
 
 import collections
 import copy
 import json
 import random
+from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 import grpc
@@ -18,7 +20,10 @@ from google.protobuf.message import Message
 
 from api import Client, post
 from scenario import FaultError, Options, expect
-from store import EtcdStore, start_store
+from store import EtcdStore, start_etcd, start_store
+
+from .releases import LEASE_WITH_KEYS_ONLY, RANGE_STREAM
+from .subject import OK
 
 GATEWAY = {
     "Range": "kv/range",
@@ -33,7 +38,7 @@ GATEWAY = {
     "LeaseKeepAlive": "lease/keepalive",
 }
 # The header of these has the revision at which they took place.
-KEY_METHODS = "Range", "Put", "DeleteRange", "Txn"
+KEY_METHODS = "Range", "RangeStream", "Put", "DeleteRange", "Txn"
 REVISION_FILTERS = "min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision"
 EXACT_REVISIONS = "create_revision", "mod_revision", *REVISION_FILTERS
 LEASE_IDS = "lease", "ID"
@@ -94,9 +99,24 @@ def skip_revision(etcd: Client) -> None:
     etcd.call("Txn", pb.TxnRequest(success=steps))
 
 
+def keys_only_entries(request: Message, response: Message) -> Iterator[Any]:
+    """The entries of a response to which LEASE_WITH_KEYS_ONLY applies."""
+    if isinstance(request, pb.RangeRequest) and request.keys_only and request.sort_target != request.VALUE:
+        yield from response.kvs
+    elif isinstance(request, pb.TxnRequest):
+        steps = request.success if response.succeeded else request.failure
+        for step, answer in zip(steps, response.responses, strict=True):
+            kind = step.WhichOneof("request")
+            yield from keys_only_entries(
+                getattr(step, kind), getattr(answer, kind.replace("request", "response"))
+            )
+
+
 class Pair:
     def __init__(self, options: Options) -> None:
-        self.reference = start_store(Options(server="etcd", nodes=1, server_options="", busy=False))
+        self.options, self.servers = options, (options.reference, options.server)
+        self.has_range_stream = all(RANGE_STREAM.answer_of(server) == OK for server in self.servers)
+        self.reference = start_etcd(options.reference)
         self.etcd = self.reference.clients[0]
         self.store = start_store(options)
         self.clients, self.has_gateway = self.store.clients, True
@@ -141,6 +161,7 @@ class Pair:
             self.leases[expected.ID] = seen.ID
         if method == "Compact":
             self.compacted = request.revision
+        self._drop_leases(request, expected, seen)
         views = self.view(expected, is_tested=False), self.view(seen, is_tested=True)
         if views[0] != views[1]:
             self.differ(f"the answer to {method}", *views)
@@ -148,6 +169,13 @@ class Pair:
             self._skip_revision()
             self.observe()
         return expected
+
+    def _drop_leases(self, request: Message, *answers: Message) -> None:
+        """If only one of the servers has leases with keys_only, takes them out of its answer."""
+        has_leases = [LEASE_WITH_KEYS_ONLY.answer_of(server) for server in self.servers]
+        if has_leases.count(True) == 1:
+            for entry in keys_only_entries(request, answers[has_leases.index(True)]):
+                entry.ClearField("lease")
 
     def ask_reference(self, method: str, request: Message, *, as_json: bool) -> Any:
         return ask(self.etcd, method, request, as_json=as_json)

@@ -11,6 +11,7 @@ from api import DELETE, Client, Stream
 PLANTS = (
     "count-of-page",
     "created-is-modified",
+    "lease-hidden",
     "always-latest",
     "lease-stays",
     "other-message",
@@ -44,17 +45,20 @@ class Falsified(Client):
         if self.plant == "created-is-modified" and method == "Range":
             for kv in response.kvs:
                 kv.create_revision = kv.mod_revision
+        if self.plant == "lease-hidden" and method == "Range" and request.keys_only:
+            for kv in response.kvs:
+                kv.lease = 0
         return response
 
-    def stream(self) -> Stream:
-        return FalsifiedStream(self)
+    def stream(self, token: str = "") -> Stream:
+        return FalsifiedStream(self, token)
 
 
 class FalsifiedStream(Stream):
-    def __init__(self, client: Falsified) -> None:
+    def __init__(self, client: Falsified, token: str) -> None:
         self._client = client
         self._held: list[pb.WatchResponse] = []
-        super().__init__(client)
+        super().__init__(client, token)
 
     def deliver(self, response: pb.WatchResponse) -> None:
         plant = self._client.plant

@@ -1,7 +1,7 @@
 """Random sequences of calls. A seed gives the same sequence whatever ran before it.
 
 The sequences leave out what Vaylix refuses: old revisions in a transaction that writes. They also leave out
-five oddities of etcd, each named where it is avoided.
+six oddities of etcd, each named where it is avoided.
 """
 
 import itertools
@@ -69,6 +69,9 @@ class Sequence:
         if self.chance(0.02):
             request.revision = -1
         self.call("Range", request)
+        # With a target and without an order, etcd sorts each part of a stream by itself. Vaylix refuses that.
+        if self.pair.has_range_stream and (request.sort_order or not request.sort_target):
+            self.pair.call("RangeStream", request)
 
     def delete(self) -> None:
         self.call("DeleteRange", self.delete_request())
@@ -150,7 +153,7 @@ class Sequence:
             request.value = self.random.choice(VALUES)
         if self.chance(0.1 if request.ignore_lease else 0.3) and self.granted:
             request.lease = self.lease()
-        # If both key and lease are missing, etcd's Put names the one and its Txn the other.
+        # If both key and lease are missing, the Put of etcd 3.5 names the one and its Txn the other.
         if request.ignore_value and request.key and not self.pair.etcd.range(request.key).count:
             request.lease = 0
         return request

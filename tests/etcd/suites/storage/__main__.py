@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from scenario import MissingError, Options, check, expect, main, output, parser
+from scenario import ETCD_3_5, MissingError, Options, check, expect, main, output, parser
 
 TESTS = Path(os.environ["VAYLIX_TEST_OUTSIDE"], "storage")
 # A running test has this many ports for itself.
@@ -92,7 +92,7 @@ def scenario(options: Options) -> None:
     check(not total["failed"], f"each test passes, or fails for a known reason: {dict(total)}")
 
 
-options = parser(__doc__)
+options = parser(__doc__, releases=[ETCD_3_5])
 options.add_argument(
     "--only", default="", metavar="REGEX", help="these programs, such as kubernetes or etcd-lease"
 )
