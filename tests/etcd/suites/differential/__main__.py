@@ -59,6 +59,7 @@ def scenario(options: Options) -> None:
         record(options)
         return
     if options.plant:
+        expect(options.reference == ETCD_3_5, "plants run against etcd 3.5: 3.7 hides leases itself")
         for plant in PLANTS if options.plant == "all" else [options.plant]:
             find_plant(options, plant)
         return
