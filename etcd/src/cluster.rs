@@ -12,6 +12,7 @@ use vaylix_etcd_proto::etcdserverpb::{
     MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 
+use crate::listener::Shared;
 use crate::outgoing::Form;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
@@ -26,12 +27,19 @@ pub(crate) fn version() -> Response<Body> {
 }
 
 /// `etcdctl --cluster` asks without its login. Such a client is not told the addresses between the nodes.
-pub(crate) async fn member_list(request: &mut Request, _: MemberListRequest) -> Result<MemberListResponse> {
+pub(crate) async fn member_list(
+    request: &mut Request,
+    message: MemberListRequest,
+) -> Result<MemberListResponse> {
     let has_login = request.caller.client().identity().is_some();
     if has_login {
         request.caller.etcd_status().await?;
     }
-    let gateway = &request.origin.shared.gateway;
+    let Shared { gateway, probes, .. } = &*request.origin.shared;
+    if message.linearizable {
+        let confirmation = probes.wait(request.origin.stranger(), gateway.etcd_require_majority());
+        confirmation.await.ok_or(Status::TOO_MANY_REQUESTS)??;
+    }
     let Standing { node, members, .. } = gateway.etcd_standing();
     let own_url = request.origin.own_url(members.len() == 1);
     let members = members.into_iter().map(|member| Member {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::edit::variant_name;
 use crate::flag::{Flag, State};
 use crate::rule::{self, operation};
-use crate::{Invalid, refuse};
+use crate::{Invalid, operators, refuse};
 
 /// The metadata of a flag that is enabled only for its pause. A disabled flag gives the application's default.
 const DISABLED_WHEN_RESUMED: &str = "disabledWhenResumed";
@@ -108,7 +108,12 @@ impl Condition {
             }
             Test::StartsWith(start) => json!({ "starts_with": [property, start] }),
             Test::EndsWith(end) => json!({ "ends_with": [property, end] }),
-            Test::Version { comparison, version } => json!({ "sem_ver": [property, comparison, version] }),
+            // Java's provider matches no version that lacks its minor or patch number.
+            Test::Version { comparison, version } => {
+                let complete =
+                    operators::version(version).map_or_else(|| version.clone(), |read| read.to_string());
+                json!({ "sem_ver": [property, comparison, complete] })
+            }
         };
         rule::check(&condition).map(|()| condition)
     }

@@ -81,4 +81,6 @@ fn the_last_node_is_alive_but_neither_healthy_nor_ready() {
     for path in ["/health?exclude=NOSPACE&serializable=true", "/livez", "/readyz?exclude=linearizable_read"] {
         assert_eq!(get(&cluster, last, path).0, 200, "{path}");
     }
+    let members = |body| request(&cluster, last, "POST", "/v3/cluster/member/list", body).0;
+    assert_eq!((members("{}"), members(r#"{"linearizable":true}"#)), (200, 503));
 }

@@ -1,6 +1,7 @@
 //! Feature flags during an outage.
 
 use serde_json::{Value, json};
+use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wait::until;
@@ -64,7 +65,7 @@ fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() 
     serves(&cluster, true);
 
     let pause = |cluster: &Cluster| post(cluster, "/v1/flags/pause", json!({ "name": "a", "confirm": true }));
-    let down = json!([cluster.name(others[1])]);
+    let down = json!([node_name(others[1])]);
     until("the pause names the node that is down", || {
         (pause(&cluster)["unconfirmedNodes"] == down).then_some(())
     });

@@ -31,7 +31,7 @@ fn rules_and_the_percentage_outlast_a_pause() {
         ("team --one-of 3,ops", "team=\"3\"", r#"team is one of 3, "3", "ops""#),
         ("email --starts-with qa+", "email=qa+1@example.org", r#"email starts with "qa+""#),
         ("email --ends-with @example.com", "email=al@example.com", r#"email ends with "@example.com""#),
-        ("app.version --semver >=2.10", "app.version=2.10.1", r#"app.version is a version >= "2.10""#),
+        ("app.version --semver >=2.10", "app.version=2.10.1", r#"app.version is a version >= "2.10.0""#),
     ];
     for (rule, user, _) in rules {
         assert_eq!(gets(user), "off", "{rule}");

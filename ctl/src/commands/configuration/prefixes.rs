@@ -157,7 +157,7 @@ fn remark_on_hash(settings: &PrefixSettings, plan: &SetPrefixResponse) -> Result
     if let Some(managed) = plan.prefix.as_ref().filter(|managed| is_chosen && !managed.bucketing.is_empty()) {
         print_status(&format!(
             "note: the set hashes users as {}. In-process providers must agree: v3 is that of the present ones for \
-             Python and Rust; those for Go, Java and JavaScript needed --bucketing v2 in August 2026",
+             Python and Go. docs/flags.md lists the others",
             escaped(&managed.bucketing)
         ))?;
     }
