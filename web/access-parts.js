@@ -1,15 +1,27 @@
 // The pieces that the tabs of Access share.
 
-import { get, query } from "./api.js";
+import { get, path, post, query } from "./api.js";
 import { h } from "./dom.js";
 import { visible } from "./format.js";
-import { textInput } from "./parts.js";
+import { confirm, textInput } from "./parts.js";
 
 export const PASSWORD_HINT = "At least 12 characters with a letter and a digit";
 
-/** What happens to a user who loses the permission to write. */
-export const LEASES_END =
-  "Their leases on keys that they may no longer write are revoked, with all their locks and keys.";
+/** Asks the `question` of `confirm`, and names the keys that end when a role loses this `user` or `grant`, or is deleted. */
+export async function confirmRevocation(role, revoked, question) {
+  const lost = await post(path`/v1/roles/${role}/plan-revocation`, revoked).then(lostKeys, (refusal) =>
+    h("p", {}, `${LEASES_END} The server cannot name those keys now: ${refusal.message}`),
+  );
+  confirm({ ...question, text: [question.text, lost].flat() });
+}
+
+const LEASES_END = "A lease ends with all its keys when its user may no longer write one of them.";
+
+function lostKeys({ keys = [], keyCount }) {
+  if (keys.length === 0) return h("p", {}, `${LEASES_END} No key is affected now.`);
+  const names = keys.map((key) => h("li", { class: "mono break" }, visible(key)));
+  return [h("p", {}, `${LEASES_END} Keys that this deletes: ${keyCount}`), h("ul", {}, names)];
+}
 
 /** Something granted, with a way to take it back. */
 export function chip(text, label, onclick) {
@@ -39,7 +51,7 @@ export async function names(url, list) {
   return (page[list] ?? []).map((one) => one.name);
 }
 
-export const page = (url, list) => async (token) => {
-  const answer = await get(query(url, { pageSize: 100, pageToken: token }));
+export const page = (url, list, options) => async (token) => {
+  const answer = await get(query(url, { ...options, pageSize: 100, pageToken: token }));
   return { rows: answer[list] ?? [], nextToken: answer.nextToken };
 };

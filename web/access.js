@@ -1,6 +1,6 @@
 // The tabs of Access, and those for roles, sessions and rights.
 
-import { chip, LEASES_END, names, options, page, requiredInput } from "./access-parts.js";
+import { chip, confirmRevocation, names, options, page, requiredInput } from "./access-parts.js";
 import { get, path, post, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { moment, relative, visible } from "./format.js";
@@ -8,6 +8,7 @@ import { menu } from "./menu.js";
 import {
   busy,
   button,
+  checkbox,
   confirm,
   empty,
   failed,
@@ -207,38 +208,45 @@ function roles(body, actions) {
   }
 
   function revoke(role, granted) {
-    confirm({
-      title: "Remove the permission?",
-      text: h(
-        "p",
-        {},
-        "Users with the role ",
-        h("strong", {}, visible(role.name)),
-        " lose ",
-        grantText(granted),
-        ", unless another role grants it. ",
-        ["write", "admin"].includes(granted.permission) && LEASES_END,
-      ),
-      label: "Remove permission",
-      act: () => post(path`/v1/roles/${role.name}/grants/revoke`, { grant: granted }),
-      done: after("Permission removed"),
-    });
+    void confirmRevocation(
+      role.name,
+      { grant: granted },
+      {
+        title: "Remove the permission?",
+        text: h(
+          "p",
+          {},
+          "Users with the role ",
+          h("strong", {}, visible(role.name)),
+          " lose ",
+          grantText(granted),
+          ", unless another role grants it.",
+        ),
+        label: "Remove permission",
+        act: () => post(path`/v1/roles/${role.name}/grants/revoke`, { grant: granted }),
+        done: after("Permission removed"),
+      },
+    );
   }
 
   function drop(role) {
-    confirm({
-      title: "Delete this role?",
-      text: h(
-        "p",
-        {},
-        "Users with the role ",
-        h("strong", {}, visible(role.name)),
-        ` lose its permissions. ${LEASES_END}`,
-      ),
-      label: "Delete",
-      act: () => remove(path`/v1/roles/${role.name}`),
-      done: after("Deleted"),
-    });
+    void confirmRevocation(
+      role.name,
+      {},
+      {
+        title: "Delete this role?",
+        text: h(
+          "p",
+          {},
+          "Users with the role ",
+          h("strong", {}, visible(role.name)),
+          " lose its permissions.",
+        ),
+        label: "Delete",
+        act: () => remove(path`/v1/roles/${role.name}`),
+        done: after("Deleted"),
+      },
+    );
   }
 
   void shown.reload();
@@ -248,6 +256,7 @@ function roles(body, actions) {
 // ---- Sessions
 
 function sessions(body) {
+  const local = checkbox("Only this node (the option local)", false, () => shown.reload());
   const list = table({
     caption: "Sessions",
     key: (one) => one.id,
@@ -258,6 +267,7 @@ function sessions(body) {
         text: (one) => one.user ?? "",
       },
       { title: "Kind", cell: (one) => SESSION_KINDS[one.id.split("-")[0]] ?? "connection" },
+      { title: "Node", cell: (one) => visible(one.id.split("@")[1] ?? "this one") },
       { title: "API token", kind: "mono", cell: (one) => one.apiTokenId ?? "–" },
       { title: "From", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
       {
@@ -289,8 +299,8 @@ function sessions(body) {
     what: "sessions",
     permission: "the permission user_admin on *",
     list,
-    fetchPage: page("/v1/sessions", "sessions"),
-    emptyNode: () => empty("No sessions on this node"),
+    fetchPage: (token) => page("/v1/sessions", "sessions", { local: local.box.checked })(token),
+    emptyNode: () => empty("No sessions"),
   });
   const timer = setInterval(
     () => (shown.node.isConnected ? shown.refresh() : clearInterval(timer)),
@@ -298,7 +308,7 @@ function sessions(body) {
   );
   fill(
     body,
-    h("p", { class: "lead" }, "The connections, streams and logins of this node."),
+    h("p", { class: "lead" }, "The connections, streams and logins of all members. ", local.node),
     h("div", { class: "card flush" }, shown.node),
   );
 
@@ -308,10 +318,10 @@ function sessions(body) {
       text: h(
         "p",
         {},
-        `This closes ${what} on this node. A client can log in again until you change its password or revoke its API token. Its leases stay until they expire.`,
+        `This closes ${what}${local.box.checked ? " on this node" : ""}. A client can log in again until you change its password or revoke its API token. Its leases stay until they expire.`,
       ),
       label: "End",
-      act: () => post("/v1/sessions/end", which),
+      act: () => post("/v1/sessions/end", { ...which, local: local.box.checked }),
       done: (answer) => {
         toast(`${answer.endedCount ?? 0} ended`);
         void shown.reload();

@@ -27,6 +27,7 @@ const EVENTS = {
   clear: "Deleted all keys",
   cluster_join: "Added the member {node_id}",
   cluster_remove: "Removed the member {node_id}",
+  membership: "Noted the member {node_id} at {address} as {state}",
   delete_range: "Deleted {keys}",
   drain: "Set draining to {draining}",
   key_forget: "Erased the earlier values of {keys}",

@@ -2,7 +2,7 @@
 
 import {
   chip,
-  LEASES_END,
+  confirmRevocation,
   names,
   options,
   PASSWORD_HINT,
@@ -140,23 +140,27 @@ export function users(body, actions) {
   }
 
   function revoke(user, role) {
-    confirm({
-      title: "Remove the role?",
-      text: [
-        ownWarning(user),
-        h(
-          "p",
-          {},
-          h("strong", {}, visible(user.name)),
-          " loses ",
-          h("strong", {}, visible(role)),
-          `, on open connections too. ${LEASES_END}`,
-        ),
-      ],
-      label: "Remove role",
-      act: () => remove(path`/v1/users/${user.name}/roles/${role}`),
-      done: after("Role removed"),
-    });
+    void confirmRevocation(
+      role,
+      { user: user.name },
+      {
+        title: "Remove the role?",
+        text: [
+          ownWarning(user),
+          h(
+            "p",
+            {},
+            h("strong", {}, visible(user.name)),
+            " loses ",
+            h("strong", {}, visible(role)),
+            ", on open connections too.",
+          ),
+        ],
+        label: "Remove role",
+        act: () => remove(path`/v1/users/${user.name}/roles/${role}`),
+        done: after("Role removed"),
+      },
+    );
   }
 
   async function drop(user) {

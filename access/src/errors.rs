@@ -104,7 +104,8 @@ fixed! {
          directory with --node-id, --cluster-peers and --cluster-secret-file, then add the others with `vaylixctl member add`";
     /// The process is above its memory limit, and the command would add data.
     memory_full, MemoryLimitReached,
-        "memory limit reached: writes that add data are refused until keys are deleted or expire";
+        "memory limit reached: writes that add data are refused until keys are deleted or expire. \
+         `vaylixctl usage` shows what takes the memory, and `vaylixctl key delete --prefix` frees it";
     /// The same, where deleting keys may free nothing.
     memory_full_with_history, MemoryLimitReached,
         "memory limit reached: writes that add data are refused until keys are deleted or expire. The history of a \
@@ -142,9 +143,8 @@ fixed! {
         "replication write acknowledgement is unavailable: replication is paused on this node (PAUSE REPLICATION); read \
          without linearizable consistency, or ask another node";
     /// The node was removed from its cluster, so it receives no more changes.
-    removed, ReplicationAcknowledgementUnavailable,
-        "replication write acknowledgement is unavailable: this node was removed from its cluster, so its data is \
-         stale; ask another node";
+    removed, EngineWorkerClosed,
+        "this node was removed from its cluster, so its data is stale; ask another node";
     /// A node without a leader learns of no changes, so its watches end.
     leaderless, ReplicationAcknowledgementUnavailable,
         "replication write acknowledgement is unavailable: this node has no leader, so it learns of no changes; watch on \

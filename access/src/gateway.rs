@@ -35,7 +35,7 @@ use crate::forwarding;
 use crate::limits::concurrency_limit::WorkLimits;
 use crate::limits::memory::Memory;
 use crate::limits::rate_limit::Buckets;
-use crate::limits::{TOKEN_CREATIONS, TOKEN_LOGIN_EVENTS};
+use crate::limits::{TOKEN_CREATIONS, TOKEN_LOGIN_EVENTS, fill};
 use crate::request::ClientContext;
 use crate::request::authorization::AccessRules;
 use crate::request::listener::Connection;
@@ -191,8 +191,11 @@ impl Gateway {
         gateway.watch_memory();
         gateway.find_last_backup();
         gateway.reload_policy()?;
-        if gateway.0.node.rpc_handler().is_some() {
+        let Inner { node, recorder, memory, .. } = &*gateway.0;
+        if let Some(members) = node.changed_members(None).await {
             gateway.spawn(gateway.clone().watch_quarantine());
+            gateway.spawn(audit::membership::watch(node.clone(), recorder.audit.clone(), members));
+            gateway.spawn(fill::share(node.clone(), Arc::clone(&memory.fills)));
         }
         gateway.spawn(gateway.clone().serve_watches());
         if administrator.is_some() {
@@ -273,6 +276,14 @@ impl Gateway {
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.0.node.is_caught_up()
+    }
+
+    /// Refuses to answer for a cluster that has removed this node.
+    ///
+    /// # Errors
+    /// `SRV-005`, on which every client tries the next node.
+    pub fn check_membership(&self) -> Result<(), ErrorReply> {
+        if self.0.node.is_removed() { Err(errors::removed()) } else { Ok(()) }
     }
 
     /// The id of the cluster; all zero while this node has not joined one.

@@ -67,6 +67,7 @@ pub use execute::folders::Grouping;
 pub use execute::keys::{KeyChoice, KeyOutput, KeyPage};
 pub use execute::lease_lists::{LeaseView, LockView};
 pub use execute::leases::BrokenLock;
+pub use execute::lost_grants::LostKeys;
 pub use execute::scrub::{Finding, ScrubSummary, Verification};
 pub use forwarding::commands::{Execution, Executor};
 pub use forwarding::format::Format;

@@ -74,9 +74,9 @@ pub use raft::cluster::{AppendQueue, RpcHandler};
 pub use raft::offline::RaftContent;
 pub use readiness::Obstacle;
 pub use status::{
-    BatchStatus, ClusterStatus, KeyStatus, LeaderReport, MemberRelease, MemberReport, MemberStatus,
-    PeerCounts, Phase, Recovery, Role, SlowDisk, SnapshotCounts, SnapshotStatus, StateCheckCounts, Status,
-    SweepStatus,
+    BatchStatus, ClusterStatus, Fill, KeyStatus, LeaderReport, ListedMember, MemberRelease, MemberReport,
+    MemberStatus, PeerCounts, Phase, Recovery, Role, SlowDisk, SnapshotCounts, SnapshotStatus,
+    StateCheckCounts, Status, SweepStatus,
 };
 /// The future of a function that is not async itself: it is compiled once, in the crate of the function, and not again in
 /// every crate that awaits it. For functions that are called rarely.

@@ -40,7 +40,7 @@ use crate::raft::start::start;
 use crate::raft::{self, Raft};
 use crate::readiness;
 use crate::snapshots::Snapshots;
-use crate::status::{LeaderReport, MemberRelease, Role, SnapshotStatus, Status};
+use crate::status::{Fill, LeaderReport, ListedMember, MemberRelease, Role, SnapshotStatus, Status};
 use crate::sweeper;
 use crate::transport::{ForwardHandler, ForwardTarget, NoPeers, PeerTransport, Unreachable};
 use crate::view::{View, current_state};
@@ -480,6 +480,21 @@ impl Node {
     /// answer in time.
     pub fn query_leader(&self) -> BoxFuture<'_, Option<LeaderReport>> {
         Box::pin(async move { self.0.cluster.as_ref()?.query_leader().await })
+    }
+
+    /// Sets what this node puts into its [`LeaderReport`] while it leads.
+    pub fn set_fill(&self, fill: Fill) {
+        if let Some(cluster) = &self.0.cluster {
+            cluster.set_fill(fill);
+        }
+    }
+
+    /// The members, once they differ from the `known` ones. `None` without a cluster, and when the node has ended.
+    pub fn changed_members<'a>(
+        &'a self,
+        known: Option<&'a [ListedMember]>,
+    ) -> BoxFuture<'a, Option<Vec<ListedMember>>> {
+        Box::pin(async move { self.0.cluster.as_ref()?.changed_members(known).await })
     }
 
     /// Tells members that ask that this node has seen the archive of its cluster at this location.

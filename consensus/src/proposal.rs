@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tracing::Span;
 use vaylix_engine::Key;
+use vaylix_engine::op::import::ImportedLeases;
 use vaylix_engine::op::{Guard, KeyWrite, Op, RestoreEntry, SystemChange};
 use vaylix_engine::state::Reader;
 use vaylix_engine::state::{ApplyError, Mark};
@@ -116,6 +117,7 @@ pub(crate) enum Change {
     RestoreCommit {
         restore: u64,
         parts: u32,
+        leases: Option<Arc<ImportedLeases>>,
     },
     Sweep {
         limit: u32,
@@ -189,7 +191,10 @@ impl Change {
                 part: *part,
                 entries: entries.iter().map(borrow_entry).collect(),
             },
-            Self::RestoreCommit { restore, parts } => Op::RestoreCommit { restore: *restore, parts: *parts },
+            &Self::RestoreCommit { restore, parts, ref leases } => match leases {
+                Some(leases) => Op::ImportCommit { restore, parts, leases: Cow::Borrowed(leases) },
+                None => Op::RestoreCommit { restore, parts },
+            },
             Self::Sweep { limit } => Op::Sweep { limit: *limit },
             Self::Mark => Op::Mark,
             Self::Check(mark) => Op::Check { at: mark.at.get(), digest: mark.digest.as_bytes() },

@@ -20,6 +20,7 @@ use tokio::sync::{AcquireError, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::op::RestoreEntry;
+use vaylix_engine::op::import::ImportedLeases;
 use vaylix_fairness::Rooms;
 
 use crate::BoxFuture;
@@ -173,7 +174,7 @@ impl Queue {
     pub(crate) async fn begin_restore(self: &Arc<Self>) -> RestoreSession {
         let guard = Arc::clone(&self.restore_lock).lock_owned().await;
         let restore = self.next_restore.fetch_add(1, Ordering::Relaxed);
-        RestoreSession { queue: Arc::clone(self), restore, parts: 0, _guard: guard }
+        RestoreSession { queue: Arc::clone(self), restore, parts: 0, leases: None, _guard: guard }
     }
 
     /// Commits a change of the node itself.
@@ -232,6 +233,7 @@ pub struct RestoreSession {
     queue: Arc<Queue>,
     restore: u64,
     parts: u32,
+    leases: Option<Arc<ImportedLeases>>,
     _guard: OwnedMutexGuard<()>,
 }
 
@@ -260,6 +262,11 @@ impl RestoreSession {
         })
     }
 
+    /// Sets the leases that the commit grants.
+    pub fn set_leases(&mut self, leases: Option<Arc<ImportedLeases>>) {
+        self.leases = leases;
+    }
+
     /// Replaces all keys by the entries that were added, and returns their number. May be called again after
     /// [`ProposeError::Stale`].
     ///
@@ -280,7 +287,7 @@ impl RestoreSession {
         author: Option<Arc<Author>>,
     ) -> Pending {
         let (restore, parts) = (self.restore, self.parts);
-        let change = Change::RestoreCommit { restore, parts }.by(author);
+        let change = Change::RestoreCommit { restore, parts, leases: self.leases.clone() }.by(author);
         self.queue.enqueue(span, NODE_ITSELF, access_revision, change).await
     }
 

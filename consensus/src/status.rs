@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
 use vaylix_engine::wal;
@@ -152,14 +153,16 @@ pub struct MemberStatus {
     pub since_last_contact: Option<Duration>,
     /// On a leader: whether the member has reported a full or failing disk.
     pub has_bad_disk: bool,
+    /// The number of cluster secrets that the member accepts, if it has reported that.
+    pub secret_count: Option<usize>,
 }
 
 impl MemberStatus {
     /// Its progress, as a leader reports it.
     #[must_use]
     pub fn report(&self) -> MemberReport {
-        let Self { node, matched_index, since_last_contact, has_bad_disk, .. } = *self;
-        MemberReport { node, matched_index, since_last_contact, has_bad_disk }
+        let Self { node, matched_index, since_last_contact, has_bad_disk, secret_count, .. } = *self;
+        MemberReport { node, matched_index, since_last_contact, has_bad_disk, secret_count }
     }
 }
 
@@ -183,6 +186,34 @@ pub struct LeaderReport {
     pub admin_address: Option<String>,
     /// The progress of the members, the leader included. Empty from an earlier release.
     pub members: Vec<MemberReport>,
+    /// How full its store is. `None` from an earlier release.
+    pub fill: Option<Fill>,
+}
+
+/// How full the store of a node is. The leader checks all writes, so its figures hold for the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fill {
+    /// The memory that counts towards the quota. It falls when keys are deleted.
+    pub size_bytes: u64,
+    /// The size from which a user can be refused; `None` without a memory limit.
+    pub quota_bytes: Option<u64>,
+    /// Whether the writes of at least one user are refused for lack of memory.
+    pub lacks_memory: bool,
+    /// Whether writes are refused for lack of disk space.
+    pub lacks_disk: bool,
+}
+
+/// A member, as the membership lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedMember {
+    /// Its id. A node that replaces it under the same name has another one.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// Its address, `host:port`.
+    pub address: String,
+    /// Whether it has a vote.
+    pub voter: bool,
 }
 
 /// What a leader knows of a member's progress.
@@ -196,6 +227,8 @@ pub struct MemberReport {
     pub since_last_contact: Option<Duration>,
     /// Whether the member has reported a full or failing disk.
     pub has_bad_disk: bool,
+    /// The number of cluster secrets that the member accepts, if it has reported that.
+    pub secret_count: Option<usize>,
 }
 
 /// How far a node has caught up with its cluster.

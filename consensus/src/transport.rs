@@ -122,6 +122,11 @@ pub trait PeerTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerResponseFuture<'a>;
 
+    /// The number of cluster secrets that this node accepts.
+    fn secret_count(&self) -> Option<usize> {
+        None
+    }
+
     /// Opens the connections to `peer` that votes, heartbeats and entries need, unless they are open, so that a change
     /// of leader does not wait for them. A connection that cannot be opened now is left to the next call.
     fn preconnect<'a>(&'a self, peer: &'a Peer) -> PreconnectFuture<'a> {

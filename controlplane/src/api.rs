@@ -38,7 +38,7 @@ use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
     access, archive, audit, audit_merge, backup, cluster, configuration, flags, keys, locks, maintenance,
-    prefixes, tokens, txn, usage,
+    prefixes, sessions, tokens, txn, usage,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -64,7 +64,7 @@ macro_rules! operations {
 
 operations! {
     service ClusterService {
-        GET "/v1/cluster/status" => get_status(GetStatusRequest) = cluster::get_status;
+        GET "/v1/cluster/status" [Own] => get_status(GetStatusRequest) = cluster::get_status;
         GET "/v1/cluster/members" => list_members(ListMembersRequest) = cluster::list_members;
         POST "/v1/cluster/members" [Leader Long] => add_member(AddMemberRequest) = cluster::add_member;
         DELETE "/v1/cluster/members/{name}" [Leader Long] =>
@@ -82,17 +82,17 @@ operations! {
         POST "/v1/snapshots" [Leader Long] => take_snapshot(TakeSnapshotRequest) = maintenance::take_snapshot;
         POST "/v1/storage-keys" [Long] =>
             rotate_storage_key(RotateStorageKeyRequest) = maintenance::rotate_storage_key;
-        PUT "/v1/drain" => drain(DrainRequest) = maintenance::drain;
-        GET "/v1/settings" => list_settings(ListSettingsRequest) = maintenance::list_settings;
+        PUT "/v1/drain" [Own] => drain(DrainRequest) = maintenance::drain;
+        GET "/v1/settings" [Own] => list_settings(ListSettingsRequest) = maintenance::list_settings;
     }
     service BackupService {
-        GET "/v1/backups" [Long] => list_backups(ListBackupsRequest) = backup::list;
+        GET "/v1/backups" [Own Long] => list_backups(ListBackupsRequest) = backup::list;
         POST "/v1/backups" [Long] => create_backup(CreateBackupRequest) = backup::create;
         POST "/v1/backups/last/confirm" => confirm_backup(ConfirmBackupRequest) = backup::confirm;
-        POST "/v1/backups/{name}/verify" [Long ReadOnly] =>
+        POST "/v1/backups/{name}/verify" [Own Long ReadOnly] =>
             verify_backup(VerifyBackupRequest) = backup::verify;
         POST "/v1/backups/{name}/restore" [Long] => restore_backup(RestoreBackupRequest) = backup::restore;
-        DELETE "/v1/backups/{name}" [Long] => delete_backup(DeleteBackupRequest) = backup::delete;
+        DELETE "/v1/backups/{name}" [Own Long] => delete_backup(DeleteBackupRequest) = backup::delete;
     }
     service ArchiveService {
         GET "/v1/archive" [Leader] => get_archive(GetArchiveRequest) = archive::get;
@@ -103,8 +103,8 @@ operations! {
     }
     service AuditService {
         POST "/v1/audit/list" [Long ReadOnly] => list_events(ListEventsRequest) = audit_merge::list;
-        POST "/v1/audit/events" [Member Long ReadOnly] => read_events(ReadEventsRequest) = audit::read;
-        POST "/v1/audit/verify" [Long ReadOnly] => verify_audit(VerifyAuditRequest) = audit::verify;
+        POST "/v1/audit/events" [Own Member Long ReadOnly] => read_events(ReadEventsRequest) = audit::read;
+        POST "/v1/audit/verify" [Own Long ReadOnly] => verify_audit(VerifyAuditRequest) = audit::verify;
     }
     service KeyService {
         GET "/v1/keys" [Value] => list_keys(ListKeysRequest) = keys::list;
@@ -153,15 +153,15 @@ operations! {
     }
     service AccessService {
         POST "/v1/login" [Open] => login(LoginRequest) = access::login;
-        POST "/v1/logout" => logout(LogoutRequest) = access::logout;
+        POST "/v1/logout" [Own] => logout(LogoutRequest) = access::logout;
         GET "/v1/whoami" => who_am_i(WhoAmIRequest) = access::who_am_i;
-        GET "/v1/session" => get_session(GetSessionRequest) = access::get_session;
+        GET "/v1/session" [Own] => get_session(GetSessionRequest) = access::get_session;
         POST "/v1/session/renew" => renew_session(RenewSessionRequest) = access::renew_session;
         GET "/v1/users" => list_users(ListUsersRequest) = access::list_users;
         POST "/v1/users" [Leader] => create_user(CreateUserRequest) = access::create_user;
         PUT "/v1/users/{name}/password" [Leader] => set_password(SetPasswordRequest) = access::set_password;
-        GET "/v1/sessions" => list_sessions(ListSessionsRequest) = access::list_sessions;
-        POST "/v1/sessions/end" => end_sessions(EndSessionsRequest) = access::end_sessions;
+        GET "/v1/sessions" [Member] => list_sessions(ListSessionsRequest) = sessions::list;
+        POST "/v1/sessions/end" [Member] => end_sessions(EndSessionsRequest) = sessions::end;
         DELETE "/v1/users/{name}" [Leader] => drop_user(DropUserRequest) = access::drop_user;
         GET "/v1/users/{name}/rights" => get_rights(GetRightsRequest) = access::get_rights;
         PUT "/v1/users/{user}/roles/{role}" [Leader] => grant_role(GrantRoleRequest) = access::grant_role;
@@ -179,6 +179,8 @@ operations! {
             grant_permission(GrantPermissionRequest) = access::grant_permission;
         POST "/v1/roles/{role}/grants/revoke" [Leader] =>
             revoke_permission(RevokePermissionRequest) = access::revoke_permission;
+        POST "/v1/roles/{role}/plan-revocation" [Leader ReadOnly] =>
+            plan_revocation(PlanRevocationRequest) = access::plan_revocation;
     }
 }
 

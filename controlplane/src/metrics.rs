@@ -9,7 +9,7 @@ pub(crate) mod usage;
 use std::time::Duration;
 
 use vaylix_access::archive::ArchiveReport;
-use vaylix_access::{MemoryLevel, MetricsPage as Page, MetricsReport, MetricsSample, Role};
+use vaylix_access::{MetricsPage as Page, MetricsReport, MetricsSample, Role};
 
 use crate::request_metrics::{Protocol, RequestMetrics};
 
@@ -78,8 +78,18 @@ fn node(page: &mut Page, report: &MetricsReport) {
         ),
         (
             "vaylix_memory_writes_refused",
-            "1 while writes that add data are refused because of the memory limit.",
-            u64::from(overview.health.memory == MemoryLevel::Full),
+            "1 while the leader or this node has no memory for new data of at least one user.",
+            u64::from(overview.fill.lacks_memory),
+        ),
+        (
+            "vaylix_cluster_secrets",
+            "Cluster secrets that this member accepts; more than 1 until a rotation is finished.",
+            overview
+                .members
+                .iter()
+                .find(|member| member.node == status.identity.node)
+                .and_then(|own| own.secret_count)
+                .unwrap_or(0) as u64,
         ),
         (
             "vaylix_replication_paused",

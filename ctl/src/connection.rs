@@ -33,6 +33,9 @@ use crate::output::Waiting;
 use crate::render::time;
 use crate::settings::{Login, Settings};
 
+/// The words by which a removed node differs from one that is starting or stopping.
+const REMOVED: &str = "was removed from its cluster";
+
 /// Default timeout of a request, slightly longer than that of the server.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(65);
 /// The same for long operations: membership changes, snapshots and backups.
@@ -332,6 +335,10 @@ impl Client {
                 candidates = VecDeque::from([leader.clone()]);
             } else if seeks_leader || refusal.is(Stable::EngineWorkerClosed) {
                 // Another endpoint may be the leader, or know it. A server that is starting or stopping has executed nothing.
+                if refusal.message.contains(REMOVED) && !kind.is_pinned && self.node.take().is_some() {
+                    // A removed node tells its status, so an earlier call may have chosen it.
+                    candidates = self.endpoints.iter().filter(|other| **other != address).cloned().collect();
+                }
                 refused = Some(refusal);
             } else {
                 return Err(Error::Refused(refusal));

@@ -281,8 +281,7 @@ pub(crate) struct EtcdImport {
     /// write permission on their keys; may be repeated [default: you]
     #[arg(long, value_name = "[PREFIX=]USER")]
     pub(crate) lease_owner: Vec<String>,
-    /// Listener of the cluster for etcd's API [default: the leader's --etcd-advertise-addr, or its
-    /// --etcd-port]
+    /// Has no effect; earlier releases need it
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) to: Option<String>,
     /// User of etcd
@@ -898,8 +897,12 @@ pub(crate) struct GrantOf {
 /// The commands for sessions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SessionVerb {
-    /// List sessions and tokens
-    List,
+    /// List the sessions and login tokens of all members
+    List {
+        /// Only on the node that is asked, for example while another one is down
+        #[arg(long)]
+        local: bool,
+    },
     /// Terminate sessions: they have to log in again
     // As above.
     #[command(override_usage = "vaylixctl session end [OPTIONS] <ID|--of-user <NAME>>")]
@@ -910,6 +913,9 @@ pub(crate) enum SessionVerb {
         /// All sessions of this user
         #[arg(long, value_name = "NAME", conflicts_with = "id")]
         of_user: Option<String>,
+        /// Only on the node that is asked, for example while another one is down
+        #[arg(long)]
+        local: bool,
     },
 }
 
@@ -922,7 +928,8 @@ pub(crate) struct EventFilter {
     /// Only events of this type, for example auth
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
-    /// Only changes of this key; those of clients need --audit-commands on the server
+    /// Only events about this key, or about this prefix if it ends with / or *. Requests of clients have events
+    /// under audited prefixes, or with --audit-commands on the server
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
     /// Only events with this status

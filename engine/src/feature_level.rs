@@ -66,6 +66,8 @@ impl FeatureLevel {
     pub const REMEMBERED_ADMINISTRATOR: Self = Self(5);
     /// A restore continues [above the revision](crate::op::Op::RaiseRevision) of its backup.
     pub const BACKUP_REVISIONS: Self = Self(6);
+    /// An import from etcd [brings its leases](crate::op::Op::ImportCommit).
+    pub const IMPORTED_LEASES: Self = Self(6);
     /// The highest level that this release supports.
     pub const LATEST: Self = Self(6);
 

@@ -29,6 +29,7 @@ use crate::feature_level::FeatureLevel;
 use crate::key::{Key, is_binary};
 
 mod encoding;
+pub mod import;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -270,6 +271,16 @@ pub enum Op<'a> {
         restore: u64,
         /// The number of its parts.
         parts: u32,
+    },
+    /// As [`Op::RestoreCommit`], and gives some of the new keys their leases in the same step.
+    #[serde(rename = "IC")]
+    ImportCommit {
+        /// The id of the restore.
+        restore: u64,
+        /// The number of its parts.
+        parts: u32,
+        /// The leases. They replace those of etcd's API that the state has.
+        leases: Cow<'a, import::ImportedLeases>,
     },
     /// A digest checkpoint: records the digest of the state at this entry, so that the nodes can be compared. Changes
     /// nothing else.
@@ -787,6 +798,7 @@ impl<'a> Op<'a> {
             }
             Op::RegisterWriter { .. } | Op::Numbered { .. } => (Level::REVISIONS, Alone, Few),
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
+            Op::ImportCommit { .. } => (Level::IMPORTED_LEASES, Alone, Many),
             Op::RaiseRevision { .. } => (Level::BACKUP_REVISIONS, Alone, Few),
             Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
             Op::EndGrants { .. } => (Level::ETCD, Alone, Many),
@@ -821,6 +833,7 @@ impl<'a> Op<'a> {
                         | Op::Apply { .. }
                         | Op::Restore { .. }
                         | Op::RestoreCommit { .. }
+                        | Op::ImportCommit { .. }
                 );
                 (changes_keys || op.rules().nesting != Nesting::Alone) && op.is_well_nested()
             }
@@ -946,6 +959,7 @@ impl<'a> Op<'a> {
             Op::Sweep { .. } | Op::RestoreCommit { .. } | Op::Activate { .. } | Op::RaiseRevision { .. } => 0,
             Op::Exec(_) | Op::ExecWithin { .. } | Op::Numbered { .. } => 0,
             Op::Txn { compares, .. } => compares.iter().map(Compare::size_estimate_bytes).sum(),
+            Op::ImportCommit { leases, .. } => leases.size_estimate_bytes(),
             Op::DelRange { pattern, .. } => pattern.len(),
             Op::Check { digest, .. } => digest.len(),
             Op::Restore { entries } | Op::RestorePart { entries, .. } => {

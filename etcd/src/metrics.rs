@@ -208,10 +208,15 @@ fn write_member(page: &mut MetricsPage, report: &NodeReport) {
 /// The store is in memory, and its quota is the memory limit.
 fn write_store(page: &mut MetricsPage, Figures { report, key_count, compacted }: &Figures) {
     let resident = resident_bytes();
+    let size = if report.fill.quota_bytes.is_some() { Some(report.fill.size_bytes) } else { resident };
     for (name, help, value) in [
-        ("etcd_mvcc_db_total_size_in_bytes", "What counts towards the memory limit.", resident),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing needs a defragmentation.", resident),
-        ("etcd_server_quota_backend_bytes", "The memory limit.", report.memory_limit_bytes),
+        ("etcd_mvcc_db_total_size_in_bytes", "The memory that the leader counts towards the quota.", size),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing needs a defragmentation.", size),
+        (
+            "etcd_server_quota_backend_bytes",
+            "The size from which the leader can refuse a user.",
+            report.fill.quota_bytes,
+        ),
         ("process_resident_memory_bytes", "Resident memory of the process.", resident),
         ("etcd_debugging_mvcc_keys_total", "Number of keys.", Some(*key_count)),
         ("etcd_debugging_mvcc_current_revision", "Revision of the state.", Some(report.status.revision)),

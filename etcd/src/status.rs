@@ -117,6 +117,11 @@ impl From<Refusal> for Status {
             Refusal::Compacted => Self::COMPACTED,
             Refusal::FutureRevision => Self::FUTURE_REVISION,
             Refusal::Awaited | Refusal::BinaryKeyTooEarly => Self::own(Code::FailedPrecondition, refusal),
+            // The words of the state machine are fixed by its feature level.
+            Refusal::OverBudget(limit) if limit.contains("changes at most") => Self::own(
+                Code::ResourceExhausted,
+                format_args!("{limit}; `vaylixctl key delete --prefix PREFIX` deletes any number"),
+            ),
             Refusal::OverBudget(_) => Self::own(Code::ResourceExhausted, refusal),
             Refusal::OverQuota(exceeded) => Self { reason: Some(exceeded.to_string()), ..Self::NO_SPACE },
         }

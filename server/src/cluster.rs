@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::control_plane::BoundListeners;
 use crate::error::{ServerError, refuse};
-use crate::options::{AckMode, Options, Role};
+use crate::options::{AckMode, Options, Role, SECONDS_PER_DAY};
 
 /// The environment variable that holds the secret itself.
 const SECRET_VARIABLE: &str = "VAYLIX_CLUSTER_SECRET";
@@ -216,6 +216,19 @@ pub(crate) fn configured_secret(
         secrets.push(secret_from(&source, &bytes, options.tls_auto)?);
     }
     Ok(secrets.into_iter().reduce(ClusterSecret::also_accepting))
+}
+
+/// Warns daily on a node with several secrets: a rotation that is never finished leaves the old one valid.
+pub(crate) async fn remind_of_rotation(secret_count: usize) {
+    if secret_count < 2 {
+        return;
+    }
+    loop {
+        tracing::warn!(
+            "this node accepts {secret_count} cluster secrets: remove the old one to finish the rotation"
+        );
+        tokio::time::sleep(Duration::from_secs(SECONDS_PER_DAY)).await;
+    }
 }
 
 /// The secret in the bytes of this file or variable.

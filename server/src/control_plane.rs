@@ -45,7 +45,7 @@ impl BoundListeners {
         let metrics = match &options.metrics_bind {
             Some(address) => {
                 let (host, port) = host_and_port("--metrics-bind", address)?;
-                Some(Socket::bind(NAME, &host, port, METRICS_ADVICE)?)
+                Some(Socket::bind(NAME, &or_ipv4(host), port, METRICS_ADVICE)?)
             }
             None => None,
         };
@@ -172,12 +172,18 @@ fn host_and_port(option: &str, address: &str) -> Result<(String, u16), ServerErr
 /// [`ServerError::Arguments`] for something else than a host.
 pub(crate) fn host(option: &str, port_option: &str, text: &str) -> Result<String, ServerError> {
     match Address::parse(text) {
-        Ok(Address { host, port: None }) => Ok(host),
+        Ok(Address { host, port: None }) => Ok(or_ipv4(host)),
         Ok(Address { host, port: Some(port) }) => {
             refuse(format!("{option} takes no port: write {option} {host} {port_option} {port}"))
         }
         Err(error) => refuse(format!("{option}: {error}")),
     }
+}
+
+/// `::` means all addresses, also on a machine without IPv6.
+fn or_ipv4(host: String) -> String {
+    let lacks_ipv6 = || tokio::net::TcpSocket::new_v6().is_err();
+    if host == "::" && lacks_ipv6() { Ipv4Addr::UNSPECIFIED.to_string() } else { host }
 }
 
 /// Checks the settings, without binding an address.

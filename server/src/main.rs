@@ -20,6 +20,7 @@ mod open_files;
 mod openfeature;
 mod options;
 mod own_files;
+mod package_secrets;
 mod settings_file;
 mod signals;
 mod startup;

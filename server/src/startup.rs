@@ -39,6 +39,7 @@ use crate::openfeature;
 use crate::options::{
     DEFAULT_PASSWORD, DEFAULT_USER, Options, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
 };
+use crate::package_secrets;
 use crate::signals::Signals;
 use crate::tls;
 
@@ -296,6 +297,9 @@ pub(crate) async fn serve(
     for warning in config.warnings.iter().map(String::as_str).chain(of_telemetry) {
         warn!("{warning}");
     }
+    let Options { password_file, cluster_secret_file, .. } = &config.options;
+    package_secrets::warn_of(password_file.iter().chain(cluster_secret_file).map(PathBuf::as_path));
+    tokio::spawn(cluster::remind_of_rotation(cluster_secret_file.len()));
     open_files::raise_limit();
     let reload = Arc::new(Notify::new());
     let mut signals = Signals::register(tls::is_on(&config.options).then(|| Arc::clone(&reload)))

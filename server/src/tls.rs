@@ -17,7 +17,7 @@ use crate::own_files;
 pub(crate) const AUTHORITY_FILE: &str = "ca.pem";
 
 /// The file in the data directory with the secret of a single server that was given none.
-const SECRET_FILE: &str = "tls-secret";
+pub(crate) const SECRET_FILE: &str = "tls-secret";
 
 /// Whether the listeners speak TLS.
 pub(crate) fn is_on(options: &Options) -> bool {
@@ -103,16 +103,18 @@ pub(crate) fn for_status(source: &Source, config: &TlsConfig) -> vaylix_access::
     let vaylix_tls::Certificate { subject, fingerprint, not_before_ms, not_after_ms } =
         config.certificate().clone();
     let of_authorities = config.first_authority_to_expire().map_or(u64::MAX, |first| first.not_after_ms);
+    let automatic = match &source.identity {
+        Identity::Automatic(automatic) => Some(automatic),
+        Identity::Files { .. } => None,
+    };
     vaylix_access::Certificate {
         subject,
         fingerprint,
         not_before_ms,
         not_after_ms,
         all_valid_until_ms: not_after_ms.min(of_authorities),
-        automatic_authority: match &source.identity {
-            Identity::Automatic(automatic) => Some(automatic.authority_der().to_vec()),
-            Identity::Files { .. } => None,
-        },
+        automatic_authority: automatic.map(|automatic| automatic.authority_der().to_vec()),
+        authority_names: automatic.map(|automatic| automatic.authority_names()).unwrap_or_default(),
     }
 }
 

@@ -56,6 +56,7 @@ mod event;
 mod files;
 mod kept;
 mod log;
+pub(crate) mod membership;
 pub(crate) mod named_keys;
 pub(crate) mod prefixes;
 mod rate_limit;

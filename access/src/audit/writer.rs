@@ -374,6 +374,11 @@ pub(super) fn check(path: &Path) -> io::Result<()> {
     if !path.try_exists()? {
         return Ok(());
     }
+    if !path.is_file() {
+        return Err(io::Error::other(
+            "the audit log must be a regular file, because the server reads it again; `vaylixctl audit tail` streams it",
+        ));
+    }
     let _locked = open_active(path)?;
     make_durable(path)
 }

@@ -22,15 +22,16 @@ use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
 
-use crate::backup::{Scope, document_error};
+use crate::backup::{Scope, document_error, imported_leases};
 use crate::configuration::quotas::RestoredSizes;
 use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::{Gateway, Inner};
 use crate::limits::concurrency_limit::CancelOnDrop;
+use crate::rbac::policy::Policy;
 use crate::request::admission::AuthorizedCommand;
 use crate::request::caller::{CallError, ErrorDetail};
-use crate::write::{Authority, Draft};
+use crate::write::{Attempt, Authority, Draft};
 
 /// The kinds of work on backup files.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -207,13 +208,29 @@ impl Gateway {
         backup: BackupReader,
         checked: Checked,
     ) -> Result<Reply, CallError> {
+        let importer = authorized.identity.as_ref().ok_or_else(errors::login_required)?.user();
+        let resolve = |listed| {
+            imported_leases::resolve(
+                listed,
+                importer,
+                self.etcd_ttl_ms_min(),
+                self.limits().leases_per_user_max,
+            )
+        };
+        let leases = checked.summary.etcd_leases.as_deref().map(resolve).transpose()?.map(Arc::new);
+        let check_owners = |policy: &Policy| match &leases {
+            Some(leases) if self.requires_login() => imported_leases::check_owners(leases, policy),
+            _ => Ok(()),
+        };
+        check_owners(&*self.policy()?)?;
         if !matches!(authorized.command, Command::Restore(_)) {
             return Ok(Reply::Count(checked.live_count));
         }
         self.pass_revision(&mut authorized, checked.summary.header.source_revision).await?;
         let mut restore = self.0.node.begin_restore().await;
+        restore.set_leases(leases.clone());
         let restored = match self.stage_entries(&mut restore, path, backup, checked).await {
-            Ok(()) => self.commit_restore(&restore, &mut authorized).await,
+            Ok(()) => self.commit_restore(&restore, &mut authorized, check_owners).await,
             Err(refusal) => Err(refusal),
         };
         if restored.is_err()
@@ -257,8 +274,11 @@ impl Gateway {
         &self,
         restore: &RestoreSession,
         authorized: &mut AuthorizedCommand,
+        check: impl Fn(&Policy) -> Result<(), ErrorReply> + Sync,
     ) -> Result<Reply, ErrorReply> {
-        let draft = |_| std::future::ready(Ok(((), Some(Draft::Restore(restore)))));
+        let draft = |attempt: Attempt| {
+            std::future::ready(check(&attempt.policy).map(|()| ((), Some(Draft::Restore(restore)))))
+        };
         Ok(self.write(Authority::Command(authorized), None, draft).await?.1.reply)
     }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod backup_files;
 pub(crate) mod backup_operations;
+mod imported_leases;
 pub(crate) mod save;
 
 use std::io::{self, ErrorKind, Write};
@@ -73,9 +74,8 @@ impl Gateway {
             ReadError::NotLeader { .. } | ReadError::Unconfirmed => {
                 errors::backup_not_current("no majority confirms that the state of this node is current")
             }
-            ReadError::Removed => errors::backup_not_current("this node was removed from its cluster"),
             ReadError::Paused => errors::backup_not_current("replication is paused on this node"),
-            ReadError::Quarantined | ReadError::Closed => read_error(error),
+            ReadError::Removed | ReadError::Quarantined | ReadError::Closed => read_error(error),
         })
     }
 
@@ -170,6 +170,9 @@ impl Gateway {
         let sizes = RestoredSizes::new(&self.root().await?, &[], self.0.node.local().now_ms);
         let parse = move || {
             let document = Document::parse(&text).map_err(|error| dump_error(&error, Purpose::Restore))?;
+            if document.summary().etcd_leases.is_some() {
+                return Err(errors::invalid("a document with etcd_leases is restored only from a file"));
+            }
             if let Some(mut sizes) = sizes {
                 document.entries().iter().for_each(|entry| sizes.add(entry));
                 sizes.check()?;

@@ -176,6 +176,11 @@ impl Caller {
 }
 
 impl Gateway {
+    /// The shortest TTL of a lease. Clients of etcd count in whole seconds.
+    pub(crate) fn etcd_ttl_ms_min(&self) -> u64 {
+        millis(self.0.node.lease_ttl_min()).next_multiple_of(1000)
+    }
+
     /// Ends an inherited lease whose client grants its id anew: that client was told that the lease is gone.
     async fn end_inherited(&self, id: u64) -> Result<(), ErrorReply> {
         let root = self.root().await?;
@@ -200,10 +205,8 @@ impl Gateway {
             Change::Compact(_) | Change::Pass(_) => change.clone(),
             Change::Grant { id, ttl_ms } => {
                 self.check_lease_count(identity)?;
-                // Clients count in whole seconds.
-                let least_ms = millis(self.0.node.lease_ttl_min()).next_multiple_of(1000);
                 let id = if id == 0 { new_lease_id()? } else { id };
-                Change::Grant { id, ttl_ms: ttl_ms.max(least_ms) }
+                Change::Grant { id, ttl_ms: ttl_ms.max(self.etcd_ttl_ms_min()) }
             }
             Change::Revoke { id, .. } => Change::Revoke {
                 id,

@@ -85,6 +85,7 @@ impl Gateway {
             address: member.address,
             is_voter: member.voter,
         });
+        let fill = self.0.memory.fills.of_cluster(&status);
         Standing {
             cluster: status.identity.cluster.to_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes),
             node: status.identity.node.get(),
@@ -92,7 +93,7 @@ impl Gateway {
             term: status.term,
             commit_index: status.commit_index,
             applied_index: status.applied_index,
-            is_full: status.wal.is_disk_full || self.0.memory.is_full(),
+            is_full: fill.lacks_disk || fill.lacks_memory,
             members: members.collect(),
         }
     }

@@ -24,7 +24,9 @@ use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::Gateway;
+use crate::rbac::change::policy_after;
 use crate::rbac::policy::Policy;
+use crate::request::caller::{CallFuture, Caller};
 
 /// A lease that has to end.
 struct LostLease {
@@ -47,6 +49,29 @@ struct Search {
     before: Option<Arc<Policy>>,
     /// Whether all leases were checked under those rules.
     was_checked: bool,
+}
+
+/// The keys that would end with their leases.
+#[derive(Debug, Default)]
+pub struct LostKeys {
+    /// Their user could still write these. They only share a lease with a forbidden key.
+    pub writable: Vec<Key>,
+    /// Their user could no longer write these.
+    pub forbidden: Vec<Key>,
+}
+
+impl Caller {
+    /// The keys that this change of roles or grants would delete. It needs the permission to list the roles.
+    pub fn keys_lost_by(&mut self, command: Command) -> CallFuture<'_, LostKeys> {
+        Box::pin(async move {
+            self.roles().await?;
+            let before = Guard::into_inner(self.gateway.policy()?);
+            let policy = Arc::new(policy_after(&command, &before, self.logged_in()?.rights())?);
+            let root = self.gateway.root().await?;
+            let search = Search { root, policy, before: Some(before), was_checked: true };
+            Ok(self.gateway.0.work.long_reads.run(move || search.keys()).await?)
+        })
+    }
 }
 
 impl Gateway {
@@ -137,6 +162,19 @@ impl Gateway {
 }
 
 impl Search {
+    fn keys(&self) -> LostKeys {
+        let mut lost = LostKeys::default();
+        for (user, leases) in self.by_user() {
+            let identity = self.policy.identify(&user);
+            for key in leases.into_iter().flat_map(|lease| lease.deleted) {
+                let kind =
+                    if may_write(identity.as_ref(), &key) { &mut lost.writable } else { &mut lost.forbidden };
+                kind.push(key);
+            }
+        }
+        lost
+    }
+
     fn by_user(&self) -> Vec<(Text, Vec<LostLease>)> {
         let mut found = Vec::new();
         for owner in self.root.usage_by_owner().into_keys() {

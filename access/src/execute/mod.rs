@@ -6,7 +6,7 @@ pub(crate) mod folders;
 pub(crate) mod keys;
 pub(crate) mod lease_lists;
 pub(crate) mod leases;
-mod lost_grants;
+pub(crate) mod lost_grants;
 pub(crate) mod scrub;
 
 use std::ops::ControlFlow;

@@ -163,8 +163,11 @@ impl Caller {
                 let allowed = self.check_flags(&set, needed);
                 context.name_denial(allowed.as_ref().err(), || Some(keys));
                 allowed?;
-                context.name_reads(&self.gateway.audited_prefixes(), [keys]);
-                context.reserve_for_reads().await?;
+                // An evaluation shows no key, so it is no read.
+                if needed == Permission::Read {
+                    context.name_reads(&self.gateway.audited_prefixes(), [keys]);
+                    context.reserve_for_reads().await?;
+                }
                 let snapshot = self.gateway.flag_snapshot(&set).await?;
                 // The state that it shows may have revoked the permission.
                 self.check_flags(&set, needed).map(|()| (snapshot, context.stream_audit()))

@@ -79,8 +79,10 @@ impl FlagStream {
                 };
                 // After the snapshot, so that no change is sent that came after the right had ended.
                 self.caller.check_flags(&self.set, self.needed)?;
-                let audited = self.caller.gateway.audited_prefixes();
-                self.audit.update(self.caller.client.info(), &audited, Keys::Under(&self.set.prefix));
+                if self.needed == Permission::Read {
+                    let audited = self.caller.gateway.audited_prefixes();
+                    self.audit.update(self.caller.client.info(), &audited, Keys::Under(&self.set.prefix));
+                }
                 if self.sent.replace(snapshot.serial) != Some(snapshot.serial) {
                     return Ok(snapshot);
                 }

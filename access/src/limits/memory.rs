@@ -24,12 +24,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use vaylix_consensus::host;
+use vaylix_consensus::{Fill, host};
 use vaylix_proto::ErrorReply;
 
 use crate::auth::identity::Identity;
 use crate::errors;
 use crate::gateway::{Gateway, Inner};
+use crate::limits::fill::Fills;
 use crate::limits::memory_available::{available_bytes, kibibytes};
 use crate::limits::memory_reserve::{self, Reserve};
 use crate::rbac::policy::Policy;
@@ -83,6 +84,7 @@ pub(crate) struct Memory {
     is_full: AtomicBool,
     is_at_ceiling: AtomicBool,
     pub(crate) reserve: Reserve,
+    pub(crate) fills: Arc<Fills>,
 }
 
 /// Sizes of the process at which something changes.
@@ -109,6 +111,8 @@ struct Judge {
     capacity: Option<u64>,
     /// Resident memory and what the keys needed, when the process last grew to the ceiling or above it; none below it.
     at_ceiling: Option<(u64, u64)>,
+    /// What writes can still add before the memory is full.
+    room_bytes: u64,
     is_high: bool,
     is_full: bool,
 }
@@ -169,12 +173,20 @@ impl Count {
 
 impl Judge {
     fn new(thresholds: Thresholds) -> Self {
-        Self { thresholds, capacity: None, at_ceiling: None, is_high: false, is_full: false }
+        Self {
+            thresholds,
+            capacity: None,
+            at_ceiling: None,
+            room_bytes: thresholds.limit,
+            is_high: false,
+            is_full: false,
+        }
     }
 
     /// Takes a reading; `needed` is none if the keys have not been counted.
     fn observe(&mut self, resident: u64, needed: Option<u64>) {
-        self.is_full = self.is_full_at(resident, needed);
+        let room_bytes = self.room_at(resident, needed);
+        (self.is_full, self.room_bytes) = (room_bytes.is_none(), room_bytes.unwrap_or(0));
         let Thresholds { limit, .. } = self.thresholds;
         // A process that is mostly free memory is not high.
         let (resident_min, needed_min) =
@@ -183,17 +195,20 @@ impl Judge {
             self.is_full || resident >= resident_min && needed.is_none_or(|needed| needed >= needed_min);
     }
 
-    /// Whether writes that add data are to be refused. That ends only when something has clearly changed.
-    fn is_full_at(&mut self, resident: u64, needed: Option<u64>) -> bool {
+    /// The bytes that writes can still add. None if they are to be refused, which ends only when something has
+    /// clearly changed.
+    fn room_at(&mut self, resident: u64, needed: Option<u64>) -> Option<u64> {
         let Thresholds { limit, ceiling } = self.thresholds;
+        // A process can come to its limit while much of it is free, as after a restore.
+        let capacity_min = limit / 4 * 3;
+        let margin = if self.is_full { limit / 32 } else { limit / 64 };
         if resident < if self.is_full { limit - limit / 64 } else { limit } {
             (self.capacity, self.at_ceiling) = (None, None);
-            return false;
+            let reusable = needed.map_or(0, |needed| (capacity_min - margin).saturating_sub(needed));
+            return Some(reusable.max(limit - resident));
         }
-        let Some(needed) = needed else { return true };
-        // A process can come to its limit while much of it is free, as after a restore.
-        let capacity = *self.capacity.get_or_insert(needed.max(limit / 4 * 3));
-        let margin = if self.is_full { limit / 32 } else { limit / 64 };
+        let needed = needed?;
+        let capacity = *self.capacity.get_or_insert(needed.max(capacity_min));
         if resident < ceiling {
             self.at_ceiling = None;
         } else if self.at_ceiling.is_none_or(|(before, _)| resident > before + limit / 128) {
@@ -201,7 +216,7 @@ impl Judge {
             self.at_ceiling = Some((resident, needed));
         }
         let capacity = self.at_ceiling.map_or(capacity, |(_, needed)| capacity.min(needed));
-        needed.saturating_add(margin) > capacity
+        capacity.checked_sub(needed.saturating_add(margin))
     }
 }
 
@@ -215,6 +230,7 @@ impl Memory {
             is_full: AtomicBool::new(false),
             is_at_ceiling: AtomicBool::new(false),
             reserve: Reserve::default(),
+            fills: Arc::default(),
         };
         if limit_bytes == Some(0) {
             return memory;
@@ -272,10 +288,18 @@ impl Memory {
         }
     }
 
-    /// Puts a judgement in force, and logs what an operator has to know.
-    fn apply(&self, Judges { limit: judge, reserve }: &Judges, resident: u64) {
+    /// Puts a judgement in force, and logs what an operator has to know. If the server `has_shares`, a user can
+    /// be refused as soon as the reserve begins.
+    fn apply(&self, Judges { limit: judge, reserve }: &Judges, resident: u64, has_shares: bool) {
         let limit = judge.thresholds.limit;
         self.reserve.set_in_use(reserve.is_full, limit);
+        let first = if has_shares { reserve } else { judge };
+        *self.fills.of_memory.lock() = Fill {
+            size_bytes: first.thresholds.limit.saturating_sub(first.room_bytes.min(judge.room_bytes)),
+            quota_bytes: Some(first.thresholds.limit),
+            lacks_memory: judge.is_full || has_shares && self.reserve.is_share_taken(),
+            lacks_disk: false,
+        };
         self.is_at_ceiling.store(resident >= judge.thresholds.ceiling, Ordering::Relaxed);
         let was_full = self.is_full.swap(judge.is_full, Ordering::Relaxed);
         let was_high = self.is_high.swap(judge.is_high, Ordering::Relaxed);
@@ -310,7 +334,7 @@ impl Gateway {
         if let (Some(thresholds), Some(resident)) = (*memory.thresholds.lock(), resident_bytes()) {
             let mut judges = Judges::new(thresholds);
             judges.observe(resident, None);
-            memory.apply(&judges, resident);
+            memory.apply(&judges, resident, false);
             tokio::spawn(watch(Arc::downgrade(&self.0), judges));
         }
     }
@@ -384,7 +408,7 @@ async fn watch(gateway: Weak<Inner>, mut judges: Judges) {
         }
         let resident = resident_bytes().unwrap_or_default();
         judges.observe(resident, last.map(|last| last.needed(resident)));
-        inner.memory.apply(&judges, resident);
+        inner.memory.apply(&judges, resident, inner.rules.policy.load().has_several_writers());
         drop(inner);
         if counting.is_none() && judges.limit.thresholds.is_count_due(resident, last.as_ref(), Instant::now())
         {
@@ -438,6 +462,22 @@ mod tests {
     /// A limit of 900 MB on a machine with 1,000 MB: the ceiling is 966 MB.
     fn thresholds() -> Thresholds {
         Thresholds::new(900 * MB, Some(1000 * MB))
+    }
+
+    #[test]
+    fn the_size_reaches_the_quota_before_a_user_is_refused_and_falls_with_deletions() {
+        let (memory, mut judges) = (Memory::new(Some(0)), Judges::new(thresholds()));
+        let mut percent = |resident, needed, has_shares| {
+            judges.observe(resident * MB, Some(needed * MB));
+            memory.apply(&judges, resident * MB, has_shares);
+            let fill = *memory.fills.of_memory.lock();
+            (100 * fill.size_bytes / fill.quota_bytes.unwrap(), fill.lacks_memory)
+        };
+        assert_eq!(percent(450, 400, false), (50, false));
+        assert_eq!(percent(792, 750, false), (88, false));
+        assert_eq!(percent(792, 750, true), (100, false), "the reserve has begun");
+        assert_eq!(percent(900, 850, true), (100, true));
+        assert_eq!(percent(900, 100, true), (20, false), "the process has not shrunk");
     }
 
     #[test]

@@ -67,6 +67,12 @@ impl Reserve {
         self.share_bytes.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether the next write of some user would be refused.
+    pub(super) fn is_share_taken(&self) -> bool {
+        let share_bytes = self.share_bytes.load(Ordering::Relaxed);
+        share_bytes > 0 && self.charges.lock().values().any(|charge| *charge >= share_bytes)
+    }
+
     /// Begins or ends the charges.
     pub(super) fn set_in_use(&self, is_in_use: bool, limit_bytes: u64) {
         let share_bytes = if is_in_use { limit_bytes / RESERVE_PARTS / SHARE_PARTS } else { 0 };

@@ -1,6 +1,7 @@
 //! The fixed limits of this crate; all others are settings.
 
 pub(crate) mod concurrency_limit;
+pub(crate) mod fill;
 pub(crate) mod memory;
 pub(crate) mod memory_available;
 pub(crate) mod memory_reserve;

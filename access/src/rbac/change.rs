@@ -67,6 +67,13 @@ pub(crate) fn plan(
     update.edits()
 }
 
+/// The rules after a command for roles or grants. Fails like [`plan`].
+pub(crate) fn policy_after(command: &Command, policy: &Policy, actor: &Rights) -> Result<Policy, ErrorReply> {
+    let mut update = PolicyUpdate::new(policy);
+    update.execute(command, "", actor)?;
+    Ok(update.next)
+}
+
 /// Whether the command concerns the role `admin`, another role with the admin permission, that permission,
 /// or a user who holds such a role. Without this check, user and role administrators could make
 /// themselves administrators.

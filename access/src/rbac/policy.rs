@@ -152,6 +152,11 @@ impl Policy {
         grants.filter(|grant| grant.permission() == Permission::Write).map(Grant::pattern)
     }
 
+    /// Whether two users without `admin` may write a key.
+    pub(crate) fn has_several_writers(&self) -> bool {
+        self.some_writers.len() > 1
+    }
+
     /// Whether another user without `admin` may write a key.
     pub(crate) fn has_writer_besides(&self, name: &str) -> bool {
         self.some_writers.iter().any(|writer| writer != name)

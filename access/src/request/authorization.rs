@@ -114,12 +114,15 @@ impl Gateway {
                 }
             };
         }
+        // DISCARD of an open transaction writes nothing: it needs no leader.
+        let is_discarding = queued.is_some() && command == Command::Discard;
+        if self.0.node.is_removed() && !is_discarding && !rules.is_stateless {
+            return refuse(context, errors::removed());
+        }
         if policy.in_maintenance() && !rules.in_maintenance {
             catch_up_first!();
             return refuse(context, errors::in_maintenance());
         }
-        // DISCARD of an open transaction writes nothing: it needs no leader.
-        let is_discarding = queued.is_some() && command == Command::Discard;
         if rules.leader_only && !is_discarding && !self.0.node.is_leader() {
             return refuse(context, errors::not_leader(self.0.node.leader().as_ref()));
         }

@@ -80,8 +80,8 @@ impl Entry {
         };
         let reservation = self.reservation.take();
         let mut events = Events { audit: &recorder.audit, header, now_ms: now_ms(), code, reservation };
-        match refusal {
-            Some(kind) => self.record_refusal(kind, &mut events),
+        match refusal.zip(result.as_ref().err()) {
+            Some((kind, reply)) => self.record_refusal(kind, reply, &mut events),
             None => self.record_execution(&mut events),
         }
         if let Some(threshold) = slow {
@@ -119,12 +119,14 @@ impl Entry {
     }
 
     /// A refusal costs its client little. So it gets one short event, and only up to a rate.
-    fn record_refusal(&self, kind: SuppressionKind, events: &mut Events<'_>) {
+    fn record_refusal(&self, kind: SuppressionKind, reply: &ErrorReply, events: &mut Events<'_>) {
         let names = NamedKeys::of_refusal(self.keys().into_iter().chain(self.audited_reads()));
         let mut details: Vec<(&str, &str)> = names.iter().map(|(name, text)| (&**name, &**text)).collect();
         if !events.audit.admit_event(kind, &events.header) {
             return;
         }
+        // It names the prefix or the limit, which a client of etcd's API is not told.
+        details.extend(matches!(kind, SuppressionKind::Quota).then_some(("reason", &*reply.message)));
         if events.audit.settings().commands || self.audit_details.is_none() {
             events.write("command", &details, kind);
         }
@@ -151,11 +153,10 @@ impl Entry {
             AuditOperation::Command(Opcode::Auth) if is(Code::AuthenticationFailed) => {
                 Some(SuppressionKind::FailedLogin)
             }
-            AuditOperation::Command(_) if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
+            _ if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
             _ if is(Code::PermissionDenied) => Some(SuppressionKind::Denied),
             _ if !has_event || is(Code::ReplicationAcknowledgementUnavailable) => None,
             _ if is(Code::AuthenticationRequired) => Some(SuppressionKind::NoLogin),
-            _ if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
             _ => Some(SuppressionKind::Refused),
         }
     }

@@ -36,6 +36,8 @@ pub struct NodeReport {
     pub last_backup_ms: u64,
     /// The memory limit, in bytes; none if there is none.
     pub memory_limit_bytes: Option<u64>,
+    /// How full the store of the cluster is.
+    pub fill: vaylix_consensus::Fill,
     /// The result of the last completed verification of the storage, since the process started.
     pub last_verification: Option<ScrubSummary>,
     /// The certificate of its listeners, if they have one.
@@ -220,6 +222,12 @@ impl Gateway {
         let Some(cluster) = &status.cluster else {
             return vec![MemberStatus {
                 has_bad_disk: status.obstacle.is_some_and(|obstacle| obstacle.is_of_disk()),
+                secret_count: self
+                    .0
+                    .tls
+                    .certificate()
+                    .map(|own| own.authority_names.len())
+                    .filter(|count| *count > 0),
                 node: status.identity.node,
                 name: self.node_name(status),
                 address: self.0.server_info.advertise_addr.clone(),
@@ -253,6 +261,7 @@ impl Gateway {
             in_maintenance: self.policy()?.in_maintenance(),
             last_backup_ms: self.0.last_backup_ms.load(std::sync::atomic::Ordering::Relaxed),
             memory_limit_bytes: self.0.memory.limit_bytes(),
+            fill: self.0.memory.fills.of_cluster(&status),
             last_verification,
             certificate: self.0.tls.certificate(),
             report: self.0.server_info.clone(),

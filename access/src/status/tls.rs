@@ -27,6 +27,8 @@ pub struct Certificate {
     pub all_valid_until_ms: u64,
     /// The certificate of the authority that the node derives from its secret, in DER; none with files.
     pub automatic_authority: Option<Vec<u8>>,
+    /// The name of that authority, and then of one for each further secret; none with files.
+    pub authority_names: Vec<String>,
 }
 
 impl Certificate {
@@ -134,6 +136,7 @@ mod tests {
         let certificate = |not_after_ms| Certificate {
             all_valid_until_ms: not_after_ms,
             automatic_authority: None,
+            authority_names: Vec::new(),
             subject: String::new(),
             fingerprint: String::new(),
             not_before_ms: 0,

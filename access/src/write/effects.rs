@@ -149,7 +149,9 @@ impl<'a> Effects<'a> {
             Op::Del { keys } => all.extend(keys.iter().map(|key| Effect::Delete(key.as_bytes()))),
             Op::DelRange { pattern, .. } => all.push(Effect::DeleteMatching(pattern)),
             Op::Clear => all.push(Effect::Clear),
-            Op::Restore { .. } | Op::RestoreCommit { .. } => all.push(Effect::Restore),
+            Op::Restore { .. } | Op::RestoreCommit { .. } | Op::ImportCommit { .. } => {
+                all.push(Effect::Restore)
+            }
             Op::GrantLease { .. } => all.push(Effect::GrantLease),
             Op::EndLeases { leases } => all.extend(leases.iter().copied().map(Effect::EndLease)),
             Op::Apply { writes, .. } => all.extend(writes.iter().map(|write| match &write.value {

@@ -1,7 +1,7 @@
 //! Asks all members for what only each of them knows, so that a client needs one address.
 //!
-//! The question is an operation of the table with the mark [`Member`](super::Mark::Member), which changes
-//! nothing. Each member authorizes and audits it as a request of the same user. Its handler sees
+//! The question is an operation of the table with the mark [`Member`](super::Mark::Member), which writes
+//! no log entry. Each member authorizes and audits it as a request of the same user. Its handler sees
 //! [`is_forwarded`](crate::auth::RequestAuth::is_forwarded), and must then ask no other node.
 
 use bytes::Bytes;

@@ -32,6 +32,8 @@ pub(crate) enum Mark {
     Leader,
     /// Another member may [ask](super::members) for it, for one of its clients.
     Member,
+    /// It is about this node alone, so a node that was removed from its cluster still executes it.
+    Own,
     /// Its handler has the leader execute commands. The operation itself goes only to leaders that take none.
     Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
@@ -130,6 +132,9 @@ where
     };
     Box::pin(async move {
         let request = decoded?;
+        if let Some(gateway) = auth.lifecycle.gateway().filter(|_| !operation.is(Mark::Own)) {
+            gateway.check_membership()?;
+        }
         let forwarding =
             if operation.is(Mark::Leader) { forwarding::prepare(operation, &auth).await? } else { None };
         if forwarding.is_some() {

@@ -2,13 +2,14 @@
 
 use std::any::Any;
 
-use vaylix_access::{FeatureLevel, Permission, RightView, SessionChoice, Token, WhoAmI};
+use vaylix_access::{FeatureLevel, LostKeys, Permission, RightView, Token, WhoAmI};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Text, api_token};
 
 use crate::auth::{RequestAuth, header};
 use crate::cookie;
 use crate::error::{ApiError, Result};
+use crate::limits::PAGE_DEFAULT;
 use crate::pagination::page;
 
 pub(crate) async fn login(auth: RequestAuth, request: LoginRequest) -> Result<LoginResponse> {
@@ -110,36 +111,29 @@ pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> 
     Ok(ListUsersResponse { header: header(&caller), users: users.collect(), next_token })
 }
 
-pub(crate) async fn list_sessions(
+pub(crate) async fn plan_revocation(
     auth: RequestAuth,
-    request: ListSessionsRequest,
-) -> Result<ListSessionsResponse> {
-    let mut caller = auth.identify().await?;
-    let (items, next_token) = page(caller.sessions().await?, |session| &session.id, request.page);
-    let sessions = items.into_iter().map(|session| Session {
-        id: session.id,
-        user: session.user.unwrap_or_default(),
-        peer: session.peer.to_string(),
-        since_ms: session.since_ms,
-        ends_at_ms: session.ends_at_ms.unwrap_or(0),
-        watches: session.watches as u64,
-        api_token_id: session.token.unwrap_or_default(),
-    });
-    Ok(ListSessionsResponse { header: header(&caller), sessions: sessions.collect(), next_token })
-}
-
-pub(crate) async fn end_sessions(
-    auth: RequestAuth,
-    request: EndSessionsRequest,
-) -> Result<EndSessionsResponse> {
-    let who = match (request.id, request.user) {
-        (id, user) if user.is_empty() && !id.is_empty() => SessionChoice::Id(id),
-        (id, user) if id.is_empty() && !user.is_empty() => SessionChoice::User(user),
-        _ => return Err(ApiError::field("id", "give either a session id or a user name")),
+    request: PlanRevocationRequest,
+) -> Result<PlanRevocationResponse> {
+    let role = required("role", request.role)?;
+    let command = match (request.grant, request.user) {
+        (None, user) if user.is_empty() => Command::DropRole { role },
+        (None, user) => Command::RevokeRole { role, user: user.into() },
+        (grant, user) if user.is_empty() => {
+            let (permission, pattern) = required_grant(grant)?;
+            Command::RevokePermission { permission, pattern, role }
+        }
+        _ => return Err(ApiError::field("user", "give a user or a grant, not both")),
     };
     let mut caller = auth.identify().await?;
-    let count = caller.end_sessions(who).await?;
-    Ok(EndSessionsResponse { header: header(&caller), ended_count: count as u64 })
+    let LostKeys { writable, forbidden } = caller.keys_lost_by(command).await?;
+    let keys = writable.iter().chain(&forbidden).take(PAGE_DEFAULT);
+    Ok(PlanRevocationResponse {
+        header: header(&caller),
+        keys: keys.map(ToString::to_string).collect(),
+        key_count: (writable.len() + forbidden.len()) as u64,
+        writable_key_count: writable.len() as u64,
+    })
 }
 
 pub(crate) async fn list_roles(auth: RequestAuth, request: ListRolesRequest) -> Result<ListRolesResponse> {

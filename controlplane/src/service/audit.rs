@@ -178,19 +178,23 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
     let is_shown_escaped = |key: &Vec<u8>| {
         str::from_utf8(key).map_or(true, |text| !text.is_ascii() || text.contains(char::is_control))
     };
-    let binary_key = unescape(&filter.key).ok().filter(is_shown_escaped);
-    let keys = || std::iter::once(filter.key.as_bytes()).chain(binary_key.as_deref());
+    let is_prefix = filter.key.ends_with(['/', '*']);
+    let wanted = filter.key.strip_suffix('*').unwrap_or(&filter.key);
+    let binary_key = unescape(wanted).ok().filter(is_shown_escaped);
+    let keys = || std::iter::once(wanted.as_bytes()).chain(binary_key.as_deref());
     let names_keys = matches!(&*event.event_type, "command" | "delete_range" | "key_read" | "apply");
     let has_ranges = event.details.get("ranges").is_some_and(|count| count != "1");
     let covers_key = |(name, value): (&String, &String)| {
         let is_escaped = name.contains(".escaped");
         keys().any(|key| match name.split('.').next() {
+            Some("key") if is_prefix => bytes_of(value, is_escaped).starts_with(key),
             Some("key") => bytes_of(value, is_escaped) == key,
+            Some("pattern") if is_prefix => names_keys && may_match_under(Pattern::new(value), key),
             Some("pattern") => names_keys && Pattern::new(value).matches_bytes(key),
             Some("range") if has_ranges => {
-                value.split(' ').any(|range| range_contains(range, is_escaped, key))
+                value.split(' ').any(|range| range_contains(range, is_escaped, key, is_prefix))
             }
-            Some("range") => range_contains(value, is_escaped, key),
+            Some("range") => range_contains(value, is_escaped, key, is_prefix),
             _ => false,
         })
     };
@@ -211,12 +215,20 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         && (filter.until_ms == 0 || event.timestamp_ms < filter.until_ms)
 }
 
-/// Whether `first..end` has the key. Both bounds may contain dots themselves, so each reading counts.
-fn range_contains(range: &str, is_escaped: bool, key: &[u8]) -> bool {
+fn may_match_under(pattern: Pattern<'_>, prefix: &[u8]) -> bool {
+    let literal = pattern.literal_prefix().as_bytes();
+    literal.starts_with(prefix) || !pattern.is_literal() && prefix.starts_with(literal)
+}
+
+/// Whether `first..end` has the key, or a key under it if it `is_prefix`. Both bounds may contain dots themselves,
+/// so each reading counts.
+fn range_contains(range: &str, is_escaped: bool, key: &[u8], is_prefix: bool) -> bool {
     let mut readings =
         range.match_indices('.').filter_map(|(at, _)| Some((&range[..at], range[at..].strip_prefix("..")?)));
     readings.any(|(first, end)| {
-        *bytes_of(first, is_escaped) <= *key && (end.is_empty() || *key < *bytes_of(end, is_escaped))
+        let first = bytes_of(first, is_escaped);
+        (*first <= *key || is_prefix && first.starts_with(key))
+            && (end.is_empty() || *key < *bytes_of(end, is_escaped))
     })
 }
 

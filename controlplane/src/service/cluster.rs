@@ -18,10 +18,13 @@ use crate::pagination::page;
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
-pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result<GetStatusResponse> {
+pub(crate) async fn get_status(auth: RequestAuth, request: GetStatusRequest) -> Result<GetStatusResponse> {
     let mut caller = auth.identify().await?;
     let overview = caller.overview().await?;
-    let status = status_with_leader_report(&caller, &overview).await;
+    let (mut status, report) = status_with_leader_report(&caller, &overview).await;
+    if request.with_secret_counts {
+        add_secret_counts(&mut status, &overview, &report);
+    }
     Ok(GetStatusResponse { header: header(&caller), status: Some(status) })
 }
 
@@ -57,7 +60,7 @@ pub(crate) async fn list_members(
 ) -> Result<ListMembersResponse> {
     let mut caller = auth.identify().await?;
     let overview = caller.overview().await?;
-    let members = status_with_leader_report(&caller, &overview).await.members;
+    let members = status_with_leader_report(&caller, &overview).await.0.members;
     let (items, next_token) = page(members, |member| &member.name, request.page);
     Ok(ListMembersResponse {
         header: header(&caller),
@@ -285,6 +288,7 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
             not_after_ms: certificate.not_after_ms,
             days_remaining: certificate.days_remaining(overview.now_ms),
             authority: certificate.automatic_authority.as_deref().map(vaylix_settings::pem::to_url),
+            authority_name: None,
         }),
         recovery: Some(RecoveryStatus {
             duration_ms: millis(status.recovery.duration),
@@ -319,13 +323,25 @@ fn failure_tolerance(overview: &NodeReport) -> usize {
 }
 
 /// The status of a node, with the leader's information on the members if the leader answers in time.
-async fn status_with_leader_report(caller: &Caller, overview: &NodeReport) -> NodeStatus {
+async fn status_with_leader_report(caller: &Caller, overview: &NodeReport) -> (NodeStatus, LeaderReport) {
     let mut status = status(overview);
+    let mut report = LeaderReport::default();
     if status.clustered && status.role() != Role::Leader {
-        let report = timeout(LEADER_REPORT_TIMEOUT, caller.gateway().query_leader()).await;
-        add_leader_report(&mut status, &report.ok().flatten().unwrap_or_default());
+        let answer = timeout(LEADER_REPORT_TIMEOUT, caller.gateway().query_leader()).await;
+        report = answer.ok().flatten().unwrap_or_default();
+        add_leader_report(&mut status, &report);
     }
-    status
+    (status, report)
+}
+
+fn add_secret_counts(status: &mut NodeStatus, overview: &NodeReport, report: &LeaderReport) {
+    for (shown, member) in status.members.iter_mut().zip(&overview.members) {
+        let reported = || report.members.iter().find(|reported| reported.node == member.node)?.secret_count;
+        shown.secret_count = member.secret_count.or_else(reported).map(count);
+    }
+    if let Some((shown, certificate)) = status.certificate.as_mut().zip(overview.certificate.as_ref()) {
+        shown.authority_name = certificate.authority_names.first().cloned();
+    }
 }
 
 /// Adds the leader's information on the members to the status of a follower.
@@ -362,6 +378,7 @@ fn members(overview: &NodeReport) -> Vec<Member> {
             match_index: matched,
             lag_entries: matched.map(|matched| status.last_index.saturating_sub(matched)),
             silence_ms: member.since_last_contact.filter(|_| knows_silence && !is_self).map(millis),
+            secret_count: None,
         }
     };
     overview.members.iter().map(member).collect()

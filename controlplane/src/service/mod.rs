@@ -13,6 +13,7 @@ pub(crate) mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod prefixes;
 mod secrets;
+pub(crate) mod sessions;
 pub(crate) mod tokens;
 pub(crate) mod txn;
 pub(crate) mod usage;

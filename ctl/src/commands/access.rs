@@ -4,7 +4,8 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 use vaylix_proto::text::grant_warning;
 
-use super::Session;
+use super::cluster::get_status;
+use super::{Session, lost_keys};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
@@ -12,6 +13,9 @@ use crate::output::print_status;
 use crate::password;
 use crate::render::table::{fields, table};
 use crate::render::{or_none, time, yes_or_no};
+
+/// Servers that support this feature level ask all members for their sessions.
+const CLUSTER_SESSIONS_LEVEL: u32 = 6;
 
 pub(super) async fn whoami(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::READ, GetSessionRequest {}).await?;
@@ -103,7 +107,11 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
             session.change(CreateRoleRequest { name: name.clone() }, &format!("role {name} created")).await
         }
         RoleVerb::Drop { name } => {
-            let effect = format!("role {name} is deleted, and revoked from all its users");
+            let mut effect = format!("role {name} is deleted, and revoked from all its users");
+            let plan = PlanRevocationRequest { role: name.clone(), ..Default::default() };
+            if let Some(lost) = lost_keys::plan(&mut session, plan).await? {
+                effect = format!("{effect}\n{}", lost_keys::describe(&lost));
+            }
             session.confirm(&effect, &format!("Drop role {name}")).await?;
             session.change(DropRoleRequest { name: name.clone() }, &format!("role {name} dropped")).await
         }
@@ -121,6 +129,8 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
                 Some(false) => format!("nothing was removed: user {holder} did not have role {role}"),
                 None => format!("user {holder} does not have role {role}"),
             };
+            let plan = PlanRevocationRequest { role: role.clone(), user: holder.clone(), grant: None };
+            lost_keys::confirm(&mut session, plan).await?;
             session.change(RevokeRoleRequest { role: role.clone(), user: holder.clone() }, &text).await?;
             repeat_for_programs(&session, had_role == Some(false), &text)
         }
@@ -169,6 +179,9 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
                 true => format!("nothing was removed: role {role} has no grant of {permission} on {pattern}"),
                 false => format!("role {role} no longer has {permission} on {pattern}"),
             };
+            let plan =
+                PlanRevocationRequest { role: role.clone(), user: String::new(), grant: grant.clone() };
+            lost_keys::confirm(&mut session, plan).await?;
             session.change(RevokePermissionRequest { role: role.clone(), grant }, &text).await?;
             repeat_for_programs(&session, removed.is_empty(), &text)?;
             // A grant on a wider pattern still allows what the removed one did.
@@ -199,21 +212,41 @@ fn repeat_for_programs(session: &Session, is_unchanged: bool, text: &str) -> Res
 }
 
 pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<(), Error> {
-    let SessionVerb::End { id, of_user } = verb else { return sessions(session).await };
+    let (SessionVerb::List { local } | SessionVerb::End { local, .. }) = *verb;
+    let SessionVerb::End { id, of_user, .. } = verb else { return sessions(session, local).await };
     let (id, user) = (id.clone().unwrap_or_default(), of_user.clone().unwrap_or_default());
     let is_one = user.is_empty();
     let what = if is_one { format!("session {id}") } else { format!("all sessions of {user}") };
-    let effect = format!("{what} on this node will have to log in again");
-    session.confirm(&effect, &format!("End {what}")).await?;
-    let answer = session.client.call(Kind::CHANGE, EndSessionsRequest { id, user }).await?;
+    let place = if local || is_one && !id.contains('@') { " on this node" } else { "" };
+    session.confirm(&format!("{what}{place} will have to log in again"), &format!("End {what}")).await?;
+    if !local && !is_one {
+        warn_of_one_node(&mut session).await?;
+    }
+    let answer = session.client.call(Kind::CHANGE, EndSessionsRequest { id, user, local }).await?;
     if is_one && answer.ended_count == 0 {
-        return Err(Error::Local(format!("there is no {what} on this node")));
+        return Err(Error::Local(format!("there is no {what}{place}")));
     }
     session.ui.show(&answer, &format!("{} ended", answer.ended_count))
 }
 
-async fn sessions(mut session: Session) -> Result<(), Error> {
-    let all = session.client.list(|page| ListSessionsRequest { page }, |all| &mut all.next_token).await?;
+/// A server of release 0.13 or earlier asks no other member for sessions.
+async fn warn_of_one_node(session: &mut Session) -> Result<(), Error> {
+    let answer = unless_denied(get_status(&mut session.client).await)?;
+    let status = answer.and_then(|answer| answer.status).unwrap_or_default();
+    if status.members.len() > 1 && status.supported_feature_level < CLUSTER_SESSIONS_LEVEL {
+        print_status(
+            "warning: this node runs an earlier release, and knows only its own sessions: ask every node",
+        )?;
+    }
+    Ok(())
+}
+
+async fn sessions(mut session: Session, local: bool) -> Result<(), Error> {
+    if !local {
+        warn_of_one_node(&mut session).await?;
+    }
+    let all =
+        session.client.list(|page| ListSessionsRequest { page, local }, |all| &mut all.next_token).await?;
     let row = |session: &vaylix_admin_proto::v1::Session| {
         vec![
             session.id.clone(),

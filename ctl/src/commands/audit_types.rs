@@ -33,6 +33,10 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("lease_end", "An operator has revoked a lease, or the leader has revoked one whose user lost a grant."),
     ("lock_break", "An operator has broken a lock."),
     ("maintenance_mode", "A user has turned maintenance mode on or off."),
+    (
+        "membership",
+        "A member is new, changed or gone, whoever asked for it. `state` is `learner`, `voter` or `removed`.",
+    ),
     ("prefix_delete", "A user has removed the settings of a prefix."),
     ("prefix_set", "A user has changed the settings of a prefix."),
     ("quota_set", "A user has set or removed a quota."),

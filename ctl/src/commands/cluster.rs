@@ -35,7 +35,7 @@ const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY
 const WATCH_WIDTHS: [usize; 8] = [20, 8, 9, 6, 8, 5, 6, 0];
 
 pub(super) async fn status(mut session: Session) -> Result<(), Error> {
-    let answer = get_status(&mut session.client).await?;
+    let answer = session.client.call(Kind::READ, GetStatusRequest { with_secret_counts: true }).await?;
     let header = answer.header.clone().unwrap_or_default();
     let status = answer.status.clone().unwrap_or_default();
     let text = format!("{}\n\n{}", details(&header, &status), members_table(&status.members));
@@ -43,7 +43,7 @@ pub(super) async fn status(mut session: Session) -> Result<(), Error> {
 }
 
 pub(super) async fn get_status(client: &mut Client) -> Result<GetStatusResponse, Error> {
-    client.call(Kind::READ, GetStatusRequest {}).await
+    client.call(Kind::READ, GetStatusRequest::default()).await
 }
 
 fn details(header: &ResponseHeader, status: &NodeStatus) -> String {
@@ -94,8 +94,24 @@ fn details(header: &ResponseHeader, status: &NodeStatus) -> String {
             None => format!("{} until {until} ({} days)", certificate.subject, certificate.days_remaining),
         };
         rows.push(("Certificate", validity));
+        rows.extend(certificate.authority_name.clone().map(|name| ("CA", name)));
     }
+    rows.extend(accepted_secrets(&status.members).map(|text| ("Secrets", text)));
     fields(&rows)
+}
+
+/// None if no member has told how many cluster secrets it accepts.
+fn accepted_secrets(members: &[Member]) -> Option<String> {
+    let most = members.iter().filter_map(|member| member.secret_count).max()?;
+    if members.iter().all(|member| member.secret_count == Some(1)) {
+        return Some("1 accepted on every member".to_owned());
+    }
+    let each = members.iter().map(|Member { name, secret_count, .. }| match secret_count {
+        Some(count) => format!("{count} on {name}"),
+        None => format!("unknown on {name}"),
+    });
+    let warning = if most > 1 { "; the rotation is not finished" } else { "" };
+    Some(format!("{}{warning}", each.collect::<Vec<_>>().join(", ")))
 }
 
 fn snapshot_text(snapshot: &SnapshotStatus) -> String {

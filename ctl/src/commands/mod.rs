@@ -14,6 +14,7 @@ mod import;
 mod key_name;
 mod keys;
 mod locks;
+mod lost_keys;
 mod maintenance;
 mod missing;
 mod shell;
@@ -74,7 +75,7 @@ impl Session {
 
     /// The release of the node, if that is one before 0.12.
     async fn earlier_release(&mut self) -> Result<Option<String>, Error> {
-        let answer = self.client.call(Kind::READ, GetStatusRequest {}).await?;
+        let answer = self.client.call(Kind::READ, GetStatusRequest::default()).await?;
         let version = answer.status.unwrap_or_default().version;
         let is_earlier = ["0.10.", "0.11."].iter().any(|release| version.starts_with(release));
         Ok(is_earlier.then_some(version))
@@ -257,7 +258,7 @@ async fn dispatch(
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,
         Command::Archive(verb) => archive::run(session, *verb).await,
-        Command::Import(ImportVerb::Etcd(import)) => import::run(session, import, login).await,
+        Command::Import(ImportVerb::Etcd(import)) => import::run(session, import).await,
         Command::App(verb) => tokens::app(session, verb).await,
         Command::Token(verb) => tokens::token(session, verb).await,
         Command::User(verb) => access::user(session, verb, settings.user()).await,

@@ -226,6 +226,10 @@ impl Transport {
 }
 
 impl PeerTransport for Transport {
+    fn secret_count(&self) -> Option<usize> {
+        Some(self.secret.accepted().count())
+    }
+
     fn call<'a>(
         &'a self,
         peer: &'a Peer,

@@ -64,6 +64,10 @@ impl Socket {
     pub async fn bind(address: SocketAddr) -> Result<Self, BindError> {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+            if address.is_ipv6() {
+                // `::` takes IPv4 too, whatever the default of the system is.
+                socket2::SockRef::from(&socket).set_only_v6(false)?;
+            }
             // A restart must not wait until the connections of the last run are forgotten.
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
@@ -245,7 +249,8 @@ impl Backoff {
                 Some((pause, Instant::now() + pause))
             }
         };
-        accepted
+        // On `::`, the system writes the address of an IPv4 client in the form of IPv6.
+        accepted.map(|(stream, peer)| (stream, SocketAddr::new(peer.ip().to_canonical(), peer.port())))
     }
 }
 

@@ -13,8 +13,10 @@ use super::budget::{KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget, Written};
 use super::entry::{Attributes, Entry};
 use super::etcd_read::{COMPACTED_RECORD, EtcdError, Path, Spanned, lease_of, range, shown};
 use super::execute::FIRST_VERSION;
+use super::outcome::ApplyError;
 use super::read_budget::{Exceeded, ReadBudget};
 use crate::etcd::{Answer, Change, Content, Put, Refusal, Span, Step, Txn, Write};
+use crate::op::import::{ImportedLease, ImportedLeases};
 
 /// The largest answer of a transaction that writes. Feature level 4 fixes it.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -50,10 +52,7 @@ impl OpContext<'_> {
                 let is_free = |id: &u64| self.view.keys.leases.get(*id).is_none();
                 let free =
                     || (LEASE_ID_BASE + self.next_revision()..).find(is_free).and_then(NonZeroU64::new);
-                let id = NonZeroU64::new(id).or_else(free);
-                // Only a lease of the native protocol has the revision of its grant as its id.
-                self.view.revision += u64::from(id.is_some_and(|id| id.get() == self.next_revision()));
-                let id = self.grant_lease(id, user, ttl_ms);
+                let id = self.grant_etcd_lease(NonZeroU64::new(id).or_else(free), user, ttl_ms);
                 Ok(Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() })
             }
             Change::Revoke { id, of_any_user } => {
@@ -61,6 +60,40 @@ impl OpContext<'_> {
                 self.end_leases(&[id]);
                 Ok(Answer::Done)
             }
+        }
+    }
+
+    fn grant_etcd_lease(&mut self, id: Option<NonZeroU64>, owner: &str, ttl_ms: u64) -> u64 {
+        // Only a lease of the native protocol has the revision of its grant as its id.
+        self.view.revision += u64::from(id.is_some_and(|id| id.get() == self.next_revision()));
+        self.grant_lease(id, owner, ttl_ms)
+    }
+
+    /// Leases of the native protocol outlive a restore, so their ids stay taken.
+    pub(super) fn check_imported_ids(&self, imported: &ImportedLeases) -> Result<(), ApplyError> {
+        let is_native = |id: &u64| self.view.keys.leases.get(*id).is_some_and(|lease| !lease.is_of_etcd(*id));
+        let taken = imported.leases.iter().map(|lease| lease.id.get()).find(is_native);
+        taken.map_or(Ok(()), |lease| Err(ApplyError::LeaseExists { lease }))
+    }
+
+    /// Runs after all keys were replaced. That is published as a whole, so these keys need no changes of their own.
+    pub(super) fn import_leases(&mut self, imported: &ImportedLeases) {
+        for ImportedLease { id, ttl_ms, owner } in &imported.leases {
+            self.grant_etcd_lease(Some(*id), owner, *ttl_ms);
+        }
+        for (key, lease) in &imported.keys {
+            let Some(held) = self.view.keys.get(key) else { continue };
+            let revision = self.next_revision();
+            let attributes = Attributes {
+                version: held.version(),
+                deadline: None,
+                lease: Some(*lease),
+                created: revision,
+                modified: revision,
+            };
+            let entry = Entry::new(key, held.value(), attributes);
+            self.view.keys.put(entry);
+            self.view.revision = revision;
         }
     }
 

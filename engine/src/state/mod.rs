@@ -350,6 +350,9 @@ impl OpContext<'_> {
         if self.changes.replaced().is_some() && self.view.level >= FeatureLevel::ENDED_LEASES {
             // Clients of etcd learn only from the end of their lease that they have lost a lock.
             self.end_leases(&self.view.keys.leases.of_etcd().collect::<Vec<_>>());
+            if let Op::ImportCommit { leases, .. } = op {
+                self.import_leases(leases);
+            }
         }
         self.has_changed = self.view.revision != before || !self.changes.is_empty();
         self.absent_keys = AbsentKeys::of(op, self.changes);
@@ -419,7 +422,8 @@ impl OpContext<'_> {
 
     /// Adds the changes of the operation to the history of keys, and to that of watches.
     fn record_changes(&mut self, op: &Op<'_>, author: [&str; 3]) {
-        let is_restore = matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. });
+        let is_restore =
+            matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. } | Op::ImportCommit { .. });
         let source = Source { at: self.view.moment(), author, is_restore, level: self.view.level };
         self.view.key_history.record(self.changes, &self.view.keys, source);
         if self.changes.replaced().is_some() {
@@ -502,6 +506,10 @@ impl OpContext<'_> {
                 restore::add_part(&mut self.view.staged, (*restore, *part), entries, now_ms).map(Reply::Count)
             }
             Op::RestoreCommit { restore, parts } => self.commit_restore(*restore, *parts),
+            Op::ImportCommit { restore, parts, leases } => {
+                self.check_imported_ids(leases)?;
+                self.commit_restore(*restore, *parts)
+            }
             Op::System { changes, .. } => {
                 self.shared.history.keep_records(self.view.revision, self.view.system_records());
                 Ok(change_system(self.view, changes))

@@ -78,6 +78,12 @@ pub enum ApplyError {
         /// Its id.
         lease: u64,
     },
+    /// An import has a lease whose id is taken.
+    #[error("the cluster has a lease {lease} already: vaylixctl lease end {lease}")]
+    LeaseExists {
+        /// Its id.
+        lease: u64,
+    },
     /// The lease has too many keys.
     #[error("a lease has at most {keys_max} keys")]
     LeaseFull {
@@ -125,7 +131,7 @@ impl ApplyError {
         match self {
             Self::NotAnInteger { .. } => Code::InvalidIntegerValue,
             Self::Overflow { .. } => Code::NumericOverflow,
-            Self::RestoreInterrupted => Code::InvalidStorageOperation,
+            Self::RestoreInterrupted | Self::LeaseExists { .. } => Code::InvalidStorageOperation,
             Self::NotAStep => Code::EngineUnsupportedCommand,
             Self::AnswerTooLarge { .. } => Code::FrameTooLarge,
             Self::UnknownWriter => Code::WriterUnknown,

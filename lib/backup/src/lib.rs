@@ -36,6 +36,7 @@
 
 pub mod access;
 mod error;
+pub mod leases;
 mod manifest;
 pub mod prefixes;
 mod read;
@@ -43,6 +44,7 @@ mod source;
 mod write;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +67,12 @@ pub const SOURCE_ENGINE_VERSION: u32 = 3;
 
 /// The highest `source_revision`. Revisions never go back, and JavaScript counts only twice as far.
 const REVISION_MAX: u64 = 1 << 52;
+
+/// The [`source_revision`](Header::source_revision) of a document of a state with this revision.
+#[must_use]
+pub fn source_revision(revision: u64, created_at_ms: u64) -> Option<u64> {
+    (revision > created_at_ms && revision <= REVISION_MAX).then_some(revision)
+}
 
 /// The members of a document beside its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -143,6 +151,8 @@ pub struct Summary {
     pub prefixes: Option<Vec<Prefix>>,
     /// The same for quotas.
     pub quotas: Vec<Quota>,
+    /// The same for the leases of an import.
+    pub etcd_leases: Option<Arc<leases::Leases>>,
 }
 
 /// Bytes in lower-case hexadecimal.

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::leases::Leases;
 use super::source::{Budget, Source};
 use super::{
     Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Prefix, Quota, Summary, is_live, prefixes,
@@ -85,6 +86,7 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
         access: members.access,
         prefixes: members.prefixes,
         quotas: members.quotas.unwrap_or_default(),
+        etcd_leases: members.etcd_leases.map(Into::into),
     };
     Ok(Checked { summary, live_count: count.live })
 }
@@ -145,6 +147,7 @@ struct DocumentHeader {
     access: Option<Access>,
     prefixes: Option<Vec<Prefix>>,
     quotas: Option<Vec<Quota>>,
+    etcd_leases: Option<Leases>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -153,6 +156,7 @@ enum Member {
     Access,
     Prefixes,
     Quotas,
+    EtcdLeases,
     Version,
     CreatedAtMs,
     SourceEngineVersion,
@@ -196,6 +200,10 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                     once(&mut members.quotas, "quotas", &mut map)?;
                     prefixes::check_quotas(members.quotas.as_deref().unwrap_or_default())
                         .map_err(A::Error::custom)?;
+                }
+                Member::EtcdLeases => {
+                    once(&mut members.etcd_leases, "etcd_leases", &mut map)?;
+                    members.etcd_leases.iter().try_for_each(Leases::check).map_err(A::Error::custom)?;
                 }
                 Member::Version => once(&mut members.version, "version", &mut map)?,
                 Member::CreatedAtMs => once(&mut members.created_at_ms, "created_at_ms", &mut map)?,

@@ -29,7 +29,7 @@ pub fn write<'a>(
         created_at_ms,
         source_engine_version: SOURCE_ENGINE_VERSION,
         source_sequence,
-        source_revision: (revision > created_at_ms && revision <= crate::REVISION_MAX).then_some(revision),
+        source_revision: crate::source_revision(revision, created_at_ms),
     };
     let sink = HashingWriter { sink, hash: Sha256::new(), byte_len: 0 };
     let mut sink = BufWriter::with_capacity(BUFFER_BYTES, sink);
@@ -80,7 +80,16 @@ pub fn write<'a>(
     sink.write_all(b"]}")?;
     let sink = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
     let sha256 = hex(&sink.hash.finalize());
-    Ok(Summary { header, entry_count, byte_len: sink.byte_len, sha256, access, prefixes, quotas })
+    Ok(Summary {
+        header,
+        entry_count,
+        byte_len: sink.byte_len,
+        sha256,
+        access,
+        prefixes,
+        quotas,
+        etcd_leases: None,
+    })
 }
 
 /// A sink that counts and hashes the bytes written to it.

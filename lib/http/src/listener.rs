@@ -9,6 +9,7 @@ use std::net::{SocketAddr, TcpListener as StdListener, ToSocketAddrs};
 use std::pin::pin;
 use std::sync::Arc;
 
+use socket2::{Domain, Type};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -59,7 +60,16 @@ impl Socket {
         let bind = || -> io::Result<Self> {
             let address = (host, port).to_socket_addrs()?.next();
             let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
-            let listener = StdListener::bind(address)?;
+            let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+            if address.is_ipv6() {
+                // `::` takes IPv4 too, whatever the default of the system is.
+                socket.set_only_v6(false)?;
+            }
+            socket.set_reuse_address(true)?;
+            socket.bind(&address.into())?;
+            // The system lowers the length of the queue to its maximum.
+            socket.listen(i32::MAX)?;
+            let listener = StdListener::from(socket);
             listener.set_nonblocking(true)?;
             let address = listener.local_addr()?;
             Ok(Self { listener, address })
@@ -108,6 +118,8 @@ impl Socket {
                 }
                 accepted = socket.accept() => match accepted {
                     Ok((stream, peer)) => {
+                        // On `::`, the system writes the address of an IPv4 client in the form of IPv6.
+                        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                         last_id += 1;
                         let place = places.enter(last_id, peer.ip());
                         let shared = Arc::clone(&shared);

@@ -93,6 +93,12 @@ impl Automatic {
         self.authorities[0].certificate.der()
     }
 
+    /// The common names of all authorities, beginning with the one that issues.
+    #[must_use]
+    pub fn authority_names(&self) -> Vec<String> {
+        self.authorities.iter().map(|authority| authority.name.clone()).collect()
+    }
+
     /// The certificates of all authorities, in PEM.
     pub(crate) fn accepted_authorities(&self) -> String {
         self.authorities.iter().map(|authority| authority.certificate.pem()).collect()
@@ -147,6 +153,7 @@ pub fn is_host_name(name: &str) -> bool {
 }
 
 struct Authority {
+    name: String,
     key: AuthorityKey,
     params: CertificateParams,
     certificate: rcgen::Certificate,
@@ -157,14 +164,14 @@ impl Authority {
         let key = AuthorityKey::derive(seed);
         let mut params = CertificateParams::default();
         // With a subject of its own, a client of another cluster finds no issuer, instead of a wrong signature.
-        let subject = format!("Vaylix CA {}", &fingerprint(&key.public)[..8]);
-        params.distinguished_name.push(DnType::CommonName, subject);
+        let name = format!("Vaylix CA {}", &fingerprint(&key.public)[..8]);
+        params.distinguished_name.push(DnType::CommonName, &name);
         params.not_before = date_time_ymd(AUTHORITY_YEARS.0, 1, 1);
         params.not_after = date_time_ymd(AUTHORITY_YEARS.1, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(&key)?;
-        Ok(Self { key, params, certificate })
+        Ok(Self { name, key, params, certificate })
     }
 
     fn issuer(&self) -> Issuer<'_, &AuthorityKey> {

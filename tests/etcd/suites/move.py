@@ -60,7 +60,6 @@ def move_keys(source: Store, target: Store) -> None:
         ("--lease-owner=/lock/5=reader", "reader may not write /lock/5"),
         ("--lease-owner=/=nobody", "has no user nobody"),
         ("--prefix=typo", "no key of etcd begins with typo"),
-        (f"--to={source.urls[0]}", "is not the cluster"),
     ):
         status, _, said = attempt(*command, "--leave-out", slip)
         check(status == 1 and reason in said, f"{slip.split('=')[0]} is checked first: {reason}", said)

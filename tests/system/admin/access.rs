@@ -139,6 +139,7 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("RevokeRole", Some("role_admin")),
     ("GrantPermission", Some("role_admin")),
     ("RevokePermission", Some("role_admin")),
+    ("PlanRevocation", Some("role_admin")),
 ];
 
 /// What the bearer of an API token may not do, whatever its permissions are.
@@ -172,7 +173,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
     let name = || "absent".to_owned();
     let grant = || Some(Grant { permission: "read".to_owned(), pattern: "x".to_owned() });
     match method {
-        "GetStatus" => call!(cluster.get_status(GetStatusRequest {})),
+        "GetStatus" => call!(cluster.get_status(GetStatusRequest::default())),
         "ListMembers" => call!(cluster.list_members(ListMembersRequest::default())),
         "AddMember" => call!(cluster.add_member(AddMemberRequest {
             name: name(),
@@ -242,7 +243,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "VerifyAudit" => call!(audit.verify_audit(VerifyAuditRequest {})),
         "ListSessions" => call!(access.list_sessions(ListSessionsRequest::default())),
         "EndSessions" => {
-            call!(access.end_sessions(EndSessionsRequest { user: name(), id: String::new() }))
+            call!(access.end_sessions(EndSessionsRequest { user: name(), id: String::new(), local: false }))
         }
         "GetMaintenanceMode" => call!(maintenance.get_maintenance_mode(GetMaintenanceModeRequest {})),
         "SetMaintenanceMode" => {
@@ -409,6 +410,9 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "RevokePermission" => {
             call!(access.revoke_permission(RevokePermissionRequest { role: name(), grant: grant() }))
         }
+        "PlanRevocation" => {
+            call!(access.plan_revocation(PlanRevocationRequest { role: name(), ..Default::default() }))
+        }
         other => panic!("no such method: {other}"),
     }
 }
@@ -547,7 +551,8 @@ fn streams_end_with_the_token_that_opened_them() {
             if ends == "logout" {
                 access.logout(with_authorization(&bearer, LogoutRequest {})).await.unwrap();
             } else {
-                let request = EndSessionsRequest { user: DEFAULT_LOGIN.0.to_owned(), id: String::new() };
+                let request =
+                    EndSessionsRequest { user: DEFAULT_LOGIN.0.to_owned(), id: String::new(), local: false };
                 access.end_sessions(by_admin(request)).await.unwrap();
             }
             let ended = loop {

@@ -114,11 +114,11 @@ fn calls_that_are_too_large_are_refused_and_the_next_one_is_served() {
         assert_eq!(refused.get_details_error_info().unwrap().reason, "SRV-013", "{refused}");
         assert!(refused.message().contains("262144 bytes"), "{refused}");
         let mut cluster = ClusterServiceClient::new(channel);
-        let mut request = by_admin(GetStatusRequest {});
+        let mut request = by_admin(GetStatusRequest::default());
         request.metadata_mut().insert("x-long", "y".repeat(16 * 1024).parse().unwrap());
         let refused = cluster.get_status(request).await.unwrap_err();
         assert!(refused.message().contains("431"), "{refused}");
-        cluster.get_status(by_admin(GetStatusRequest {})).await.unwrap();
+        cluster.get_status(by_admin(GetStatusRequest::default())).await.unwrap();
     });
 }
 
@@ -296,7 +296,7 @@ fn calls_without_messages_do_not_block_administrators() {
         }
         assert_eq!(call_as(&server, Some(ADMIN), "GET", "/v1/whoami", "").0, 200);
         let mut client = ClusterServiceClient::new(channel(admin_address(&server)).await);
-        client.get_status(by_admin(GetStatusRequest {})).await.unwrap();
+        client.get_status(by_admin(GetStatusRequest::default())).await.unwrap();
         // The others are ended long before the timeout of a request, or at once when the administrator's message came after its header
         // and needed a slot.
         while let Some(ended) = calls.join_next().await {

@@ -62,7 +62,7 @@ fn every_node_knows_the_members_and_has_the_leader_make_changes(cluster: &Cluste
         let mut client = ClusterServiceClient::new(channel(at(leader)).await);
         let all_answer = async {
             loop {
-                let answer = client.get_status(by_admin(GetStatusRequest {})).await.unwrap();
+                let answer = client.get_status(by_admin(GetStatusRequest::default())).await.unwrap();
                 let status = answer.into_inner().status.unwrap();
                 if status.failure_tolerance > 0 {
                     break status;
@@ -75,8 +75,13 @@ fn every_node_knows_the_members_and_has_the_leader_make_changes(cluster: &Cluste
         assert!(status.members.iter().all(|member| member.match_index.is_some()));
 
         let mut client = ClusterServiceClient::new(channel(at(follower)).await);
-        let status =
-            client.get_status(by_admin(GetStatusRequest {})).await.unwrap().into_inner().status.unwrap();
+        let status = client
+            .get_status(by_admin(GetStatusRequest::default()))
+            .await
+            .unwrap()
+            .into_inner()
+            .status
+            .unwrap();
         assert_eq!(status.role(), Role::Follower);
         assert_eq!(status.leader.unwrap().name, vaylix_testkit::cluster::node_name(leader));
         // It gets the state of the members from the leader.

@@ -103,7 +103,7 @@ fn the_status_has_role_quorum_and_disk_metrics() {
     let server = Server::start(&["--node-id", "here"]).unwrap();
     run(async {
         let mut client = ClusterServiceClient::new(channel(admin_address(&server)).await);
-        let answer = client.get_status(by_admin(GetStatusRequest {})).await.unwrap().into_inner();
+        let answer = client.get_status(by_admin(GetStatusRequest::default())).await.unwrap().into_inner();
         let header = answer.header.unwrap();
         assert_eq!(header.node_name, "here");
         assert_eq!(header.cluster_id.len(), 32);
@@ -128,12 +128,12 @@ fn errors_carry_the_stable_code() {
     let server = Server::start(&[]).unwrap();
     run(async {
         let mut client = ClusterServiceClient::new(channel(admin_address(&server)).await);
-        let refused = client.get_status(Request::new(GetStatusRequest {})).await.unwrap_err();
+        let refused = client.get_status(Request::new(GetStatusRequest::default())).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated);
         let info = refused.get_details_error_info().unwrap();
         assert_eq!((info.reason.as_str(), info.domain.as_str()), ("SRV-007", "vaylix"));
         let refused = client
-            .get_status(crate::support::by(("vaylix", "wrong"), GetStatusRequest {}))
+            .get_status(crate::support::by(("vaylix", "wrong"), GetStatusRequest::default()))
             .await
             .unwrap_err();
         assert_eq!(refused.get_details_error_info().unwrap().reason, "SRV-008");

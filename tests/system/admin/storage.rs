@@ -79,7 +79,13 @@ fn a_finding_is_returned_logged_audited_and_counted() {
         let channel = channel(admin_address(&server)).await;
         let status = async || {
             let mut client = ClusterServiceClient::new(channel.clone());
-            client.get_status(by_admin(GetStatusRequest {})).await.unwrap().into_inner().status.unwrap()
+            client
+                .get_status(by_admin(GetStatusRequest::default()))
+                .await
+                .unwrap()
+                .into_inner()
+                .status
+                .unwrap()
         };
         assert_eq!(status().await.last_verification, None);
         // The help of another metric names it, too.

@@ -1,6 +1,7 @@
 //! What the monitors of etcd see of a cluster.
 
 use serde_json::{Value, json};
+use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::{http, server};
 
 use crate::support::{Cluster, FAST_ELECTIONS, until};
@@ -83,4 +84,30 @@ fn the_last_node_is_alive_but_neither_healthy_nor_ready() {
     }
     let members = |body| request(&cluster, last, "POST", "/v3/cluster/member/list", body).0;
     assert_eq!((members("{}"), members(r#"{"linearizable":true}"#)), (200, 503));
+}
+
+#[test]
+fn every_node_tells_that_the_leader_is_full() {
+    let flags = |node| {
+        let limit = if node == 0 { "1MiB" } else { "1GiB" };
+        ["--disable-auth", "--etcd-port", "0", "--memory-limit-bytes", limit].map(str::to_owned).to_vec()
+    };
+    let cluster = vaylix_testkit::Cluster::start_each(3, &flags).unwrap();
+    let log = cluster.server(1).unwrap().startup_log();
+    let follower = server::address_after(log, "etcd's API listens on ").unwrap();
+    let ask = |verb, path| http::request(follower, verb, path, &[], b"").unwrap().text();
+    for (leader, is_full) in [(0, true), (2, false)] {
+        until("a follower has the figures of its leader", || {
+            if cluster.leader()? != leader {
+                let to = node_name(leader);
+                crate::archive::ctl(cluster.server(1)?, &["--yes", "leader", "transfer", &to]);
+            }
+            let told = [
+                ask("POST", "/v3/maintenance/alarm").contains("NOSPACE"),
+                ask("GET", "/health").contains("NOSPACE"),
+                ask("GET", "/metrics").contains("\netcd_mvcc_db_total_size_in_bytes 1048576\n"),
+            ];
+            (told == [is_full; 3]).then_some(())
+        });
+    }
 }

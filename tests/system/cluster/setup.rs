@@ -1,149 +1,13 @@
 //! Clusters from `vaylix init`, `invite` and `join`, with automatic TLS.
 
 use std::fs;
-use std::io::Write as _;
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
-use std::process::{Output, Stdio};
 
-use tempfile::TempDir;
-use vaylix_testkit::binary::{CLIENT, CTL, Program, SERVER};
+use vaylix_testkit::binary::{CLIENT, CTL};
 use vaylix_testkit::cluster::steady::CLUSTERS;
-use vaylix_testkit::process::Process;
-use vaylix_testkit::scratch;
-use vaylix_testkit::semaphore::Permit;
 
-use crate::support::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS, free_port, until};
-
-/// A machine: a folder, and two neighbouring ports.
-struct Host {
-    home: TempDir,
-    address: SocketAddr,
-    server: Option<Process>,
-    log: Vec<String>,
-}
-
-impl Host {
-    fn new() -> Self {
-        let address = until("two ports", || {
-            let first = free_port();
-            let second = free_port();
-            (second.port() == first.port() + 1).then_some(first)
-        });
-        Self { home: scratch::directory().unwrap(), address, server: None, log: Vec::new() }
-    }
-
-    /// The tools find their settings here.
-    fn file(&self, name: &str) -> PathBuf {
-        self.home.path().join("vaylix").join(name)
-    }
-
-    fn text(&self, name: &str) -> String {
-        fs::read_to_string(self.file(name)).unwrap()
-    }
-
-    fn name(&self) -> String {
-        self.text("vaylix.toml")
-            .lines()
-            .find_map(|line| line.strip_prefix("node-id = "))
-            .unwrap()
-            .replace('"', "")
-    }
-
-    fn run(&self, program: &Program, arguments: &[&str], input: &str) -> Output {
-        let mut command = program.command().unwrap();
-        command.args(arguments).env("XDG_CONFIG_HOME", self.home.path());
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        child.wait_with_output().unwrap()
-    }
-
-    fn set_up(&self, arguments: &[&str], input: &str) -> Result<String, String> {
-        let dir = self.file("");
-        outcome(&self.run(&SERVER, &[arguments, &["--dir", dir.to_str().unwrap()]].concat(), input))
-    }
-
-    fn join(&self, inviter: &Self, options: &[&str]) -> String {
-        let invitation = inviter.set_up(&["invite"], "").unwrap();
-        self.set_up(&[&["join", &self.address.to_string()], options].concat(), &invitation).unwrap()
-    }
-
-    fn start(&mut self) {
-        let mut command = SERVER.command().unwrap();
-        let host = self.address.ip().to_string();
-        command.arg("--config").arg(self.file("vaylix.toml")).args(["--bind", &host, "--admin-bind", &host]);
-        command.args(STABLE_ELECTIONS).args(LONG_ACK_TIMEOUT);
-        self.log.clear();
-        self.server = Some(Process::spawn(command).unwrap());
-        self.await_log("listener ready");
-    }
-
-    fn stop(&mut self) {
-        let mut server = self.server.take().unwrap();
-        server.signal("TERM").unwrap();
-        assert!(server.wait().unwrap().success());
-    }
-
-    fn await_log(&mut self, text: &str) {
-        while !self.log.iter().any(|line| line.contains(text)) {
-            let line = self.server.as_ref().unwrap().next_line();
-            self.log.push(line.ok().flatten().unwrap_or_else(|| panic!("no {text:?} in {:#?}", self.log)));
-        }
-    }
-
-    fn endpoint(&self) -> String {
-        format!("{}:{}", self.address.ip(), self.address.port() + 1)
-    }
-
-    fn ctl_with(&self, password: &str, arguments: &[&str]) -> Result<String, String> {
-        let options = ["--endpoint", &self.endpoint(), "--password-stdin", "--yes"];
-        outcome(&self.run(&CTL, &[&options, arguments].concat(), password))
-    }
-
-    fn ctl(&self, arguments: &[&str]) -> Result<String, String> {
-        self.ctl_with(&self.text("password"), arguments)
-    }
-
-    fn await_voters(&self, count: usize) {
-        let is_voter = |line: &&str| line.contains(" voter ") || line.contains(" leader ");
-        until(&format!("{count} voters"), || {
-            let members = self.ctl(&["members"]).ok()?;
-            (members.lines().count() == count + 1 && members.lines().filter(is_voter).count() == count)
-                .then_some(())
-        });
-    }
-
-    fn take_leadership(&self, password: &str) {
-        let name = self.name();
-        until("it leads", || self.ctl_with(password, &["leader", "transfer", &name]).ok());
-    }
-}
-
-fn outcome(output: &Output) -> Result<String, String> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-}
-
-fn found_cluster() -> (Permit, [Host; 3]) {
-    let permit = CLUSTERS.acquire();
-    let mut hosts = [(); 3].map(|()| Host::new());
-    let addresses = hosts.each_ref().map(|host| host.address.to_string());
-    hosts[0].set_up(&["init", &addresses[0], &addresses[1], &addresses[2]], "").unwrap();
-    hosts[1].join(&hosts[0], &[]);
-    hosts[2].join(&hosts[1], &[]);
-    hosts.iter_mut().for_each(Host::start);
-    hosts.iter().for_each(|host| host.await_voters(3));
-    (permit, hosts)
-}
-
-/// Writes with nothing but the URL.
-fn write_with(url: &str) -> Result<(), String> {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let written = runtime.block_on(async { vaylix_client::connect(url).await?.set("shop/k", "v").await });
-    written.map(drop).map_err(|error| error.to_string())
-}
+use crate::hosts::{Host, found_cluster, outcome, set_up_and_start, write_with};
+use crate::support::until;
 
 #[test]
 fn emptied_hosts_found_no_second_cluster_until_the_operator_says_so() {
@@ -212,6 +76,21 @@ fn a_new_node_joins_by_itself_and_a_removed_one_stays_out() {
     fourth.start();
     fourth.await_log("was removed from its cluster");
     hosts[0].await_voters(3);
+    for host in &hosts {
+        until("every founder has audited the new member and its removal", || {
+            let log = host.text("data/audit.log");
+            let has = |state| log.contains(&format!(r#""node_id":"{}","state":"{state}""#, fourth.name()));
+            (has("voter") && has("removed")).then_some(())
+        });
+    }
+    assert!(fourth.ctl(&["status"]).unwrap().contains("removed"));
+    let endpoints = format!("{},{}", fourth.endpoint(), hosts[0].endpoint());
+    for line in ["key put k v", "key get k", "members", "user list", "session list"] {
+        let words: Vec<_> = line.split(' ').collect();
+        assert!(fourth.ctl(&words).unwrap_err().contains("SRV-005"), "{line}");
+        let words = [&["--password-stdin", "--endpoint", &endpoints], &*words].concat();
+        outcome(&fourth.run(&CTL, &words, &fourth.text("password"))).unwrap();
+    }
 
     hosts[2].stop();
     let mut replacement = Host::new();
@@ -285,6 +164,13 @@ fn the_secret_changes_while_clients_of_both_authorities_write() {
             until("it writes", || host.ctl(&["key", "put", "k", "v"]).ok());
             write_with(url).unwrap();
         }
+        let shown = match names.len() {
+            1 => "1 accepted on every member".to_owned(),
+            count => format!("{count} on {}", hosts[2].name()),
+        };
+        until(&shown, || {
+            hosts[0].ctl(&["status"]).ok().filter(|text| text.contains(&shown) && text.contains("Vaylix CA"))
+        });
         hosts[0].ctl(&["token", "create", "shop", "--print-url"]).unwrap()
     };
     roll(&["cluster-secret", "new"], &old_url);
@@ -319,7 +205,12 @@ fn a_repetition_changes_nothing_and_data_is_not_touched() {
     host.start();
     host.ctl(&["whoami"]).unwrap();
     assert!(host.set_up(&init, "").unwrap().starts_with("nothing to change"));
-    assert!(host.set_up(&["init", &address, "127.0.0.1:1"], "").unwrap_err().contains("has data"));
+    let other_kek = ["init", &address, "--kek-file", &format!("{}.2", kek.display())];
+    assert!(host.set_up(&other_kek, "").unwrap_err().contains("another key-encryption key"));
+    let stranger = Host::new();
+    stranger.set_up(&["init", "127.0.0.1:1", &address], "").unwrap();
+    let invitation = stranger.set_up(&["invite"], "").unwrap();
+    assert!(host.set_up(&["join", &address], &invitation).unwrap_err().contains("only an empty node"));
     assert!(host.set_up(&["invite"], "").unwrap_err().contains("run `vaylix init` with the hosts"));
     assert!(host.set_up(&["join", &address], "").unwrap_err().contains("no invitation"));
     assert_eq!(host.text("vaylix.toml"), settings);
@@ -343,13 +234,13 @@ fn a_single_server_without_a_secret_keeps_its_authority() {
 fn an_invitation_has_only_what_suits_every_host() {
     let [first, second] = [(); 2].map(|()| Host::new());
     first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();
-    let settings =
-        first.text("vaylix.toml").replace("admin-bind = \"0.0.0.0\"", "admin-bind = \"127.0.0.1\"");
+    let settings = first.text("vaylix.toml").replace("admin-bind = \"::\"", "admin-bind = \"127.0.0.1\"");
     fs::write(first.file("vaylix.toml"), format!("{settings}etcd-bind = \"192.0.2.1\"\n")).unwrap();
     let invitation = first.set_up(&["invite"], "").unwrap();
     assert!(second.set_up(&["join", "db-2"], &invitation).unwrap_err().contains("at db-2.example.com:9173"));
     second.set_up(&["join", "db-2.example.com"], &invitation).unwrap();
     let joined = second.text("vaylix.toml");
+    assert!(joined.contains("\nbind = \"::\""), "{joined}");
     assert!(joined.contains("admin-bind = \"127.0.0.1\"") && !joined.contains("192.0.2.1"), "{joined}");
 
     let alone = settings.replace(", \"db-2@db-2.example.com:9173\"", "");
@@ -369,4 +260,73 @@ fn a_host_keeps_its_private_addresses_and_its_tools_use_them() {
     assert!(binds.lines().all(|bind| joined.lines().any(|line| line == bind)), "{joined}");
     assert!(second.text("client.toml").contains("host = \"192.0.2.2\""));
     assert!(second.text("ctl.toml").contains("endpoints = [\"[2001:db8::2]:9174\"]"));
+}
+
+#[test]
+fn a_server_with_data_grows_to_three_nodes_and_keeps_its_name_and_secrets() {
+    let _permit = CLUSTERS.acquire();
+    let mut hosts = [(); 3].map(|()| Host::new());
+    let [first, second, third] = hosts.each_ref().map(|host| host.address.to_string());
+    hosts[0].set_up(&["init", &first], "").unwrap();
+    hosts[0].start();
+    let url = hosts[0].ctl(&["app", "create", "shop", "--write", "shop/"]).unwrap();
+    write_with(&url).unwrap();
+    hosts[0].stop();
+    set_up_and_start(&mut hosts, &[]);
+    assert_eq!(until("it reads", || hosts[2].ctl(&["key", "get", "shop/k", "--raw"]).ok()), "v");
+    write_with(&url).unwrap();
+
+    let refusal = |arguments: &[&str], input: &str| hosts[1].set_up(arguments, input).unwrap_err();
+    assert!(refusal(&["init", &first, &second, &third], "").contains("it belongs to the node"));
+    assert!(refusal(&["init", &second], "").contains("cannot become a single server"));
+    fs::write(hosts[0].file("cluster-secret"), "another secret, of at least 32 bytes").unwrap();
+    let invitation = hosts[0].set_up(&["invite"], "").unwrap();
+    assert!(refusal(&["join", &second], &invitation).contains("lose the secret in its cluster-secret-file"));
+}
+
+#[test]
+fn a_plain_cluster_turns_tls_on() {
+    let _permit = CLUSTERS.acquire();
+    let mut hosts = [(); 3].map(|()| Host::new());
+    let peers: Vec<_> =
+        hosts.iter().zip(1..).map(|(host, number)| format!("n{number}@{}", host.address)).collect();
+    for (host, number) in hosts.iter_mut().zip(1..) {
+        fs::create_dir(host.file("")).unwrap();
+        let [password, secret, data] = ["password", "secret", "data"].map(|name| host.file(name));
+        fs::write(&password, "the-password-1").unwrap();
+        fs::write(&secret, "the shared secret, of at least 32 bytes").unwrap();
+        let port = host.address.port();
+        let settings = format!(
+            "node-id = 'n{number}'\ncluster-peers = {peers:?}\nport = {port}\nadmin-port = {}\n\
+             password-file = {password:?}\ncluster-secret-file = {secret:?}\ndata-dir = {data:?}",
+            port + 1
+        );
+        fs::write(host.file("vaylix.toml"), settings).unwrap();
+        host.start();
+    }
+    hosts.iter().for_each(|host| host.await_voters(3));
+    hosts[0].ctl(&["key", "put", "k", "plain"]).unwrap();
+    hosts.iter_mut().for_each(Host::stop);
+    set_up_and_start(&mut hosts, &[]);
+    assert!(hosts[1].ctl(&["status"]).unwrap().contains("automatic, renewed daily"));
+    assert_eq!(until("it reads", || hosts[1].ctl(&["key", "get", "k", "--raw"]).ok()), "plain");
+}
+
+#[test]
+fn init_replaces_the_secrets_of_a_machine_image_and_no_other() {
+    /// The SHA-256 of `abc`, and a machine.
+    const ORIGIN: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad\n0\nbuilder\n";
+    let host = Host::new();
+    fs::create_dir(host.file("")).unwrap();
+    for (name, content) in [("cluster-secret", "abc"), ("password", "chosen-by-the-operator")] {
+        fs::write(host.file(name), content).unwrap();
+        fs::write(host.file(&format!("{name}.origin")), ORIGIN).unwrap();
+    }
+    let said = host.set_up(&["init", "db-1", "db-2"], "").unwrap();
+    assert!(said.contains("cluster-secret: generated") && said.contains("password: kept"), "{said}");
+    assert_eq!(
+        (host.text("cluster-secret").trim().len(), &*host.text("password")),
+        (64, "chosen-by-the-operator")
+    );
+    assert!(host.set_up(&["init", "db-1", "db-2"], "").unwrap().starts_with("nothing to change"));
 }

@@ -213,3 +213,9 @@ fn a_missing_audit_log_is_reported() {
         assert!(output.starts_with(&expected) && output.contains("--data-dir"), "{output}");
     }
 }
+
+#[test]
+fn a_log_that_is_no_regular_file_is_refused() {
+    let refusal = Server::start(&["--audit-log-path", "/dev/stdout"]).err().unwrap();
+    assert!(format!("{refusal:?}").contains("must be a regular file"), "{refusal:?}");
+}

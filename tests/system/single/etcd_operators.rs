@@ -114,6 +114,11 @@ impl Client {
         answer.header.unwrap().revision
     }
 
+    async fn grant(&mut self, id: i64) {
+        let grant = LeaseGrantRequest { ttl: 600, id };
+        self.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await.unwrap();
+    }
+
     async fn put_large_values(&mut self) {
         for number in 0..LARGE_COUNT {
             self.put(&format!("large/{number:02}"), vec![7; LARGE_BYTES], 0).await;
@@ -232,6 +237,88 @@ async fn the_import_takes_a_snapshot_and_no_damaged_one() {
 }
 
 #[tokio::test]
+async fn the_import_brings_leases_in_the_same_step_or_nothing() {
+    let source = Node::start(&["--disable-auth"]);
+    let mut old = source.client("").await;
+    for (id, key) in [(9, "job/9"), (-3, "job/fffffffffffffffd"), (5, "job/5")] {
+        old.grant(id).await;
+        old.put(key, "first", id).await;
+        old.put(key, "second", id).await;
+    }
+    old.put("plain", "1", 0).await;
+    let mut target = Node::start(&[]);
+    let owner = target.app("worker", "job/");
+    target.app("other", "other/");
+    let import =
+        |owner| target.ctl(&format!("--yes import etcd http://{} --lease-owner {owner}", source.address));
+    import("other").failed(1, "other may not write job/9");
+    assert_eq!(target.admin().await.range(everything()).await.count, 0);
+    import("worker").ok();
+
+    target.server.kill().unwrap();
+    target.server.restart().unwrap();
+    target.address = server::address_after(target.server.startup_log(), "etcd's API listens on ").unwrap();
+    let mut keys = target.admin().await.range(everything()).await.kvs;
+    keys.sort_by_key(|key| key.create_revision);
+    assert_eq!(
+        Vec::from_iter(keys.iter().map(|key| (key.lease, key.version))),
+        [(0, 1), (9, 2), (-3, 2), (5, 2)]
+    );
+    let revoke = LeaseRevokeRequest { id: -3 };
+    target
+        .client(&owner)
+        .await
+        .call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", revoke)
+        .await
+        .unwrap();
+    assert_eq!(target.admin().await.range(everything()).await.count, 3);
+}
+
+#[tokio::test]
+async fn a_change_of_rights_names_the_keys_that_it_deletes_first() {
+    let node = Node::start(&[]);
+    let mut app = node.client(&node.app("api", "new/")).await;
+    node.ctl("grant add write old/* api").ok();
+    app.grant(7).await;
+    app.put("new/host", "1", 7).await;
+    app.put("old/host", "1", 7).await;
+    node.ctl("grant remove write old/* api").failed(2, "  new/host\n  old/host");
+    node.ctl("key get new/host").ok();
+    node.ctl("--yes grant remove write old/* api").failed(0, "this deletes 2 keys");
+    assert_eq!(node.admin().await.range(everything()).await.count, 0);
+
+    app.grant(8).await;
+    app.put("new/host", "1", 8).await;
+    node.ctl("role revoke api api").failed(0, "warning: this deletes 1 key");
+}
+
+#[tokio::test]
+async fn the_audit_log_finds_a_prefix_and_has_refusals_of_a_quota_but_no_evaluations() {
+    let node = Node::start(&["--flags-port", "0"]);
+    for line in ["prefix set small/ --quota 10", "prefix set flags/ --flags shop --audit", "flag create f"] {
+        node.ctl(line).ok();
+    }
+    let put = PutRequest { key: "small/k".into(), ..Default::default() };
+    node.admin().await.call::<PutResponse>("/etcdserverpb.KV/Put", put).await.unwrap_err();
+    let refusals = node.ctl("--json audit list --status error").ok();
+    assert!(refusals.contains("small/"), "{refusals}");
+
+    for (key, is_found) in [("flags/", true), ("fl*", true), ("flags", false), ("flags/f/", false)] {
+        let events = node.ctl(&format!("--json audit list --type command --key {key}")).ok();
+        assert_eq!(events.contains("flags/f"), is_found, "{key}: {events}");
+    }
+
+    let bearer = format!("Bearer {}", node.app("page", "flags/"));
+    let flags = server::address_after(node.server.startup_log(), "feature flags listen on ").unwrap();
+    let headers = [("authorization", &*bearer), ("content-type", "application/json")];
+    assert_eq!(
+        http::request(flags, "POST", "/ofrep/v1/evaluate/flags/f", &headers, b"{}").unwrap().status,
+        200
+    );
+    assert!(!node.ctl("--json audit list --of-user page").ok().contains("key_read"));
+}
+
+#[tokio::test]
 async fn the_import_of_a_running_vaylix_warns_of_lost_expiries() {
     let source = Node::start(&["--disable-auth"]);
     source.client("").await.put("a", "1", 0).await;
@@ -244,8 +331,7 @@ async fn the_tools_tell_the_holder_of_a_lock_from_its_waiters() {
     let node = Node::start(&[]);
     let mut admin = node.admin().await;
     for id in [7, 5, 6] {
-        let grant = LeaseGrantRequest { ttl: 600, id };
-        admin.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await.unwrap();
+        admin.grant(id).await;
         admin.put(&format!("job/{id}"), "", id).await;
     }
     let listed = node.ctl("--output json lock list").json();

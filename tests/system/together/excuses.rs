@@ -91,6 +91,7 @@ const METHODS: &[Excuse] = &[
             "who_am_i",
             "get_session",
             "get_rights",
+            "plan_revocation",
             "list_tokens",
         ],
     ),

@@ -320,7 +320,7 @@ impl World {
         if effect == Effect::Forget {
             self.check_forgotten(reader, &step.key)?;
         }
-        self.follow_streams(step, effect, node, before.revision)
+        self.follow_streams(step, effect, before.revision)
     }
 
     /// Reads the keys at every node, and the other views at one if they may have changed.

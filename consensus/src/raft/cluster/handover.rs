@@ -52,6 +52,14 @@ impl Cluster {
         }
         self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.has_bad_disk)
     }
+
+    /// The number of cluster secrets that this member is known to accept. It may be this node.
+    pub(super) fn secret_count(&self, node: u64) -> Option<usize> {
+        if node == self.id() {
+            return self.0.peers.transport.secret_count();
+        }
+        self.0.voter_reports.0.lock().get(&node)?.secret_count
+    }
 }
 
 /// Runs until the node stops.

@@ -133,7 +133,7 @@ use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::log_time::LogTime;
 use crate::parts::Parts;
 use crate::queue::Queue;
-use crate::status::{ClusterStatus, MemberStatus, PeerCounts, Phase, Role};
+use crate::status::{ClusterStatus, Fill, ListedMember, MemberStatus, PeerCounts, Phase, Role};
 use crate::transport::{NodeIdentity, Peer, PeerCall, Unreachable};
 
 /// A follower that is more than this many entries behind is reported as catching up.
@@ -174,6 +174,8 @@ pub(crate) struct Inner {
     survivor: OnceLock<String>,
     /// See [`NodeInfo::has_founding_file`].
     has_founding_file: AtomicBool,
+    /// See [`NodeInfo::fill`].
+    fill: parking_lot::Mutex<Option<Fill>>,
     /// See [`NodeInfo::is_short_of_space`].
     is_short_of_space: AtomicBool,
     /// See [`NodeInfo::archive`].
@@ -228,6 +230,7 @@ impl Cluster {
             voter_contacts: VoterContacts::default(),
             voter_reports: handover::VoterReports::default(),
             has_founding_file: AtomicBool::new(false),
+            fill: parking_lot::Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
@@ -299,6 +302,7 @@ impl Cluster {
             voter: listed.voter,
             matched_index: listed.matched_index,
             has_bad_disk: self.has_bad_disk(listed.node),
+            secret_count: self.secret_count(listed.node),
             since_last_contact: match self.leader() {
                 Some(_) => inner.heartbeats.since_last_ack(listed.node),
                 None => inner.voter_contacts.elapsed(self.contact().last(), listed.node),
@@ -350,6 +354,30 @@ impl Cluster {
     /// The entry that the membership should have for this node.
     fn as_member(&self) -> Member {
         Member::new(&self.0.config.name, &self.0.config.address)
+    }
+
+    pub(crate) fn set_fill(&self, fill: Fill) {
+        *self.0.fill.lock() = Some(fill);
+    }
+
+    /// The members, once they differ from the `known` ones; `None` when the node has ended.
+    pub(crate) async fn changed_members(&self, known: Option<&[ListedMember]>) -> Option<Vec<ListedMember>> {
+        let listed = |MemberEntry { node, member, voter }| {
+            Some(ListedMember {
+                node: NodeId::new(node)?,
+                name: member.name_or_id(node),
+                address: member.addr,
+                voter,
+            })
+        };
+        let mut changes = self.0.raft.server_metrics();
+        loop {
+            let members: Vec<_> = self.members().into_iter().filter_map(listed).collect();
+            if known != Some(&members) {
+                return Some(members);
+            }
+            changes.changed().await.ok()?;
+        }
     }
 
     /// The members in the newest membership that this node has.
@@ -513,6 +541,7 @@ impl Cluster {
                 matched: if is_self { Some(status.last_index) } else { member.matched_index },
                 since_last_contact_ms: since_last_contact.map(clock::millis),
                 has_bad_disk: self.has_bad_disk(member.node),
+                secret_count: self.secret_count(member.node),
             }
         };
         status.members.iter().map(contact).collect()
@@ -560,7 +589,9 @@ impl Cluster {
             has_founding_file: self.0.has_founding_file.load(Ordering::Acquire),
             reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),
+            secret_count: self.secret_count(identity.node.get()),
             is_short_of_space: self.0.is_short_of_space.load(Ordering::Acquire),
+            fill: *self.0.fill.lock(),
             applied_index: Some(self.0.applied_state.applied_record_index()),
             archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),

@@ -12,7 +12,7 @@ use vaylix_proto::ErrorReply;
 use super::super::Member;
 use super::super::applied_state::Meta;
 use crate::identity::NodeId;
-use crate::status::{LeaderReport, MemberReport};
+use crate::status::{Fill, LeaderReport, MemberReport};
 use crate::transport::{Peer, refused};
 
 /// A request outside of the Raft protocol.
@@ -116,6 +116,12 @@ pub(super) struct NodeInfo {
     /// Whether its disk is full or failing. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_bad_disk: bool,
+    /// The number of cluster secrets that it accepts. Releases up to 0.13 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) secret_count: Option<usize>,
+    /// How full its store is. Releases up to 0.13 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fill: Option<Fill>,
     /// Whether its disk is nearly full. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_short_of_space: bool,
@@ -150,20 +156,28 @@ pub(super) struct MemberContact {
     /// See [`NodeInfo::has_bad_disk`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_bad_disk: bool,
+    /// See [`NodeInfo::secret_count`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) secret_count: Option<usize>,
 }
 
 impl From<NodeInfo> for LeaderReport {
     fn from(info: NodeInfo) -> Self {
         let member = |contact: &MemberContact| {
-            let MemberContact { node, matched, since_last_contact_ms, has_bad_disk } = *contact;
+            let MemberContact { node, matched, since_last_contact_ms, has_bad_disk, secret_count } = *contact;
             Some(MemberReport {
                 node: NodeId::new(node)?,
                 matched_index: matched,
                 since_last_contact: since_last_contact_ms.map(Duration::from_millis),
                 has_bad_disk,
+                secret_count,
             })
         };
-        Self { admin_address: info.admin, members: info.heard.iter().filter_map(member).collect() }
+        Self {
+            admin_address: info.admin,
+            fill: info.fill,
+            members: info.heard.iter().filter_map(member).collect(),
+        }
     }
 }
 

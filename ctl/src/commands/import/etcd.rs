@@ -1,4 +1,4 @@
-//! A client of etcd's API, for the etcd that is imported and for the listener of Vaylix.
+//! A client for the etcd that is imported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,13 +37,8 @@ macro_rules! methods {
 methods! {
     "Auth/Authenticate" AuthenticateRequest => AuthenticateResponse;
     "KV/Range" RangeRequest => RangeResponse;
-    "Cluster/MemberList" MemberListRequest => MemberListResponse;
     "Maintenance/Alarm" AlarmRequest => AlarmResponse;
-    "KV/Txn" TxnRequest => TxnResponse;
-    "Lease/LeaseKeepAlive" LeaseKeepAliveRequest => LeaseKeepAliveResponse;
     "Lease/LeaseLeases" LeaseLeasesRequest => LeaseLeasesResponse;
-    "KV/Put" PutRequest => PutResponse;
-    "Lease/LeaseGrant" LeaseGrantRequest => LeaseGrantResponse;
     "Lease/LeaseTimeToLive" LeaseTimeToLiveRequest => LeaseTimeToLiveResponse;
 }
 
@@ -53,21 +48,14 @@ pub(super) struct Etcd {
     errors: ConnectionErrors,
     login: Option<AuthenticateRequest>,
     token: Option<MetadataValue<Ascii>>,
-    /// Which options to check when the server cannot be reached.
-    advice: &'static str,
 }
 
 impl Etcd {
-    pub(super) async fn connect(
-        address: &str,
-        tls: Option<&Arc<ClientConfig>>,
-        advice: &'static str,
-    ) -> Result<Self, Error> {
-        let (channel, errors) = dial(address, tls, None)
-            .await
-            .map_err(|failure| unreachable(address, &failure.reason, advice))?;
+    pub(super) async fn connect(address: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, Error> {
+        let (channel, errors) =
+            dial(address, tls, None).await.map_err(|failure| unreachable(address, &failure.reason))?;
         let grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-        Ok(Self { address: address.to_owned(), grpc, errors, login: None, token: None, advice })
+        Ok(Self { address: address.to_owned(), grpc, errors, login: None, token: None })
     }
 
     pub(super) async fn log_in_as(&mut self, user: &str, password: String) -> Result<(), Error> {
@@ -133,7 +121,7 @@ impl Etcd {
             text if text.starts_with("etcdserver: ") || text.starts_with("vaylix: ") => "",
             _ => {
                 let reason = self.errors.tls_error().unwrap_or_else(|| message.to_string());
-                return unreachable(&self.address, &reason, self.advice);
+                return unreachable(&self.address, &reason);
             }
         };
         Error::Local(format!("{}: {message}{advice}", self.address))
@@ -141,9 +129,12 @@ impl Etcd {
 }
 
 /// The reasons of a connection name the options for the control plane, which do not help here.
-fn unreachable(address: &str, reason: &str, advice: &str) -> Error {
+fn unreachable(address: &str, reason: &str) -> Error {
     let reason = [" (", ": --", ": is that"]
         .iter()
         .fold(reason, |text, start| text.split(start).next().unwrap_or(text));
-    Error::Local(format!("cannot use etcd's API at {address}: {reason}; {advice}"))
+    Error::Local(format!(
+        "cannot use etcd's API at {address}: {reason}; check the URL with its http:// or https://, and \
+         --from-ca-cert, --from-cert and --from-key"
+    ))
 }

@@ -1,23 +1,12 @@
-//! Grants the leases of an import and writes their keys, as their owners, through the cluster's own listener
-//! for etcd's API.
+//! Chooses the owners of the leases of an import.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
-use prost::bytes::Bytes;
-use tokio::time::Instant;
-use vaylix_etcd_proto::etcdserverpb::request_op::Request;
-use vaylix_etcd_proto::etcdserverpb::*;
-use vaylix_etcd_proto::mvccpb::KeyValue;
+use vaylix_backup::leases::{Lease, LeasedKey, Leases};
 
-use super::etcd::Etcd;
 use super::source::Leased;
 use crate::error::Error;
-use crate::output::Progress;
-
-/// The steps of one branch of a transaction.
-const STEPS_MAX: usize = 128;
 
 /// A user's name; none for the user who imports.
 pub(super) type Owner<'a> = Option<&'a str>;
@@ -53,109 +42,16 @@ pub(super) fn check_prefixes(
     }
 }
 
-/// The refusal of an owner who lacks the permission for a key.
-pub(super) fn may_not_write(owner: Owner<'_>, key: &[u8]) -> Error {
-    Error::Local(format!(
-        "{} may not write {}, which has a lease; --lease-owner PREFIX=USER names another owner",
-        owner.unwrap_or("your user"),
-        key.escape_ascii()
-    ))
-}
-
-/// The connections of the owners.
-pub(super) struct Writer<'a> {
-    pub(super) leased: &'a Leased,
-    pub(super) owners: &'a BTreeMap<i64, Owner<'a>>,
-    pub(super) connections: BTreeMap<Owner<'a>, Etcd>,
-}
-
-impl Writer<'_> {
-    /// Finds what would stop [`write`](Self::write) half way. Changes nothing.
-    pub(super) async fn check(&mut self) -> Result<(), Error> {
-        for &id in self.leased.ttls.keys() {
-            let found = self.connection(id).call(LeaseTimeToLiveRequest { id, keys: false }).await;
-            if found.map_or_else(
-                |error| is_denied(&error).then_some(true).ok_or(error),
-                |lease| Ok(lease.ttl >= 0),
-            )? {
-                let id = id.cast_unsigned();
-                return Err(Error::Local(format!(
-                    "the cluster has a lease {id} already: vaylixctl lease end {id}"
-                )));
-            }
-        }
-        let owners = self.owners;
-        for keys in self.leased.keys.chunk_by(|one, other| owners[&one.lease] == owners[&other.lease]) {
-            for keys in keys.chunks(STEPS_MAX) {
-                if self.may_write(keys).await? {
-                    continue;
-                }
-                for entry in keys {
-                    if !self.may_write(std::slice::from_ref(entry)).await? {
-                        return Err(may_not_write(owners[&entry.lease], &entry.key));
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// A transaction needs the rights for the branch that it does not take too.
-    async fn may_write(&mut self, keys: &[KeyValue]) -> Result<bool, Error> {
-        let put = |entry: &KeyValue| PutRequest { value: Bytes::new(), ..put(entry) };
-        let failure = keys.iter().map(|entry| RequestOp { request: Some(Request::RequestPut(put(entry))) });
-        let request = TxnRequest { failure: failure.collect(), ..TxnRequest::default() };
-        match self.connection(keys[0].lease).call(request).await {
-            Err(error) if is_denied(&error) => Ok(false),
-            answer => answer.map(|_| true),
-        }
-    }
-
-    /// Grants each lease before its first key, and renews it until all keys are written.
-    pub(super) async fn write(&mut self) -> Result<(), Error> {
-        let Leased { ttls, keys } = self.leased;
-        let (mut ungranted, mut renewals) = (ttls.clone(), BinaryHeap::new());
-        let mut progress = Progress::new("keys with leases".to_owned(), keys.len() as u64);
-        let next =
-            |id: i64| Reverse((Instant::now() + Duration::from_secs(ttls[&id].unsigned_abs()) / 3, id));
-        for (id, entry) in
-            keys.iter().map(|entry| (entry.lease, Some(entry))).chain(ttls.keys().map(|id| (*id, None)))
-        {
-            let now = Instant::now();
-            while let Some(Reverse((_, id))) = renewals.peek().copied().filter(|Reverse((due, _))| *due < now)
-            {
-                renewals.pop();
-                renewals.push(next(id));
-                if self.connection(id).call(LeaseKeepAliveRequest { id }).await?.ttl == 0 {
-                    return Err(Error::Local(format!("the lease {} has ended", id.cast_unsigned())));
-                }
-            }
-            if let Some(ttl) = ungranted.remove(&id) {
-                renewals.push(next(id));
-                self.connection(id).call(LeaseGrantRequest { id, ttl }).await?;
-            }
-            if let Some(entry) = entry {
-                self.connection(id).call(put(entry)).await?;
-                progress.add(1);
-            }
-        }
-        Ok(())
-    }
-
-    fn connection(&mut self, lease: i64) -> &mut Etcd {
-        self.connections.get_mut(&self.owners[&lease]).expect("each owner has a connection")
-    }
-}
-
-fn put(entry: &KeyValue) -> PutRequest {
-    PutRequest {
-        key: entry.key.clone(),
-        value: entry.value.clone(),
-        lease: entry.lease,
-        ..PutRequest::default()
-    }
-}
-
-fn is_denied(error: &Error) -> bool {
-    matches!(error, Error::Local(reason) if reason.ends_with("etcdserver: permission denied"))
+/// The leases as the restore takes them. To etcd, the id 0 means no lease.
+pub(super) fn for_restore(leased: &Leased, owners: &BTreeMap<i64, Owner<'_>>) -> Leases {
+    let bits = |id: i64| NonZeroU64::new(id.cast_unsigned());
+    let leases = leased.ttls.iter().filter_map(|(id, ttl)| {
+        let ttl_ms = u64::try_from(*ttl).unwrap_or(0).saturating_mul(1000);
+        Some(Lease { id: bits(*id)?, ttl_ms, owner: owners[id].map(str::to_owned) })
+    });
+    let keys = leased
+        .keys
+        .iter()
+        .filter_map(|entry| Some(LeasedKey { key: entry.key.to_vec(), lease: bits(entry.lease)? }));
+    Leases { leases: leases.collect(), keys: keys.collect() }
 }

@@ -1,8 +1,8 @@
 //! `import etcd`: copies the keys and leases of a running etcd, or of a [snapshot], into an empty cluster.
 //!
-//! Keys without a lease come by a restore. That keeps their versions, and lifts the revision far above
-//! etcd's: a client with a revision of etcd gets "compacted", never wrong data. [Leases](leases) and their
-//! keys follow.
+//! One restore brings all keys and [leases], so an import is complete or has changed nothing. It keeps the
+//! versions, and lifts the revision far above etcd's: a client with a revision of etcd gets "compacted", never
+//! wrong data.
 
 mod etcd;
 mod leases;
@@ -15,12 +15,11 @@ use std::fs::File;
 use std::io::Seek as _;
 
 use vaylix_admin_proto::v1::*;
-use vaylix_etcd_proto::etcdserverpb::MemberListRequest;
 use vaylix_settings::{Secret, Unit};
 use vaylix_tls::ClientFiles;
 
 use self::etcd::Etcd;
-use self::leases::{Owner, Writer};
+use self::leases::Owner;
 use self::source::{Leased, LeftOut, Limits, Report};
 use super::Session;
 use super::access::unless_denied;
@@ -37,32 +36,16 @@ use crate::settings::Login;
 /// The keys that a text names of those that are left out. JSON has all.
 const LEFT_OUT_SHOWN_MAX: usize = 20;
 
-/// How long the token of the leases' owner is valid if it cannot be revoked: a day.
-const TOKEN_TTL_MS: u64 = 24 * 3600 * 1000;
-
 /// An import may not fit in a memory limit below this many times its bytes.
 const MEMORY_PER_BYTE: u64 = 2;
 
 /// The feature level from which a cluster serves etcd's API.
 const ETCD_FEATURE_LEVEL: u32 = 4;
 
-const SOURCE_ADVICE: &str =
-    "check the URL with its http:// or https://, and --from-ca-cert, --from-cert and --from-key";
-const TARGET_ADVICE: &str = "leases need the cluster's listener: start its nodes with --etcd-port and --etcd-bind, or name it with --to";
+/// The feature level from which a restore brings leases.
+const LEASES_FEATURE_LEVEL: u32 = 6;
 
-/// What an import has done to the cluster so far.
-#[derive(Default)]
-struct Traces {
-    tokens: Vec<String>,
-    backup: Option<String>,
-    may_have_keys: bool,
-}
-
-pub(super) async fn run(
-    mut session: Session,
-    import: &EtcdImport,
-    login: Option<&Login>,
-) -> Result<(), Error> {
+pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(), Error> {
     let etcd = match &import.url {
         Some(url) => Some(connect_source(url, import).await?),
         None => None,
@@ -111,9 +94,12 @@ pub(super) async fn run(
     check_users(&mut session, &users).await?;
     leases::check_prefixes(&leased, &import.lease_owner, &owners)?;
     check_room(&report, &owners, &settings)?;
-    let mut connections = BTreeMap::new();
-    for owner in &users {
-        connections.insert(*owner, connect_target(&session, import, &settings).await?);
+    // An earlier release would ignore the leases, and keep their keys for good.
+    if report.lease_count > 0 && level < LEASES_FEATURE_LEVEL {
+        return Err(Error::Local(
+            "the cluster cannot take leases in one step yet: upgrade it and run `vaylixctl upgrade finalize`, or \
+             import with vaylixctl 0.13".to_owned(),
+        ));
     }
     let plan = describe(&report, &users);
     if import.plan {
@@ -125,23 +111,17 @@ pub(super) async fn run(
     }
     session.confirm(&plan, "Import").await?;
 
-    let (writer, mut traces) = (Writer { leased: &leased, owners: &owners, connections }, Traces::default());
+    source::end_backup(&mut backup, report.revision, &leases::for_restore(&leased, &owners))?;
+    let name = temporary_name();
     let interrupted = interruption::catch()?;
-    let written = tokio::select! {
-        written = write(&mut session, login, backup, writer, &mut traces) => written,
-        () = interrupted => Err(Error::Local("interrupted".to_owned())),
+    let restored = tokio::select! {
+        restored = restore(&mut session, backup, &name) => restored,
+        () = interrupted => Err(Error::Local("interrupted: the cluster has all keys of the import, or none".to_owned())),
     };
-    let is_incomplete = written.is_err() && traces.may_have_keys;
-    // First: after the end of its terminal, the program cannot print.
-    clean_up(&mut session, traces).await?;
-    if is_incomplete {
-        print_status(&format!(
-            "the import is incomplete: run {}, and import again. If space was short, first raise \
-             --memory-limit-bytes, or the quota that `vaylixctl usage` shows as full",
-            clear_command(&session)
-        ))?;
+    if let Err(error) = session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await {
+        print_status(&format!("the backup {name} may have the keys of etcd, and is not deleted: {error}"))?;
     }
-    written?;
+    restored?;
     report.done = true;
     warn_of_earlier_revision(&mut session, &report).await?;
     if let Some((mut etcd, extent)) = running {
@@ -159,64 +139,20 @@ pub(super) async fn run(
     if report.source_changed { Err(Error::Local(changed(&report))) } else { Ok(()) }
 }
 
-/// Logs the owners in, checks their rights, and only then changes keys.
-async fn write(
-    session: &mut Session,
-    login: Option<&Login>,
-    mut backup: File,
-    mut writer: Writer<'_>,
-    traces: &mut Traces,
-) -> Result<(), Error> {
-    for (owner, connection) in &mut writer.connections {
-        let (user, password) = match (*owner, login, session.client.token()) {
-            (Some(user), ..) => {
-                let request = CreateTokenRequest {
-                    user: user.into(),
-                    name: "import etcd".into(),
-                    ttl_ms: TOKEN_TTL_MS,
-                };
-                let created = session.client.call(Kind::CHANGE, request).await?;
-                traces.tokens.extend(created.info.map(|info| info.id));
-                (user, created.token)
-            }
-            (None, Some(login), _) => (&*login.user, login.password.clone()),
-            (None, None, Some(token)) => ("", token.to_owned()),
-            (None, None, None) => continue,
-        };
-        connection.log_in_as(user, password).await?;
-    }
-    writer.check().await?;
-    let (name, total) = (temporary_name(), backup.stream_position()?);
+async fn restore(session: &mut Session, mut backup: File, name: &str) -> Result<(), Error> {
+    let total = backup.stream_position()?;
     backup.rewind()?;
-    traces.backup = Some(name.clone());
-    upload(&mut session.client, ("the keys of etcd".as_ref(), Box::new(backup), total), &name).await?;
+    upload(&mut session.client, ("the keys of etcd".as_ref(), Box::new(backup), total), name).await?;
     check_empty(session).await?;
-    traces.may_have_keys = true;
-    session.client.call(Kind::LONG_CHANGE_HERE, RestoreBackupRequest { name, ..Default::default() }).await?;
-    writer.write().await
-}
-
-/// Revokes the tokens and deletes the backup, or says what stays.
-async fn clean_up(session: &mut Session, traces: Traces) -> Result<(), Error> {
-    for id in traces.tokens {
-        if let Err(error) = session.client.call(Kind::CHANGE, RevokeTokenRequest { id: id.clone() }).await {
-            print_status(&format!("the token {id} is not revoked, and ends in a day: {error}"))?;
-        }
-    }
-    if let Some(name) = traces.backup
-        && let Err(error) =
-            session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await
-    {
-        print_status(&format!("the backup {name} may have the keys of etcd, and is not deleted: {error}"))?;
-    }
-    Ok(())
+    let request = RestoreBackupRequest { name: name.to_owned(), ..Default::default() };
+    session.client.call(Kind::LONG_CHANGE_HERE, request).await.map(drop)
 }
 
 fn setting<'a>(all: &'a ListSettingsResponse, name: &str) -> &'a str {
     all.settings.iter().find(|setting| setting.name == name).map_or("", |found| &found.value)
 }
 
-/// Names the limits of the leader that would stop the import half way.
+/// Names the limits of the leader that would refuse the import.
 fn check_room(
     report: &Report,
     owners: &BTreeMap<i64, Owner<'_>>,
@@ -247,7 +183,8 @@ fn check_room(
     Ok(())
 }
 
-/// A restore lifts the revision by the clock. An etcd that came from a snapshot of Vaylix can be beyond that.
+/// Below feature level 6, a restore lifts the revision only by the clock. An etcd that came from a snapshot of
+/// Vaylix can be beyond that.
 async fn warn_of_earlier_revision(session: &mut Session, report: &Report) -> Result<(), Error> {
     let counting = ListKeysRequest { count: true, binary_keys: true, ..ListKeysRequest::default() };
     let revision = session.client.call(Kind::READ, counting).await?.revision;
@@ -271,7 +208,7 @@ async fn check_users(session: &mut Session, owners: &BTreeSet<Owner<'_>>) -> Res
     }
 }
 
-/// Asks whether the named owners may write their keys. The import itself logs in as them, which a plan must not.
+/// Asks whether the named owners may write their keys. In the import itself, the leader checks that.
 async fn check_rights(
     session: &mut Session,
     leased: &Leased,
@@ -284,37 +221,13 @@ async fn check_rights(
         let request =
             GetRightsRequest { name: owner.to_owned(), permission: "write".to_owned(), key: key.to_owned() };
         if session.client.call(Kind::READ, request).await?.allowed == Some(false) {
-            return Err(leases::may_not_write(Some(owner), &entry.key));
+            return Err(Error::Local(format!(
+                "{owner} may not write {}, which has a lease; --lease-owner PREFIX=USER names another owner",
+                entry.key.escape_ascii()
+            )));
         }
     }
     Ok(())
-}
-
-/// Connects to the cluster's listener for etcd's API, without a login. The address may lead elsewhere, even
-/// to the etcd that is imported, so the id of the cluster is compared.
-async fn connect_target(
-    session: &Session,
-    import: &EtcdImport,
-    settings: &ListSettingsResponse,
-) -> Result<Etcd, Error> {
-    let leader = session.client.address();
-    let host = leader.rsplit_once(':').map_or(&*leader, |(host, _)| host);
-    let address =
-        match (&import.to, setting(settings, "--etcd-advertise-addr"), setting(settings, "--etcd-port")) {
-            (Some(url), ..) => url.rsplit("://").next().unwrap_or(url).trim_end_matches('/').to_owned(),
-            (None, "", "") => return Err(Error::Local(TARGET_ADVICE.to_owned())),
-            (None, "", port) => format!("{host}:{port}"),
-            (None, advertised, _) => advertised.to_owned(),
-        };
-    let mut listener = Etcd::connect(&address, session.client.tls(), TARGET_ADVICE).await?;
-    let id = listener.call(MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
-    if !settings.header.as_ref().is_some_and(|header| header.cluster_id.starts_with(&format!("{id:016x}"))) {
-        return Err(Error::Local(format!(
-            "{address} is not the cluster at {}; {TARGET_ADVICE}",
-            session.cluster()
-        )));
-    }
-    Ok(listener)
 }
 
 async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
@@ -354,7 +267,7 @@ async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     };
     let login = import.from_user.as_ref().map(login).transpose()?;
     let tls = is_encrypted.then(|| connection::tls(&files)).transpose()?;
-    let mut etcd = Etcd::connect(&address, tls.as_ref(), SOURCE_ADVICE).await?;
+    let mut etcd = Etcd::connect(&address, tls.as_ref()).await?;
     if let Some(Login { user, password }) = login {
         etcd.log_in_as(&user, password).await?;
     }

@@ -17,7 +17,7 @@ use crate::render::time;
 /// low bits, and so are none of them.
 const STAND_IN_IDS: Range<i64> = 1 << 61..(1 << 61) + (1 << 16);
 
-/// Writes the keys without a lease to `backup`, and returns the others.
+/// Writes the keys to `backup`, and returns those with a lease. The caller ends the backup.
 pub(super) fn read(
     path: &Path,
     skips_hash_check: bool,

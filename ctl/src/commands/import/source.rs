@@ -10,6 +10,7 @@ use prost::bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use vaylix_admin_proto::v1::PrefixUsage;
+use vaylix_backup::leases::Leases;
 use vaylix_etcd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
@@ -107,7 +108,7 @@ fn ranges(prefixes: &[String]) -> Vec<RangeRequest> {
     distinct(prefixes).into_iter().map(range).collect()
 }
 
-/// Writes the keys without a lease to `backup`, and returns the others.
+/// Writes the keys to `backup`, and returns those with a lease. The caller ends the backup.
 pub(super) async fn read(
     etcd: &mut Etcd,
     prefixes: &[String],
@@ -222,9 +223,9 @@ impl<W: Write> Sorter<W> {
         self.leased.iter().map(|entry| entry.lease).collect()
     }
 
-    /// Ends the backup. `ttls` has the leases that come along: the others have ended.
+    /// Writes the keys with a lease. `ttls` has the leases that come along: the others have ended.
     pub(super) fn end(self, revision: i64, ttls: BTreeMap<i64, i64>) -> Result<(Report, Leased), Error> {
-        let Self { backup, leased: mut keys, mut report, limits } = self;
+        let Self { mut backup, leased: mut keys, mut report, limits } = self;
         if let Some(quota) = limits.quotas.iter().find(|quota| quota.used_bytes > quota.quota_bytes) {
             return Err(Error::Local(format!(
                 "the keys under {} would take {}, and its quota is {}: raise it",
@@ -233,11 +234,12 @@ impl<W: Write> Sorter<W> {
                 bytes(quota.quota_bytes)
             )));
         }
-        backup.end()?;
         report.revision = revision;
         report.expired_key_count =
             keys.extract_if(.., |entry| !ttls.contains_key(&entry.lease)).count() as u64;
         keys.sort_by_key(|entry| entry.create_revision);
+        keys.iter().try_for_each(|entry| backup.add(entry, None))?;
+        backup.sink.flush()?;
         report.lease_count = ttls.len() as u64;
         report.leased_key_count = keys.len() as u64;
         report.size_bytes += keys.iter().map(size).sum::<u64>();
@@ -328,11 +330,21 @@ impl<W: Write> Backup<W> {
         }
         write!(self.sink, "{}{entry}", std::mem::replace(&mut self.separator, ","))
     }
+}
 
-    fn end(mut self) -> io::Result<()> {
-        self.sink.write_all(b"]}")?;
-        self.sink.flush()
+/// Writes what follows the keys of a backup. The restore continues above `revision`, which is that of etcd.
+pub(super) fn end_backup(backup: impl Write, revision: i64, leases: &Leases) -> io::Result<()> {
+    let mut sink = BufWriter::new(backup);
+    sink.write_all(b"]")?;
+    if let Some(revision) = vaylix_backup::source_revision(revision.unsigned_abs(), time::now_ms()) {
+        write!(sink, r#","source_revision":{revision}"#)?;
     }
+    if !leases.leases.is_empty() {
+        sink.write_all(br#","etcd_leases":"#)?;
+        serde_json::to_writer(&mut sink, leases)?;
+    }
+    sink.write_all(b"}")?;
+    sink.flush()
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! Restores that are too large for one log entry.
 
+use std::borrow::Cow;
+
 use super::*;
+use crate::op::import::{ImportedLease, ImportedLeases};
 
 fn entry(key: &'static str, expires_at_ms: Option<u64>) -> RestoreEntry<'static> {
     RestoreEntry { key: key.into(), value: b"restored"[..].into(), expires_at_ms, version: 3 }
@@ -84,4 +87,24 @@ fn an_idle_restore_is_discarded() {
     assert_eq!(fixture.apply(vec![part(1, 1, vec![])]), [counted(1)]);
     fixture.now_ms += 10 * 60 * 1000 + 1;
     assert_eq!(fixture.apply(vec![commit(1, 2)]), [INTERRUPTED]);
+}
+
+#[test]
+fn an_import_takes_no_id_of_a_native_lease_and_its_keys_end_with_their_leases() {
+    let mut fixture = Fixture::latest();
+    let granted = fixture.apply(vec![Op::GrantLease { ttl_ms: 5000, owner: "ann" }]);
+    let [Outcome::Reply(Reply::Count(native))] = granted[..] else { panic!("{granted:?}") };
+    let import = |id: u64| {
+        let id = id.try_into().unwrap();
+        let leases = vec![ImportedLease { id, ttl_ms: 5000, owner: "bob".to_owned() }];
+        let leases = Cow::Owned(ImportedLeases { leases, keys: vec![("a".into(), id), ("gone".into(), id)] });
+        vec![Op::ImportCommit { restore: 1, parts: 1, leases }]
+    };
+    fixture.apply(vec![part(1, 0, vec![entry("a", None), entry("b", None)])]);
+    assert_eq!(fixture.apply(import(native)), [Outcome::Failed(ApplyError::LeaseExists { lease: native })]);
+    assert_eq!(fixture.run(&Command::Count), Reply::Count(0));
+    assert_eq!(fixture.apply(import(77)), [counted(2)]);
+    assert_eq!(fixture.version("a"), Some(3));
+    fixture.apply(vec![Op::EndLeases { leases: vec![77] }]);
+    assert_eq!((fixture.run(&get("a")), fixture.run(&get("b"))), (Reply::NotFound, value("restored")));
 }

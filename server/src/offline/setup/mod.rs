@@ -8,6 +8,8 @@
 mod invitation;
 mod node_files;
 pub(crate) mod options;
+mod secrets;
+mod with_data;
 
 use std::io::{IsTerminal as _, Read as _};
 use std::net::IpAddr;
@@ -30,6 +32,12 @@ const SETTINGS_FILE: &str = "vaylix.toml";
 const FOUNDING_SETTING: &str = "cluster-founding-file";
 const FOUNDING_FILE: &str = "new-cluster";
 const DEFAULT_PORT: u16 = 9173;
+
+/// All addresses of a host, and those of IPv4 alone.
+const EVERYWHERE: &str = "::";
+const EVERYWHERE_V4: &str = "0.0.0.0";
+
+const RESTART: &str = "this node keeps its data; restart it if it runs\n";
 
 /// The longest text in which `join` looks for an invitation.
 const INPUT_BYTES_MAX: u64 = 8 << 20;
@@ -76,7 +84,12 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     if let Some(file) = arguments.archive_key_file.as_deref().filter(|file| file.is_file()) {
         KekSource::of_archive(Some(file)).read()?;
     }
-    let founders = founders(&arguments.hosts)?;
+    let mut founders = founders(&arguments.hosts)?;
+    let has_data = with_data::has_data(&dir, &node.settings)?;
+    if has_data {
+        with_data::keep_names(&mut founders, &node.settings)?;
+    }
+    let is_set_up = is_set_up(&read_settings(&dir)?);
     check_ports(&arguments.hosts, arguments.metrics_bind.as_deref())?;
     if let Some(Location::Directory(directory)) = &arguments.archive
         && !directory.is_dir()
@@ -87,6 +100,9 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         );
     }
     let settings = &mut node.settings;
+    if !is_set_up {
+        open_listeners(settings, EVERYWHERE);
+    }
     set_own_address(settings, &arguments.hosts[0], &founders[0].name);
     settings.remove("ssl");
     settings.insert("tls-auto".to_owned(), true.into());
@@ -107,9 +123,9 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         ("archive-region", arguments.archive_region.clone().map(Value::from)),
     ];
     settings.extend(given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
-    add_secrets(&dir, arguments, &mut node)?;
+    let secrets = secrets::add(&dir, arguments, &mut node, is_set_up)?;
 
-    let mut report = describe(&node.settings, &founders);
+    let mut report = describe(&node.settings, &founders) + &secrets;
     let mut kept = vec![dir.join("cluster-secret")];
     kept.extend(node.files.contains_key("archive-key-file").then(|| dir.join("archive-key")));
     let kept: Vec<_> = kept.iter().map(|path| path.display().to_string()).collect();
@@ -122,7 +138,11 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         report += &format!("  vaylix invite{place} | ssh {} vaylix join{place} {host}\n", host.host);
     }
     report += &format!("then, on each host: {}\n", start_command(&dir));
-    Ok(format!("{}\n{report}", outcome(&dir, node_files::install(&dir, node, Role::Founds)?)))
+    let has_changed = node_files::install(&dir, node, Role::Founds)?;
+    if has_data && has_changed {
+        report += RESTART;
+    }
+    Ok(format!("{}\n{report}", outcome(&dir, has_changed)))
 }
 
 pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
@@ -171,8 +191,10 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
     let private =
         node.settings.get("admin-bind").filter(|bind| address_in(bind).is_some_and(|at| at.is_loopback()));
     let private = private.map(|bind| ("admin-bind".to_owned(), bind.clone()));
+    let has_ipv6 = node.settings.get("bind").and_then(Value::as_str) != Some(EVERYWHERE_V4);
     node.settings.retain(|name, _| !OWN_SETTINGS.contains(&name));
     node.settings.extend(private);
+    node.settings.extend(has_ipv6.then(|| ("bind".to_owned(), EVERYWHERE.into())));
     for name in REBUILD_SETTINGS {
         if node.settings.remove(name).is_some() {
             tracing::warn!(
@@ -190,7 +212,7 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
 }
 
 pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
-    let Invitation { settings: shared, files } = read_invitation()?;
+    let Invitation { settings: mut shared, files } = read_invitation()?;
     let dir = absolute(&arguments.place.dir)?;
     let mut peers = peers_of(&shared)?;
     let address = address_of(&arguments.host);
@@ -227,6 +249,12 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
     }
 
     let mut settings = read_settings(&dir)?;
+    let has_data = with_data::has_data(&dir, &settings)?;
+    // A cluster that listens only on IPv4 may have no firewall for IPv6.
+    let has_ipv6 = shared.remove("bind").is_some() || arguments.host.host.contains(':');
+    if !is_set_up(&settings) {
+        open_listeners(&mut settings, if has_ipv6 { EVERYWHERE } else { EVERYWHERE_V4 });
+    }
     // What the invitation lacks must not stay from another cluster, or from a single server.
     settings.retain(|name, value| {
         let is_own =
@@ -245,7 +273,12 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
     // A mistyped name after --replace must not add a member.
     settings.insert("cluster-join".to_owned(), arguments.replace.is_none().into());
     let has_changed = node_files::install(&dir, Invitation { settings, files }, Role::Joins)?;
-    Ok(format!("{}: node {name} {role}\nnext: {}\n", outcome(&dir, has_changed), start_command(&dir)))
+    let restart = if has_data && has_changed { RESTART } else { "" };
+    Ok(format!(
+        "{}: node {name} {role}\nnext: {}\n{restart}",
+        outcome(&dir, has_changed),
+        start_command(&dir)
+    ))
 }
 
 /// The name of the member that `--replace` means, which may be given by its host.
@@ -304,43 +337,6 @@ fn read_node(dir: &Path, needs_files: bool) -> Result<Invitation, ServerError> {
     Ok(node)
 }
 
-/// Adds the files that were named, and keeps or generates the secrets that a node needs.
-fn add_secrets(dir: &Path, arguments: &Init, node: &mut Invitation) -> Result<(), ServerError> {
-    for (setting, path) in [
-        ("archive-key-file", &arguments.archive_key_file),
-        ("archive-credentials-file", &arguments.archive_credentials_file),
-    ] {
-        if let Some(path) = path {
-            if vaylix_settings::may_be_secret(path) {
-                return refuse(format!("--{setting}: {}", vaylix_settings::FileError::NoSecretFile));
-            }
-            node.files.insert(setting, vec![std::fs::read(path).map_err(failed(path))?]);
-        }
-    }
-    for (setting, name) in SHARED_FILES {
-        let is_needed = match setting {
-            "password-file" => !node.settings.contains_key("password"),
-            "archive-key-file" => node.settings.contains_key("archive"),
-            _ => setting == "cluster-secret-file",
-        };
-        if is_needed && !node.files.contains_key(setting) {
-            let content = match own_files::read(&dir.join(name))? {
-                Some(content) if !content.is_empty() => content,
-                _ => {
-                    if setting == "archive-key-file" {
-                        tracing::warn!(
-                            "the archive key is new: to read an existing archive, repeat this with --archive-key-file"
-                        );
-                    }
-                    own_files::new_secret()?.into_bytes()
-                }
-            };
-            node.files.insert(setting, vec![content]);
-        }
-    }
-    Ok(())
-}
-
 /// The nodes on these hosts. Each gets the shortest kind of name that tells all of them apart.
 fn founders(hosts: &[Address]) -> Result<Vec<Seed>, ServerError> {
     let names: Vec<_> = hosts.iter().map(names_for).collect();
@@ -391,14 +387,23 @@ fn address_of(host: &Address) -> String {
     Address { host: host.host.clone(), port: host.port.or(Some(DEFAULT_PORT)) }.to_string()
 }
 
-/// Gives the node its name and address. It listens on all addresses, because its own name may resolve to 127.0.1.1.
-fn set_own_address(settings: &mut Table, host: &Address, name: &str) {
-    let everywhere = if host.host.contains(':') { "::" } else { "0.0.0.0" };
+/// Whether `init` or `join` has run. Whatever differs from their choices is the operator's then.
+fn is_set_up(settings: &Table) -> bool {
+    ["tls-auto", "cluster-secret-file", "replication-advertise-addr"]
+        .into_iter()
+        .all(|name| settings.contains_key(name))
+}
+
+/// Lets the node listen on all addresses, because its own name may resolve to 127.0.1.1.
+fn open_listeners(settings: &mut Table, everywhere: &str) {
     for setting in ["bind", "admin-bind"] {
         if settings.get(setting).and_then(address_in).is_none_or(|present| present.is_loopback()) {
             settings.insert(setting.to_owned(), everywhere.into());
         }
     }
+}
+
+fn set_own_address(settings: &mut Table, host: &Address, name: &str) {
     let port = host.port.unwrap_or(DEFAULT_PORT);
     settings.insert("port".to_owned(), i64::from(port).into());
     if host.port.is_some() {

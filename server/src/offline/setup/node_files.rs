@@ -8,8 +8,8 @@ use toml::{Table, Value};
 use vaylix_settings::{Address, Contexts, INSTALLED_DIR};
 
 use super::invitation::{Invitation, SHARED_FILES};
-use super::{DEFAULT_PORT, FOUNDING_SETTING, SETTINGS_FILE, read_settings, texts};
-use super::{address_in, is_address_of_one_host};
+use super::{DEFAULT_PORT, FOUNDING_SETTING, SETTINGS_FILE, read_settings};
+use super::{address_in, is_address_of_one_host, with_data};
 use crate::error::{ServerError, refuse};
 use crate::own_files::{self, Readers, exists};
 use crate::{cluster, tls};
@@ -17,9 +17,6 @@ use crate::{cluster, tls};
 /// The user and the group of the service that the package installs.
 const SERVICE_USER: &str = "vaylix";
 const SERVICE_GROUP: &str = "vaylix";
-
-/// The data directory of that service.
-const SERVICE_DATA_DIR: &str = "/var/lib/vaylix";
 
 const HEADER: &str = "# Written by `vaylix init` or `vaylix join`.\n";
 
@@ -41,15 +38,16 @@ pub(super) enum Role {
 
 /// Gives the node in `dir` these settings and files. Returns whether anything has changed.
 pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, ServerError> {
+    let has_data = with_data::has_data(dir, &node.settings)?;
+    if has_data {
+        with_data::check(dir, &node, role)?;
+    }
     let Invitation { mut settings, files } = node;
-    let default_data_dir =
-        if dir == Path::new(INSTALLED_DIR) { SERVICE_DATA_DIR.into() } else { dir.join("data") };
-    let data_dir = settings.entry("data-dir").or_insert(path_value(&default_data_dir));
-    let data_dir = PathBuf::from(texts(Some(data_dir)).concat());
-    let has_data = exists(&data_dir.join("keyring.bin"))?;
+    let data_dir = with_data::data_dir(dir, &settings);
+    settings.insert("data-dir".to_owned(), path_value(&data_dir));
     let present = read_settings(dir)?;
-    // An invitation from a host that was set up anew must not look like a change to a member of an earlier release.
-    if has_data && !present.contains_key(FOUNDING_SETTING) {
+    // A member may have to go back to an earlier release, which refuses this setting.
+    if has_data && present.contains_key("cluster-peers") && !present.contains_key(FOUNDING_SETTING) {
         settings.remove(FOUNDING_SETTING);
     }
 
@@ -104,15 +102,8 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
     if changes.is_empty() {
         return Ok(false);
     }
-    if has_data {
-        return refuse(format!(
-            "{} has data, so nothing was changed: a running node takes new settings from {}; to begin anew, stop the \
-             server and move its data away",
-            data_dir.display(),
-            dir.join(SETTINGS_FILE).display()
-        ));
-    }
     if role == Role::Founds
+        && !has_data
         && present.get("cluster-peers") != settings.get("cluster-peers")
         && let Some(file) = settings.get(FOUNDING_SETTING).and_then(Value::as_str)
     {

@@ -6,7 +6,7 @@ use clap::Args;
 use vaylix_archive::Location;
 use vaylix_settings::{Address, INSTALLED_DIR};
 
-use crate::value_parser::{certificate_name, listener, path, text};
+use crate::value_parser::{certificate_name, path, text};
 
 /// The files of a node.
 #[derive(Args)]
@@ -36,7 +36,7 @@ pub(crate) struct Init {
     pub(crate) kek_file: Option<PathBuf>,
 
     /// `host:port` of a listener for probes and /metrics without a login, such as :9176.
-    #[arg(long, value_name = "ADDRESS", value_parser = listener)]
+    #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| Ok::<_, String>(vaylix_settings::with_host(text, "[::]")))]
     pub(crate) metrics_bind: Option<String>,
 
     /// Location of the continuous archive: s3://BUCKET/PATH, or file:///DIRECTORY.

@@ -316,6 +316,20 @@ tests:
             exp_annotations:
               summary: "the clock of a differs by 1m 30s from the time by which keys expire"
               description: "Synchronise the clocks of all nodes. That time approaches a corrected clock slowly. See docs/clustering.md, When a node fails."
+  # Only b finishes the rotation of its secret.
+  - interval: 4m
+    input_series:
+      - { series: 'vaylix_cluster_secrets{job="vaylix",instance="a"}', values: "2x400" }
+      - { series: 'vaylix_cluster_secrets{job="vaylix",instance="b"}', values: "2x100 1x300" }
+    alert_rule_test:
+      - { eval_time: 1h, alertname: VaylixRotationUnfinished, exp_alerts: [] }
+      - eval_time: 25h
+        alertname: VaylixRotationUnfinished
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "a has accepted a second cluster secret for a day"
+              description: "The old secret still gives full access. See docs/production.md, Rotate the cluster secret."
   # Disks: a has each trouble from the second minute on, b for one scrape, and c has none.
   - interval: 15s
     input_series:

@@ -61,7 +61,8 @@ impl World {
 
     /// The number of watches of each session of a user.
     fn sessions(&self, node: usize, user: &str) -> Result<BTreeMap<String, u64>> {
-        let sessions = self.clients[node].ask(ListSessionsRequest { page: PAGE })?.sessions.into_iter();
+        let sessions =
+            self.clients[node].ask(ListSessionsRequest { page: PAGE, local: true })?.sessions.into_iter();
         Ok(sessions
             .filter(|session| session.user == user)
             .map(|session| (session.id, session.watches))
@@ -142,13 +143,7 @@ impl World {
     }
 
     /// `revision` is that before the step.
-    pub(super) fn follow_streams(
-        &mut self,
-        step: &Step,
-        effect: Effect,
-        node: usize,
-        revision: u64,
-    ) -> Result<()> {
+    pub(super) fn follow_streams(&mut self, step: &Step, effect: Effect, revision: u64) -> Result<()> {
         for contender in std::mem::take(&mut self.contenders) {
             self.contenders.extend(contender.follow(&self.state, &mut self.findings)?);
         }
@@ -168,7 +163,7 @@ impl World {
             if stream.kind == Kind::Flags && self.state.flags.is_none() {
                 continue;
             }
-            if let Some(cause) = self.end_of_access(&stream, step, effect, node) {
+            if let Some(cause) = self.end_of_access(&stream, step, effect) {
                 due_to_end.push((stream, cause));
                 continue;
             }
@@ -203,20 +198,14 @@ impl World {
     }
 
     /// Why a stream must bring nothing more, if that is so.
-    fn end_of_access(
-        &self,
-        stream: &Stream,
-        step: &Step,
-        effect: Effect,
-        node: usize,
-    ) -> Option<&'static str> {
+    fn end_of_access(&self, stream: &Stream, step: &Step, effect: Effect) -> Option<&'static str> {
         let credential = &stream.credential;
         let is_of_user = credential.user == step.user;
         let needs_read = stream.kind != Kind::Renewals;
         // A connection of the data plane outlives its password, so that a program can change it.
         let ends_with_password = !credential.is_token() && stream.kind != Kind::Watch;
         match effect {
-            Effect::EndSessions if is_of_user && stream.node == node => Some("session-end"),
+            Effect::EndSessions if is_of_user => Some("session-end"),
             Effect::NewPassword if is_of_user && ends_with_password => Some("password"),
             _ if self.revoked_tokens.contains(&credential.secret) => Some("token"),
             _ if !self.state.rights.contains_key(credential.user) => Some("user"),

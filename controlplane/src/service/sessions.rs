@@ -1,0 +1,84 @@
+//! The sessions of the whole cluster. A call fails if a member does not answer: a thief may be connected there.
+//!
+//! Each node numbers its own sessions. So the id of a session on another node ends with `@` and that node's name.
+
+use vaylix_access::{Caller, MemberStatus, SessionChoice};
+use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
+
+use crate::api::members::ask_all;
+use crate::auth::{RequestAuth, header};
+use crate::error::{ApiError, Result};
+use crate::pagination::page;
+
+pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Result<ListSessionsResponse> {
+    let mut caller = auth.identify().await?;
+    let suffix =
+        if auth.is_forwarded() { format!("@{}", caller.executor().node_name) } else { String::new() };
+    let mut sessions = own_sessions(&mut caller, &suffix).await?;
+    let mut has_more = false;
+    if !auth.is_forwarded() && !request.local {
+        let own = caller.executor().node_id;
+        let question = |member: &MemberStatus| (member.node.to_string() != own).then(|| request.clone());
+        let answers = ask_all(&auth, &caller, question).await?;
+        check_complete(&answers.missing, "the list would be incomplete")?;
+        for (_, answer) in answers.given {
+            has_more |= !answer.next_token.is_empty();
+            sessions.extend(answer.sessions);
+        }
+    }
+    sessions.sort_by(|a, b| a.id.cmp(&b.id));
+    let (sessions, next_token) = page(sessions, |session| &session.id, request.page);
+    let next_token = sessions.last().filter(|_| has_more).map_or(next_token, |last| last.id.clone());
+    Ok(ListSessionsResponse { header: header(&caller), sessions, next_token })
+}
+
+async fn own_sessions(caller: &mut Caller, suffix: &str) -> Result<Vec<Session>> {
+    let sessions = caller.sessions().await?.into_iter().map(|session| Session {
+        id: session.id + suffix,
+        user: session.user.unwrap_or_default(),
+        peer: session.peer.to_string(),
+        since_ms: session.since_ms,
+        ends_at_ms: session.ends_at_ms.unwrap_or(0),
+        watches: session.watches as u64,
+        api_token_id: session.token.unwrap_or_default(),
+    });
+    Ok(sessions.collect())
+}
+
+pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Result<EndSessionsResponse> {
+    let EndSessionsRequest { id, user, local } = request;
+    if id.is_empty() == user.is_empty() {
+        return Err(ApiError::field("id", "give either a session id or a user name"));
+    }
+    let mut caller = auth.identify().await?;
+    if auth.is_forwarded() || local || user.is_empty() && !id.contains('@') {
+        let choice = if user.is_empty() { SessionChoice::Id(id) } else { SessionChoice::User(user) };
+        let ended_count = caller.end_sessions(choice).await? as u64;
+        return Ok(EndSessionsResponse { header: header(&caller), ended_count });
+    }
+    let (id, node) = id.split_once('@').unzip();
+    // This node refuses a user without the permission, even if only another node has the session.
+    if node.is_some() {
+        caller.sessions().await?;
+    }
+    let question = EndSessionsRequest { id: id.unwrap_or_default().to_owned(), user, local: true };
+    let is_asked = |member: &MemberStatus| node.is_none_or(|node| node == member.name);
+    let answers = ask_all(&auth, &caller, |member| is_asked(member).then(|| question.clone())).await?;
+    let ended_count = answers.given.iter().map(|(_, answer)| answer.ended_count).sum();
+    check_complete(&answers.missing, &format!("{ended_count} ended, but other sessions may still be open"))?;
+    Ok(EndSessionsResponse { header: header(&caller), ended_count })
+}
+
+fn check_complete(missing: &[MissingMember], consequence: &str) -> Result<()> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let each: Vec<_> =
+        missing.iter().map(|member| format!("{}: {}", member.node_name, member.reason)).collect();
+    let message = format!(
+        "{consequence}: not every member has answered ({}). Ask each node that runs by itself, with the option `local`",
+        each.join("; ")
+    );
+    Err(ApiError::new(Code::ReplicationAcknowledgementUnavailable, message))
+}
