@@ -3,7 +3,7 @@
 //! Nothing is filled in or merged. A value with a placeholder either leaves its key as it is, or is refused.
 
 use std::collections::HashMap;
-use std::hash::Hash;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 use serde_json::{Map, Value, json};
 
@@ -36,8 +36,16 @@ pub(super) struct Rule<'a> {
 struct Parts {
     /// For each secret that has any, its text around the placeholders.
     texts: Vec<Vec<String>>,
-    placeholders: Vec<String>,
-    empty_count: usize,
+    with_text: Vec<Place>,
+    placeholders: Vec<(Place, String)>,
+    empty: Vec<Place>,
+}
+
+/// The hash of the names and indexes that lead to a part.
+type Place = u64;
+
+fn below(place: Place, step: impl Hash) -> Place {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one((place, step))
 }
 
 impl Rule<'_> {
@@ -48,7 +56,11 @@ impl Rule<'_> {
         }
         let given_tree = tree(given);
         let stored_tree = stored.map(tree).unwrap_or_default();
-        let [old, new] = [&stored_tree, &given_tree].map(|tree| self.parts(tree));
+        let new = self.parts(&given_tree);
+        // A stored `$ECRET` is a password, unless the file spells its placeholders in such ways.
+        let plain = Rule { keeps_secrets: false, ..*self };
+        let is_plain = plain.parts(&given_tree).placeholders == new.placeholders;
+        let old = if is_plain { &plain } else { self }.parts(&stored_tree);
         if stored.is_some() && self.keeps_secrets && is_empty(&given_tree) {
             return Meaning::Fits;
         } else if stored.is_some() && old.texts.is_empty() {
@@ -60,9 +72,9 @@ impl Rule<'_> {
         }
         // A key that is a secret by its name has no other settings, so a file with real values has all of it.
         let may_be_partial = new.texts.is_empty() || !self.is_masked(&json!(0));
-        let is_reshaped = new.texts.len() < old.texts.len()
+        let is_reshaped = !contains_all(&new.with_text, &old.with_text)
             || given_tree.as_array().map(Vec::len) != stored_tree.as_array().map(Vec::len);
-        let omits = new.empty_count > old.empty_count || may_be_partial && is_reshaped;
+        let omits = !contains_all(&old.empty, &new.empty) || may_be_partial && is_reshaped;
         if contains_all(&old.placeholders, &new.placeholders) && !(self.keeps_secrets && omits) {
             Meaning::Value
         } else if self.fits(&stored_tree, &given_tree, given_tree.is_string()) {
@@ -80,9 +92,10 @@ impl Rule<'_> {
                 old.len() == new.len() && old.iter().zip(new).all(|(old, new)| self.fits(old, new, is_secret))
             }
             (Value::Object(old), Value::Object(new)) => {
+                let may_lack = new.is_empty() || !self.is_masked(&json!(0));
                 let member_fits = |(name, value): (&String, &Value)| {
                     let is_secret = is_secret || self.is_secret_member(old, name);
-                    new.get(name).map_or(is_secret, |given| self.fits(value, given, is_secret))
+                    new.get(name).map_or(is_secret && may_lack, |given| self.fits(value, given, is_secret))
                 };
                 new.keys().all(|name| old.contains_key(name)) && old.iter().all(member_fits)
             }
@@ -93,20 +106,22 @@ impl Rule<'_> {
 
     fn parts(&self, tree: &Value) -> Parts {
         let mut parts = Parts::default();
-        let mut pending = vec![(tree, tree.is_string())];
-        while let Some((value, is_secret)) = pending.pop() {
+        let mut pending = vec![(tree, 0, tree.is_string())];
+        while let Some((value, place, is_secret)) = pending.pop() {
             match value {
-                Value::Array(items) => pending.extend(items.iter().map(|item| (item, is_secret))),
-                Value::Object(map) => pending.extend(
-                    map.iter().map(|(name, member)| (member, is_secret || self.is_secret_member(map, name))),
-                ),
+                Value::Array(items) => pending
+                    .extend(items.iter().zip(0..).map(|(item, at)| (item, below(place, at), is_secret))),
+                Value::Object(map) => pending.extend(map.iter().map(|(name, member)| {
+                    (member, below(place, name), is_secret || self.is_secret_member(map, name))
+                })),
                 _ if !is_secret && !self.is_masked(&json!([value])) => {}
-                _ if is_empty(value) => parts.empty_count += 1,
+                _ if is_empty(value) => parts.empty.push(place),
                 _ => {
                     let (pieces, placeholders) = self.split(&text_of(value));
-                    parts.placeholders.extend(placeholders);
+                    parts.placeholders.extend(placeholders.into_iter().map(|text| (place, text)));
                     if pieces.iter().any(|piece| !piece.is_empty()) {
                         parts.texts.push(pieces);
+                        parts.with_text.push(place);
                     }
                 }
             }
@@ -132,8 +147,8 @@ impl Rule<'_> {
                     return true;
                 }
                 let Some((name, behind)) = inside.split_once(close) else { return false };
-                let nested = behind.bytes().take(name.matches('{').count()).take_while(|byte| *byte == b'}');
-                len = rest.len() - behind.len() + nested.count();
+                let nested = behind.match_indices('}').take(name.matches('{').count()).last();
+                len = rest.len() - behind.len() + nested.map_or(0, |(at, _)| at + 1);
                 true
             });
             if len > 0 {
@@ -238,6 +253,10 @@ mod tests {
             ("aba", "ab${PW}ba", Misfit, Misfit),
             ("real", "x9<%Lq%>7f", Misfit, Value),
             ("real", "", Fits, Value),
+            ("$uper_secret1", "${PW}", Fits, Fits),
+            ("real", "${PW:-a${B}c}", Fits, Fits),
+            (r#"["real","${PW}"]"#, r#"["${PW}"]"#, Misfit, Misfit),
+            (r#"{"pw":"real","size":1}"#, r#"{"pw":"${PW}"}"#, Misfit, Misfit),
             ("", "${PW}", Value, Value),
             (r#"["a","b"]"#, "${LIST}", Fits, Fits),
         ] {
@@ -298,6 +317,8 @@ mod tests {
             (one, r#"[{"host":"a"},{"host":"b","pw":"y"}]"#, Misfit),
             (one, r#"[{"host":"b","pw":"y"},{"host":"a"}]"#, Misfit),
             (one, "[]", Misfit),
+            (r#"[{"pw":"x"},{"pw":""}]"#, r#"[{"pw":""},{"pw":"y"}]"#, Misfit),
+            (r#"[{"pw":"x"},{}]"#, r#"[{},{"pw":"y"}]"#, Misfit),
             (one, r#"[{"host":"a","pw":"x"},{"host":"b","pw":"${PW}"}]"#, Misfit),
             (one, r#"[{"host":"b","pw":"y"}]"#, Value),
             (one, r#"[{"host":"b","pw":""},{"host":"a","pw":"x"}]"#, Value),

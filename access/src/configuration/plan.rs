@@ -340,9 +340,13 @@ impl<'a> Planner<'a> {
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
             let old = present.map(|(old, _)| old);
-            // Applications read a flag as it is, whatever its name.
-            if self.flag_name(key).is_none() && prefixes.masks(key, old.unwrap_or(value)) {
-                let rule = Rule { masks: &|value| prefixes.masks(key, value), keeps_secrets };
+            if prefixes.masks(key, old.unwrap_or(value)) {
+                // Empty variants and templates are usual in a flag, so only `${NAME}` counts there.
+                let is_flag = self.flag_name(key).is_some();
+                let rule = Rule {
+                    masks: &|value| prefixes.masks(key, value),
+                    keeps_secrets: keeps_secrets && !is_flag,
+                };
                 match rule.meaning(old, value) {
                     Meaning::Fits if keeps_secrets => {
                         wanted.keys.push((key, present));
@@ -351,7 +355,7 @@ impl<'a> Planner<'a> {
                     }
                     Meaning::Fits => unasked.push(&**key),
                     Meaning::Misfit => misfits.push(&**key),
-                    Meaning::Value if keeps_secrets && old.is_some_and(|old| old != value) => {
+                    Meaning::Value if rule.keeps_secrets && old.is_some_and(|old| old != value) => {
                         wanted.changed_secrets.push(key);
                     }
                     Meaning::Value => {}

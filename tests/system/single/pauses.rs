@@ -40,7 +40,7 @@ fn no_plan_ends_a_pause() {
         (FILE.replace("{}", "{if: [true, 'on', 'off']}"), false),
         (FILE.replace("ENABLED", "DISABLED"), false),
         (FILE.replace("false", "true"), true),
-        (FILE.replace("'off'", "none"), true),
+        (FILE.replace("'off'", "none"), false),
         (FILE.replace("wallet", "other"), true),
     ] {
         desk.write("flags.yaml", &file);
@@ -85,4 +85,17 @@ fn an_export_keeps_a_file_of_flagd_and_leaves_the_pause_out() {
     let other = "  other: {state: ENABLED, variants: {a: 1}, metadata: {flagSetId: blog}}\n";
     desk.write("flags.yaml", &format!("{FILE}{other}"));
     desk.run("key export --prefix f/ --to flags.yaml --replace").failed(2, "several flag sets");
+}
+
+#[test]
+fn a_masked_flag_is_neither_copied_nor_replaced_by_a_placeholder() {
+    let (desk, _) = paused();
+    desk.run("prefix set f/ --secret *token").ok();
+    let file = format!("{FILE}  token: {{state: ENABLED, variants: {{a: real}}, defaultVariant: a}}\n");
+    desk.write("flags.yaml", &file);
+    desk.run(&format!("key apply {SOURCE} --yes")).ok();
+    assert!(!desk.run("key export --prefix f/ --skip-secrets --like flags.yaml").ok().contains("real"));
+    desk.write("flags.yaml", &file.replace("real", "'${TOKEN}'"));
+    desk.run(&format!("key apply {SOURCE} --yes --skip-secrets")).ok();
+    assert_eq!(value(&desk, "token"), "\"real\"");
 }

@@ -6,6 +6,7 @@ use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest, KeyEntry, ListPrefixesReq
 use vaylix_flags::Flag;
 use vaylix_proto::Code;
 
+use super::older_leader;
 use super::options::{Export, Moment};
 use super::prefixes::{deciding, lacks_separator};
 use super::snapshot::Snapshot;
@@ -99,8 +100,8 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
 
 /// The names whose text an apply with `--skip-secrets` would store or refuse. The leader judges, so no secret is
 /// revealed.
-async fn misfits(session: &mut Session, prefix: &str, texts: Values) -> Result<BTreeSet<String>, Error> {
-    let texts = Vec::from_iter(texts);
+async fn misfits(session: &mut Session, prefix: &str, by_name: Values) -> Result<BTreeSet<String>, Error> {
+    let texts = Vec::from_iter(by_name.clone());
     let mut misfits = BTreeSet::new();
     let mut pending = vec![&texts[..]];
     while let Some(part) = pending.pop().filter(|part| !part.is_empty()) {
@@ -115,13 +116,19 @@ async fn misfits(session: &mut Session, prefix: &str, texts: Values) -> Result<B
             keep_secrets: true,
             validate_only: true,
             keys_only: true,
+            details: true,
             ..Default::default()
         };
         let refusals = [Code::InvalidArguments, Code::InvalidFlag, Code::QuotaExceeded];
         match (session.client.call_large(Kind::READ, request).await, part) {
-            (Ok(plan), _) => misfits.extend(
-                plan.changes.iter().filter_map(|change| change.key.strip_prefix(prefix)).map(str::to_owned),
-            ),
+            (Ok(plan), _) => {
+                let changed = plan.changes.iter().filter_map(|change| change.key.strip_prefix(prefix));
+                // An older leader may take a placeholder for a value.
+                let is_older = older_leader::warn(&plan)?;
+                let is_placeholder =
+                    |name: &str| by_name.get(name).is_some_and(|text| text.starts_with(b"${"));
+                misfits.extend(changed.filter(|name| !(is_older && is_placeholder(name))).map(str::to_owned));
+            }
             (Err(error), _) if !refusals.into_iter().any(|code| error.is(code)) => return Err(error),
             (Err(_), [(name, _)]) => drop(misfits.insert(name.clone())),
             // One misfit refuses the whole plan.

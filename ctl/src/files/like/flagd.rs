@@ -14,13 +14,16 @@ use crate::files::{Format, json};
 impl Model {
     /// Whether the file defines flags, and was not applied as plain YAML or JSON.
     pub(in crate::files) fn is_of_flagd(&self, values: &Values, separator: &str) -> bool {
-        let has_flags = |flags: Vec<Member>| flags.iter().any(|flag| is_flag(&flag.value));
-        flags_of(&self.chosen.parts[0].root).is_ok_and(has_flags)
+        let root = &self.chosen.parts[0].root;
+        let has_flags = |flags: Vec<Member>| {
+            flags.iter().any(|flag| is_flag(&flag.value)) || flags.is_empty() && root.get("$schema").is_some()
+        };
+        flags_of(root).is_ok_and(has_flags)
             && !values.contains_key("flags")
             && !has_names_below(values, "flags", separator)
     }
 
-    /// The content of the file with these flags. Those that are `masked` stay as the file has them.
+    /// The content of the file with these flags. Those that are `masked` stay in their own file, and go into no other.
     pub(in crate::files) fn with_flags(
         &self,
         values: &Values,
@@ -34,8 +37,12 @@ impl Model {
         // Like any export, this one replaces a file that has other content.
         let (mut root, old_flags) =
             flags_of(old).map_or_else(|_| Default::default(), |flags| (old.members().to_vec(), flags));
-        let is_exported =
-            |name: &str| values.contains_key(name) || masked.iter().any(|masked| masked == name);
+        if root.is_empty() && !old.members().is_empty() {
+            warnings.push("the file is no plain file of flagd, so its other content is lost".to_owned());
+        }
+        let is_exported = |name: &str| {
+            values.contains_key(name) || self.is_replaced && masked.iter().any(|masked| masked == name)
+        };
         let sets = BTreeSet::from_iter(old_flags.iter().map(|flag| set_id(&flag.value).or(set_id(old))));
         let known = by_name(&old_flags);
         if sets.len() > 1 && (known.len() < old_flags.len() || !known.keys().all(|name| is_exported(name))) {

@@ -26,7 +26,7 @@ use self::options::{Init, Invite, Join};
 use crate::cluster;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
-use crate::own_files::{self, exists, failed};
+use crate::own_files::{exists, failed};
 
 const SETTINGS_FILE: &str = "vaylix.toml";
 const FOUNDING_SETTING: &str = "cluster-founding-file";
