@@ -1,0 +1,212 @@
+"""The nodes of one round, and what an operator does differently for Vaylix and for etcd."""
+
+import json
+import shutil
+import signal
+import subprocess
+from abc import ABC, abstractmethod
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+import network
+from disk import Disk
+
+from harness.processes import HarnessError, attempt, wait_for
+from harness.servers import LOOPBACK, Etcd, Group, Server, Vaylix, etcd_metric, free_port, request
+
+
+class Cluster(ABC):
+    CHECKER_OPTIONS: tuple[str, ...]
+
+    def __init__(self, group: Group, endpoints: list[str], logs: Path) -> None:
+        self.group, self.nodes, self._logs = group, group.nodes, logs
+        self.endpoints = dict(zip(self.nodes, endpoints, strict=True))
+        self.disks = {node: Disk(node.data_dir) for node in self.nodes}
+        for node in self.nodes:
+            node.options["data_dir"] = node.data_dir = node.data_dir / "data"
+        network.tell_apart(self.nodes)
+
+    def close(self) -> None:
+        for node in self.nodes:
+            self.collect(node)
+            self.disks[node].unmount()
+        self.group.__exit__()
+
+    def collect(self, node: Server, number: int = signal.SIGKILL) -> None:
+        """Ends a node that may have exited already. Keeps its log, which the next start would empty."""
+        if node.is_running:
+            node.end(number)
+            with (self._logs / f"{node.name}.log").open("a") as log:
+                log.write(node.log())
+
+    def end(self, nodes: list[Server], number: int = signal.SIGKILL) -> None:
+        """All of these nodes get the signal at once."""
+        self.check_processes()
+        for node in nodes:
+            node.process.send_signal(number)
+        for node in nodes:
+            # Signal 0 only waits: a second SIGTERM would cut the shutdown short.
+            self.collect(node, 0)
+
+    def check_processes(self) -> None:
+        for node in self.nodes:
+            if node.is_running and (status := node.process.poll()) is not None:
+                raise HarnessError(f"{node.name} has exited with status {status}")
+
+    def recover(self) -> None:
+        """Starts the nodes that do not run, and waits until all are ready."""
+
+        def is_ready() -> bool:
+            self.check_processes()
+            return all(node.is_listening() and node.is_ready() for node in self.nodes)
+
+        for node in self.nodes:
+            if not node.is_running:
+                node.start()
+        wait_for("all nodes are ready", is_ready)
+
+    def others(self, *nodes: Server) -> list[Server]:
+        return [node for node in self.nodes if node not in nodes]
+
+    def leader_without(self, *nodes: Server) -> Server:
+        """Waits until another node leads."""
+        others = self.others(*nodes)
+        return wait_for("another node leads", lambda: next((node for node in others if node.leads()), None))
+
+    def call(self, node: Server, path: str, **body: object) -> dict[str, Any] | None:
+        """A call of etcd's API as JSON. None if it fails."""
+        answer = request(self.endpoints[node], "POST", f"/v3/{path}", body)
+        return json.loads(answer.text) if answer.status == HTTPStatus.OK else None
+
+    def member_id(self, node: Server) -> str:
+        status = wait_for(f"{node.name} has a status", lambda: self.call(node, "maintenance/status"))
+        return str(status["header"]["member_id"])
+
+    def member_ids(self, node: Server) -> list[str]:
+        listed = wait_for("the members", lambda: self.call(node, "cluster/member/list", linearizable=True))
+        return [member["ID"] for member in listed["members"]]
+
+    def remove(self, node: Server, member: str) -> None:
+        def is_removed() -> bool:
+            self.ask_to_remove(node, member)
+            return member not in self.member_ids(self.others(node)[0])
+
+        wait_for(f"{node.name} is removed", is_removed)
+
+    def wipe(self, node: Server) -> None:
+        self.collect(node)
+        shutil.rmtree(node.data_dir)
+
+    @abstractmethod
+    def ask_to_remove(self, node: Server, member: str) -> None: ...
+
+    @abstractmethod
+    def add(self, node: Server) -> None:
+        """Starts an empty node that is no member, and makes it one."""
+
+    @abstractmethod
+    def replace(self, node: Server, member: str) -> None:
+        """Starts an empty node in the place of this member."""
+
+    @abstractmethod
+    def drop_logs(self, nodes: list[Server]) -> None:
+        """Waits until these nodes have replaced their present logs by snapshots."""
+
+    @abstractmethod
+    def snapshots_received(self, node: Server) -> int:
+        """Since its last start."""
+
+    @abstractmethod
+    def has_met_full_disk(self, node: Server) -> bool: ...
+
+
+class VaylixCluster(Cluster):
+    CHECKER_OPTIONS = ("-scans=24",)
+
+    def __init__(self, programs: Path, size: int, logs: Path) -> None:
+        self._ctl = str(programs / "vaylixctl")
+        group = Vaylix(str(programs / "vaylix"), [LOOPBACK] * size, admin=True)
+        for node in group.nodes:
+            # etcd's recording client cannot log in.
+            node.options.update(etcd_port=free_port(), disable_auth=True)
+            # A round writes little. With these sizes it has many segments and snapshots all the same.
+            node.options.update(wal_segment_size_bytes=16 << 10, snapshot_log_bytes=32 << 10)
+            node.options.update(wal_retain_segments=1, pitr_retain_seconds=0)
+        super().__init__(group, [f"{LOOPBACK}:{node.options['etcd_port']}" for node in group.nodes], logs)
+
+    def _administer(self, *words: str) -> bool:
+        command = [self._ctl, "--disable-auth", "--yes", "--endpoint", self.group.leader().http, *words]
+        status, output = attempt(command, stderr=subprocess.STDOUT)
+        with (self._logs / "vaylixctl.log").open("a") as log:
+            print(*words, "\n" + output, file=log)
+        return status == 0
+
+    def ask_to_remove(self, node: Server, member: str) -> None:
+        self._administer("member", "remove", node.name)
+
+    def add(self, node: Server) -> None:
+        node.start()
+        node.wait_until_ready()
+        wait_for(f"{node.name} is added", lambda: self._administer("member", "add", node.name, node.address))
+
+    def replace(self, node: Server, member: str) -> None:
+        node.start()
+
+    def drop_logs(self, nodes: list[Server]) -> None:
+        taken = "snapshot taken"
+        before = {node: node.log().count(taken) for node in nodes}
+        wait_for("snapshots", lambda: all(node.log().count(taken) >= old + 2 for node, old in before.items()))
+
+    def snapshots_received(self, node: Server) -> int:
+        return node.log().count("installing a snapshot from the leader")
+
+    def has_met_full_disk(self, node: Server) -> bool:
+        return "disk_full" in request(node.http, "GET", "/readyz").text
+
+
+class EtcdCluster(Cluster):
+    # One scan takes etcd long enough.
+    CHECKER_OPTIONS = ("-scans=1", "-lease-revisions=false")
+    SNAPSHOT_ENTRIES = 100
+
+    def __init__(self, program: Path, size: int, logs: Path) -> None:
+        group = Etcd(str(program), [LOOPBACK] * size)
+        for node in group.nodes:
+            node.options["snapshot_count"] = node.options["snapshot_catchup_entries"] = self.SNAPSHOT_ENTRIES
+        super().__init__(group, [node.http for node in group.nodes], logs)
+
+    def ask_to_remove(self, node: Server, member: str) -> None:
+        self.call(self.others(node)[0], "cluster/member/remove", ID=member)
+
+    def add(self, node: Server) -> None:
+        others = self.others(node)
+
+        def is_added() -> bool:
+            self.call(others[0], "cluster/member/add", peerURLs=[f"http://{node.address}"])
+            return all(len(self.member_ids(other)) == len(self.nodes) for other in others)
+
+        wait_for(f"{node.name} is added", is_added)
+        node.options.update(initial_cluster_state="existing")
+        node.start()
+
+    def replace(self, node: Server, member: str) -> None:
+        self.remove(node, member)
+        self.add(node)
+
+    def drop_logs(self, nodes: list[Server]) -> None:
+        def applied() -> int:
+            return int((self.call(nodes[0], "maintenance/status") or {}).get("raftAppliedIndex", 0))
+
+        goal = wait_for("a status", applied) + 3 * self.SNAPSHOT_ENTRIES
+        wait_for("snapshots", lambda: applied() > goal)
+
+    def snapshots_received(self, node: Server) -> int:
+        return int(etcd_metric(node, "etcd_snap_db_save_total_duration_seconds_count"))
+
+    def has_met_full_disk(self, node: Server) -> bool:
+        """etcd exits then."""
+        if node.process.poll() is None or "no space left on device" not in node.log():
+            return False
+        self.collect(node)
+        return True

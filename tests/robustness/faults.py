@@ -1,0 +1,162 @@
+"""The faults. Each one strikes a healthy cluster, and fails unless it sees that it has happened.
+
+A fault may leave nodes stopped: the round starts them again.
+"""
+
+import contextlib
+import random
+import signal
+import time
+from collections.abc import Callable
+
+import network
+from clusters import Cluster
+
+from harness.processes import wait_for
+from harness.servers import Server
+
+# It gets the cluster and the victim.
+Fault = Callable[[Cluster, Server], None]
+FAULTS: dict[str, Fault] = {}
+
+
+def fault(function: Fault) -> Fault:
+    FAULTS[function.__name__.replace("_", "-")] = function
+    return function
+
+
+def last() -> None:
+    """Lets a fault last, for less or more than the timeouts of elections and of requests."""
+    time.sleep(random.uniform(0.2, 2.5))
+
+
+@fault
+def kill(cluster: Cluster, victim: Server) -> None:
+    cluster.end([victim])
+    last()
+
+
+@fault
+def kill_all(cluster: Cluster, _: Server) -> None:
+    cluster.end(cluster.nodes)
+
+
+@fault
+def restart(cluster: Cluster, victim: Server) -> None:
+    cluster.end([victim], signal.SIGTERM)
+
+
+@fault
+def freeze(cluster: Cluster, victim: Server) -> None:
+    victim.freeze()
+    cluster.leader_without(victim)
+    last()
+    victim.thaw()
+
+
+@fault
+def partition(cluster: Cluster, victim: Server) -> None:
+    """The victim is in the largest minority."""
+    minority = [victim, *random.sample(cluster.others(victim), len(cluster.nodes) // 2 - 1)]
+    links = [(inside, outside) for inside in minority for outside in cluster.others(*minority)]
+    with network.cut(links + [link[::-1] for link in links]):
+        cluster.leader_without(*minority)
+        last()
+
+
+@fault
+def partition_outgoing(cluster: Cluster, victim: Server) -> None:
+    with network.cut((victim, other) for other in cluster.others(victim)):
+        last()
+
+
+@fault
+def partition_incoming(cluster: Cluster, victim: Server) -> None:
+    with network.cut((other, victim) for other in cluster.others(victim)):
+        last()
+
+
+@fault
+def partition_one_link(cluster: Cluster, victim: Server) -> None:
+    """The leader and one follower lose each other. The others reach both."""
+    leader = cluster.group.leader()
+    follower = random.choice(cluster.others(leader)) if victim is leader else victim
+    with network.cut([(leader, follower), (follower, leader)]):
+        last()
+
+
+@fault
+def slow_disk(cluster: Cluster, victim: Server) -> None:
+    with cluster.disks[victim].slow(victim.process.pid, random.choice([15, 100, 1500])):
+        last()
+
+
+@fault
+def full_disk(cluster: Cluster, victim: Server) -> None:
+    def is_met() -> bool:
+        cluster.disks[victim].fill()
+        return cluster.has_met_full_disk(victim)
+
+    wait_for(f"{victim.name} finds its disk full", is_met)
+    last()
+    cluster.disks[victim].free()
+
+
+def lose_power(cluster: Cluster, nodes: list[Server]) -> None:
+    # With slow syncs, the nodes most likely have writes that are not on their disks yet.
+    with contextlib.ExitStack() as slow:
+        for node in nodes:
+            slow.enter_context(cluster.disks[node].slow(node.process.pid, 15))
+        last()
+        cluster.end(nodes)
+    for node in nodes:
+        cluster.disks[node].lose_power()
+
+
+@fault
+def power_loss(cluster: Cluster, victim: Server) -> None:
+    lose_power(cluster, [victim])
+
+
+@fault
+def power_loss_all(cluster: Cluster, _: Server) -> None:
+    lose_power(cluster, cluster.nodes)
+
+
+@fault
+def transfer(cluster: Cluster, _: Server) -> None:
+    def is_transferred() -> bool:
+        leader = cluster.group.leader()
+        heir = random.choice(cluster.others(leader))
+        answer = cluster.call(leader, "maintenance/transfer-leadership", targetID=cluster.member_id(heir))
+        return answer is not None and cluster.group.leader() is heir
+
+    wait_for("the leadership is transferred", is_transferred)
+
+
+@fault
+def remove_and_add(cluster: Cluster, victim: Server) -> None:
+    """The removed node runs on for a while, and its clients keep asking it."""
+    cluster.remove(victim, cluster.member_id(victim))
+    last()
+    cluster.wipe(victim)
+    cluster.add(victim)
+
+
+@fault
+def replace_disk(cluster: Cluster, victim: Server) -> None:
+    member = cluster.member_id(victim)
+    cluster.wipe(victim)
+    cluster.replace(victim, member)
+    cluster.recover()
+    wait_for("the old member is gone", lambda: member not in cluster.member_ids(victim))
+
+
+@fault
+def snapshot(cluster: Cluster, victim: Server) -> None:
+    """The victim is cut off until it needs a snapshot. It installs that under its open watches."""
+    before = cluster.snapshots_received(victim)
+    links = [(victim, other) for other in cluster.others(victim)]
+    with network.cut(links + [link[::-1] for link in links]):
+        cluster.drop_logs(cluster.others(victim))
+    wait_for(f"{victim.name} gets a snapshot", lambda: cluster.snapshots_received(victim) > before)

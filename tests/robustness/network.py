@@ -1,0 +1,34 @@
+"""Partitions on loopback, by the packet filter of this network namespace. Clients still reach all nodes."""
+
+import contextlib
+from collections.abc import Iterable, Iterator
+
+from harness.processes import run, wait_for
+from harness.servers import Server
+
+
+def iptables(arguments: str) -> str:
+    return run(["iptables", *arguments.split()])
+
+
+def tell_apart(nodes: Iterable[Server]) -> None:
+    """Each node gets its port as its group id, and the connections that it opens get that as their mark."""
+    iptables("--flush")
+    for node in nodes:
+        node.command[:0] = ["setpriv", f"--regid={node.port}", "--clear-groups", "--pdeathsig=keep"]
+        iptables(f"-A OUTPUT -p tcp --syn -m owner --gid-owner {node.port} -j CONNMARK --set-mark {node.port}")
+
+
+def dropped_packets() -> int:
+    return sum(int(rule.split()[0]) for rule in iptables("-nvxL INPUT").splitlines()[2:])
+
+
+@contextlib.contextmanager
+def cut(links: Iterable[tuple[Server, Server]]) -> Iterator[None]:
+    """Silences the connections that the first node of a link opens, or has opened, to the second."""
+    for caller, called in links:
+        for side in "--dport", "--sport":
+            iptables(f"-A INPUT -p tcp {side} {called.port} -m connmark --mark {caller.port} -j DROP")
+    yield
+    wait_for("the partition drops a packet", dropped_packets)
+    iptables("--flush INPUT")
