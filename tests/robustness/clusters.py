@@ -79,6 +79,10 @@ class Cluster(ABC):
         answer = request(self.endpoints[node], "POST", f"/v3/{path}", body)
         return json.loads(answer.text) if answer.status == HTTPStatus.OK else None
 
+    def await_read(self, node: Server) -> None:
+        """Waits until the node has caught up. The key does not matter."""
+        wait_for(f"{node.name} serves a linearizable read", lambda: self.call(node, "kv/range", key="AA=="))
+
     def member_id(self, node: Server) -> str:
         status = wait_for(f"{node.name} has a status", lambda: self.call(node, "maintenance/status"))
         return str(status["header"]["member_id"])

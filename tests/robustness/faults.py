@@ -12,12 +12,13 @@ from collections.abc import Callable
 import network
 from clusters import Cluster
 
-from harness.processes import wait_for
+from harness.processes import HarnessError, wait_for
 from harness.servers import Server
 
 # It gets the cluster and the victim.
 Fault = Callable[[Cluster, Server], None]
 FAULTS: dict[str, Fault] = {}
+SNAPSHOT_ATTEMPTS = 5
 
 
 def fault(function: Fault) -> Fault:
@@ -58,8 +59,7 @@ def freeze(cluster: Cluster, victim: Server) -> None:
 def partition(cluster: Cluster, victim: Server) -> None:
     """The victim is in the largest minority."""
     minority = [victim, *random.sample(cluster.others(victim), len(cluster.nodes) // 2 - 1)]
-    links = [(inside, outside) for inside in minority for outside in cluster.others(*minority)]
-    with network.cut(links + [link[::-1] for link in links]):
+    with network.separate(minority, cluster.others(*minority)):
         cluster.leader_without(*minority)
         last()
 
@@ -81,7 +81,7 @@ def partition_one_link(cluster: Cluster, victim: Server) -> None:
     """The leader and one follower lose each other. The others reach both."""
     leader = cluster.group.leader()
     follower = random.choice(cluster.others(leader)) if victim is leader else victim
-    with network.cut([(leader, follower), (follower, leader)]):
+    with network.separate([leader], [follower]):
         last()
 
 
@@ -146,17 +146,22 @@ def remove_and_add(cluster: Cluster, victim: Server) -> None:
 @fault
 def replace_disk(cluster: Cluster, victim: Server) -> None:
     member = cluster.member_id(victim)
+    cluster.end([victim])
     cluster.wipe(victim)
     cluster.replace(victim, member)
-    cluster.recover()
-    wait_for("the old member is gone", lambda: member not in cluster.member_ids(victim))
+    wait_for("the old member is gone", lambda: member not in cluster.member_ids(cluster.others(victim)[0]))
 
 
 @fault
 def snapshot(cluster: Cluster, victim: Server) -> None:
     """The victim is cut off until it needs a snapshot. It installs that under its open watches."""
-    before = cluster.snapshots_received(victim)
-    links = [(victim, other) for other in cluster.others(victim)]
-    with network.cut(links + [link[::-1] for link in links]):
-        cluster.drop_logs(cluster.others(victim))
-    wait_for(f"{victim.name} gets a snapshot", lambda: cluster.snapshots_received(victim) > before)
+    before, others = cluster.snapshots_received(victim), cluster.others(victim)
+    # After a short cut, the entries that waited in the connections can make the snapshot needless.
+    for length in range(1, SNAPSHOT_ATTEMPTS + 1):
+        with network.separate([victim], others):
+            for _ in range(length):
+                cluster.drop_logs(others)
+        cluster.await_read(victim)
+        if cluster.snapshots_received(victim) > before:
+            return
+    raise HarnessError(f"{victim.name} has caught up without a snapshot")

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Iterable, Iterator
+from itertools import product
 
 from harness.processes import run, wait_for
 from harness.servers import Server
@@ -32,3 +33,7 @@ def cut(links: Iterable[tuple[Server, Server]]) -> Iterator[None]:
     yield
     wait_for("the partition drops a packet", dropped_packets)
     iptables("--flush INPUT")
+
+
+def separate(some: list[Server], others: list[Server]) -> contextlib.AbstractContextManager[None]:
+    return cut([*product(some, others), *product(others, some)])
