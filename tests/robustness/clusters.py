@@ -126,7 +126,8 @@ class Cluster(ABC):
 
 
 class VaylixCluster(Cluster):
-    CHECKER_OPTIONS = ("-scans=24",)
+    # Just within the keys that one operation may examine.
+    CHECKER_OPTIONS = ("-scans=110",)
 
     def __init__(self, programs: Path, size: int, logs: Path) -> None:
         self._ctl = str(programs / "vaylixctl")

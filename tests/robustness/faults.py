@@ -7,9 +7,10 @@ import contextlib
 import random
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import network
+import processor
 from clusters import Cluster
 
 from harness.processes import HarnessError, wait_for
@@ -19,6 +20,7 @@ from harness.servers import Server
 Fault = Callable[[Cluster, Server], None]
 FAULTS: dict[str, Fault] = {}
 SNAPSHOT_ATTEMPTS = 5
+SLOW_LEADER_SECONDS = 12
 
 
 def fault(function: Fault) -> Fault:
@@ -85,9 +87,26 @@ def partition_one_link(cluster: Cluster, victim: Server) -> None:
         last()
 
 
+@contextlib.contextmanager
+def slow_syncs(cluster: Cluster, nodes: list[Server], delay_ms: int = 15) -> Iterator[None]:
+    with contextlib.ExitStack() as slow:
+        for node in nodes:
+            slow.enter_context(cluster.disks[node].slow(node.process.pid, delay_ms))
+        yield
+
+
+@fault
+def slow_leader(cluster: Cluster, _: Server) -> None:
+    """The followers answer late, but apply a slow write sooner than the leader."""
+    leader = cluster.group.leader()
+    followers = cluster.others(leader)
+    with slow_syncs(cluster, followers), processor.starved(leader, followers):
+        time.sleep(SLOW_LEADER_SECONDS)
+
+
 @fault
 def slow_disk(cluster: Cluster, victim: Server) -> None:
-    with cluster.disks[victim].slow(victim.process.pid, random.choice([15, 100, 1500])):
+    with slow_syncs(cluster, [victim], random.choice([15, 100, 1500])):
         last()
 
 
@@ -104,9 +123,7 @@ def full_disk(cluster: Cluster, victim: Server) -> None:
 
 def lose_power(cluster: Cluster, nodes: list[Server]) -> None:
     # With slow syncs, the nodes most likely have writes that are not on their disks yet.
-    with contextlib.ExitStack() as slow:
-        for node in nodes:
-            slow.enter_context(cluster.disks[node].slow(node.process.pid, 15))
+    with slow_syncs(cluster, nodes):
         last()
         cluster.end(nodes)
     for node in nodes:

@@ -17,7 +17,9 @@ def tell_apart(nodes: Iterable[Server]) -> None:
     iptables("--flush")
     for node in nodes:
         node.command[:0] = ["setpriv", f"--regid={node.port}", "--clear-groups", "--pdeathsig=keep"]
-        iptables(f"-A OUTPUT -p tcp --syn -m owner --gid-owner {node.port} -j CONNMARK --set-mark {node.port}")
+        iptables(
+            f"-A OUTPUT -p tcp --syn -m owner --gid-owner {node.port} -j CONNMARK --set-mark {node.port}"
+        )
 
 
 def dropped_packets() -> int:

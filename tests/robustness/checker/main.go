@@ -33,7 +33,7 @@ func run() error {
 	name := flag.String("traffic", "leases", "puts, leases, kubernetes or churn")
 	scans := flag.Int("scans", 1, "how many times a slow write compares all ballast keys")
 	leaseRevisions := flag.Bool("lease-revisions", true, "a lease call may raise the revision, as in Vaylix")
-	timeout := flag.Duration("timeout", 5*time.Minute, "for the search of a linearization")
+	timeout := flag.Duration("timeout", 2*time.Minute, "for the search of a linearization")
 	flag.Parse()
 	mix, isKnown := mixes[*name]
 	if !isKnown || flag.NArg() == 0 {

@@ -26,7 +26,8 @@ const (
 	slowWritePause = 250 * time.Millisecond
 	pairReaders    = 2
 	// For one reader beside one slow write. It bounds the history while a fault holds that write up.
-	pairsMax = 15
+	pairsMax  = 50
+	pairPause = 2 * time.Millisecond
 )
 
 func ballastKey(number int) string { return fmt.Sprintf("%s%05d", ballastPrefix, number) }
@@ -107,7 +108,7 @@ func (r *recording) startSlowWrites(ctx context.Context, scans int) error {
 	return nil
 }
 
-// readPairs asks two nodes in turn, without a pause.
+// readPairs asks one node, and at once another.
 func readPairs(ctx context.Context, nodes []*client.RecordingClient, until <-chan struct{}) {
 	pair := rand.Perm(len(nodes))[:2]
 	for range pairsMax {
@@ -119,7 +120,7 @@ func readPairs(ctx context.Context, nodes []*client.RecordingClient, until <-cha
 		select {
 		case <-until:
 			return
-		default:
+		case <-time.After(pairPause):
 		}
 	}
 }
