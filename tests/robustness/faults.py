@@ -20,7 +20,7 @@ from harness.servers import Server
 Fault = Callable[[Cluster, Server], None]
 FAULTS: dict[str, Fault] = {}
 SNAPSHOT_ATTEMPTS = 5
-SLOW_LEADER_SECONDS = 12
+SLOW_LEADER_SECONDS = 15
 
 
 def fault(function: Fault) -> Fault:

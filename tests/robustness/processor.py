@@ -18,10 +18,8 @@ def schedule(node: Server, cores: set[int], niceness: int) -> None:
         is_unchanged = True
         for thread in map(int, os.listdir(f"/proc/{node.process.pid}/task")):
             with contextlib.suppress(ProcessLookupError):  # The thread has ended.
-                if (os.sched_getaffinity(thread), os.getpriority(os.PRIO_PROCESS, thread)) != (
-                    cores,
-                    niceness,
-                ):
+                present = os.sched_getaffinity(thread), os.getpriority(os.PRIO_PROCESS, thread)
+                if present != (cores, niceness):
                     os.sched_setaffinity(thread, cores)
                     os.setpriority(os.PRIO_PROCESS, thread, niceness)
                     is_unchanged = False

@@ -24,7 +24,7 @@ const (
 	watchedPrefix = "/"
 	probeKey      = "/probe"
 
-	requestsPerSecond = 150
+	requestsPerSecond = 120
 	// Shorter than most faults, so that some writes take effect after their clients gave up.
 	requestTimeout = time.Second
 	// Only a hang takes this long.

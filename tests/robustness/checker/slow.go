@@ -23,7 +23,7 @@ const (
 	stepsPerTxn = 128
 
 	slowKey        = "/slow"
-	slowWritePause = 250 * time.Millisecond
+	slowWritePause = 500 * time.Millisecond
 	pairReaders    = 2
 	// For one reader beside one slow write. It bounds the history while a fault holds that write up.
 	pairsMax  = 50
