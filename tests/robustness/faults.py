@@ -20,7 +20,7 @@ from harness.servers import Server
 Fault = Callable[[Cluster, Server], None]
 FAULTS: dict[str, Fault] = {}
 SNAPSHOT_ATTEMPTS = 5
-SLOW_LEADER_SECONDS = 15
+SLOW_LEADER_SECONDS = 10
 
 
 def fault(function: Fault) -> Fault:
@@ -97,10 +97,9 @@ def slow_syncs(cluster: Cluster, nodes: list[Server], delay_ms: int = 15) -> Ite
 
 @fault
 def slow_leader(cluster: Cluster, _: Server) -> None:
-    """The followers answer late, but apply a slow write sooner than the leader."""
+    """Its disk and its processor are slow, so the followers apply a slow write before it."""
     leader = cluster.group.leader()
-    followers = cluster.others(leader)
-    with slow_syncs(cluster, followers), processor.starved(leader, followers):
+    with slow_syncs(cluster, [leader], 30), processor.starved(leader, cluster.others(leader)):
         time.sleep(SLOW_LEADER_SECONDS)
 
 
