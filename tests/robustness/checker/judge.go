@@ -58,7 +58,8 @@ func findStepBack(all []porcupine.Operation) error {
 	for later, revision := range revisions {
 		for earlier := later - 1; earlier >= 0 && revision > 0; earlier-- {
 			if revisions[earlier] > revision && all[earlier].Return < all[later].Call {
-				return fmt.Errorf("the revision went back:\n  %s\n  %s", describe(all[earlier]), describe(all[later]))
+				return fmt.Errorf("the revision went back:\n  %s\n  %s",
+					describe(all[earlier]), describe(all[later]))
 			}
 		}
 	}

@@ -65,8 +65,9 @@ func hasChanged(op porcupine.Operation) bool {
 	if answer.Failure {
 		steps = requestOf(op).Txn.OperationsOnFailure
 	}
-	return slices.ContainsFunc(steps, func(step model.EtcdOperation) bool { return step.Type == model.PutOperation }) ||
-		slices.ContainsFunc(answer.Results, func(result model.EtcdOperationResult) bool { return result.Deleted > 0 })
+	isPut := func(step model.EtcdOperation) bool { return step.Type == model.PutOperation }
+	hasDeleted := func(result model.EtcdOperationResult) bool { return result.Deleted > 0 }
+	return slices.ContainsFunc(steps, isPut) || slices.ContainsFunc(answer.Results, hasDeleted)
 }
 
 func deriveLog(reports []report.ClientReport, leaseRevisions bool) (*writeLog, error) {
@@ -163,7 +164,8 @@ func (log *writeLog) fill(revision, shown int64) bool {
 			steps := []model.EtcdOperation{{Type: model.PutOperation, Put: put}}
 			request := model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: steps}}
 			log.add(request)
-			log.addOperation(request, revision, max(op.Call, min(lastCallBelow(log.operations, revision), shown-1)), shown)
+			from := max(op.Call, min(lastCallBelow(log.operations, revision), shown-1))
+			log.addOperation(request, revision, from, shown)
 			log.fillers++
 			return true
 		}

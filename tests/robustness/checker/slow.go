@@ -68,7 +68,8 @@ func (r *recording) writeBallast(ctx context.Context) (written report.ClientRepo
 		err := retry(ctx, func(ctx context.Context) error {
 			answer, err := writer.Txn(ctx).If(isNew).Then(puts...).Commit()
 			if err == nil {
-				history.AppendPut(first, "", begun, time.Since(base), &clientv3.PutResponse{Header: answer.Header}, nil)
+				put := &clientv3.PutResponse{Header: answer.Header}
+				history.AppendPut(first, "", begun, time.Since(base), put, nil)
 			}
 			return err
 		})
@@ -92,7 +93,8 @@ func (r *recording) startSlowWrites(ctx context.Context, scans int) error {
 	}
 	writers, readers := clients[0], clients[1:]
 	// The model takes this for a comparison of the first key, which has the same result.
-	scan := clientv3.Compare(clientv3.Version(ballastKey(0)), "=", 1).WithRange(ballastKey(ballastWrites * stepsPerTxn))
+	scan := clientv3.Compare(clientv3.Version(ballastKey(0)), "=", 1).
+		WithRange(ballastKey(ballastWrites * stepsPerTxn))
 	comparisons := slices.Repeat([]clientv3.Cmp{scan}, scans)
 	r.repeat(ctx, slowWritePause, func(ctx context.Context) {
 		var reading sync.WaitGroup
