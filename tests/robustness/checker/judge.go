@@ -67,6 +67,7 @@ func findStepBack(all []porcupine.Operation) error {
 }
 
 func describe(op porcupine.Operation) string {
-	return fmt.Sprintf("%v to %v, member %x: %s", time.Duration(op.Call), time.Duration(op.Return),
-		answerOf(op).MemberID, model.NonDeterministicModel(nil).DescribeOperation(op.Input, op.Output))
+	return fmt.Sprintf("%v to %v, member %x, revision %d: %.100s",
+		time.Duration(op.Call), time.Duration(op.Return), answerOf(op).MemberID, answerOf(op).Revision,
+		model.NonDeterministicModel(nil).DescribeOperation(op.Input, op.Output))
 }
