@@ -129,7 +129,7 @@ def samples(cluster):
         assert details(provider, "absent", {}).error_code == "FLAG_NOT_FOUND"
 
 
-def many_users(cluster, ofrep, control_plane):
+def many_users(cluster, control_plane):
     users = [{"targetingKey": f"user-{number}", "email": "c@example.org"} for number in range(USERS)]
 
     def chosen():
@@ -138,7 +138,7 @@ def many_users(cluster, ofrep, control_plane):
     before = chosen()
     for user in users:
         expected = "on" if user["targetingKey"] in before else "off"
-        assert ofrep("/ofrep/v1/evaluate/flags/new-checkout", {"context": user})["variant"] == expected, user
+        assert details("ofrep", "new-checkout", user).variant == expected, user
         assert details("rpc", "new-checkout", user).variant == expected, user
         question = {"name": "new-checkout", "contextJson": json.dumps(user)}
         assert control_plane("/v1/flags/evaluate", question)["variant"] == expected, user
@@ -152,6 +152,9 @@ def many_users(cluster, ofrep, control_plane):
 
     staff = {"email": "qa@example.com"}
     await_flag("new-checkout", staff, "on")
+    for change, variant in ("pause", "off"), ("resume", "on"):
+        ctl(cluster, "flag", change, "new-checkout")
+        await_flag("new-checkout", staff, variant)
     revision = re.search(
         r"revision (\d+)", ctl(cluster, "flag", "off", "new-checkout", "--message", "errors")
     )[1]
@@ -243,9 +246,7 @@ def main():
         api.set_provider(OFREPProvider(url, headers_factory=lambda: headers, timeout=60), "ofrep")
         try:
             samples(cluster)
-            many_users(
-                cluster, poster(flags_address(follower), token), poster(cluster.nodes.leader().http, token)
-            )
+            many_users(cluster, poster(cluster.nodes.leader().http, token))
             rules(cluster)
             shared_list(cluster)
             failover(cluster)
