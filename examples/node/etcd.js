@@ -16,9 +16,13 @@ const client = new Etcd3({
   defaultCallOptions: ({ isStream }) => ({ deadline: Date.now() + (isStream ? 20_000 : 5_000) }),
 });
 
-// The client resumes the watch on another node by itself. If it cannot, the event "error" ends the program.
+// The client resumes the watch on another node by itself.
 const watcher = await client.watch().key(key).create();
 watcher.on("put", (entry) => console.log(`saw ${entry.value} in version ${entry.version}`));
+watcher.on("error", (error) => {
+  console.error(`the watch has ended: ${error}`);
+  process.exit(1);
+});
 
 /** @returns {Promise<void>} */
 async function increment() {

@@ -58,8 +58,8 @@ class Cluster(ABC):
 
 class EtcdCluster(Cluster):
     def __init__(self, options: Options) -> None:
-        needs(options.etcd, f"tests/etcd/setup {options.etcd}")
-        etcd = etcd_api.EtcdCluster(options.etcd, None, is_secure=True, bcrypt_cost=4)
+        needs(options.server, f"tests/etcd/setup {options.server}")
+        etcd = etcd_api.EtcdCluster(options.server, None, is_secure=True, bcrypt_cost=4)
         for node in etcd.group.nodes:
             node.command += shlex.split(options.server_options)
         etcd.__enter__()

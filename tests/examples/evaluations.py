@@ -139,6 +139,13 @@ def unusual_flags(providers: Providers) -> None:
     all_reach(providers.examples, lambda one: one.ask("metadata") == (False, "ERROR"), claim)
 
 
+def short_version(providers: Providers) -> None:
+    """Java's provider reads only versions of three parts, so `vaylixctl` must write those."""
+    providers.flag("create", "version")
+    providers.flag("rule", "add", "version", "targetingKey", "--semver", ">=2.10")
+    providers.all_give("version", True, "each provider takes a rule with a short version", "2.10.1")
+
+
 def large_sets(providers: Providers) -> None:
     """The limit of a set must stay below that of gRPC's clients. Above it, providers get `$ref`."""
     for what, rule, count in ("a set of 3.3 MiB", RULES["long"], 16), ("shared rules", {"$ref": "long"}, 20):
@@ -146,3 +153,6 @@ def large_sets(providers: Providers) -> None:
         apply(providers, {f"large/{at}": flag for at in range(count)})
         providers.all_give(f"large/{count - 1}", True, f"each provider takes {what}")
     providers.cluster.ctl("key", "delete", "--prefix", f"{PREFIX}large/", "--yes")
+
+
+EVALUATIONS = {step.__name__: step for step in (unusual_flags, short_version, large_sets)}

@@ -29,8 +29,8 @@ COMMANDS = {
     "node-ofrep": node("ofrep"),
 }
 PAGES = {"browser-flagd": "flagd.html", "browser-ofrep": "ofrep.html"}
-# A flag without rules, which the resolver `rpc` caches.
-SWITCH = "banner"
+# The resolver `rpc` caches a flag that is switched on or off, but not one that is paused.
+SWITCH, PAUSED = "banner", "search"
 USER = "user-2"
 # The input of so many questions fits into a pipe.
 BATCH = 500
@@ -73,8 +73,9 @@ class Providers:
         cluster.ctl("prefix", "set", PREFIX, "--flags", SET)
         # With a second set, a provider that loses its selector is refused.
         cluster.ctl("prefix", "set", "flags/other/", "--flags", "other")
-        self.flag("create", SWITCH)
-        self.flag("on", SWITCH)
+        for flag in SWITCH, PAUSED:
+            self.flag("create", flag)
+            self.flag("on", flag)
         self._reader = cluster.application("reader", "--read", "flags/")
         self.token = cluster.application("evaluator", "--evaluate", "flags/")
         self._start_balancer()
@@ -93,8 +94,10 @@ class Providers:
     def work(self) -> None:
         self._is_on = not self._is_on
         change = "resume" if self._is_on else "pause"
-        self.flag(change, SWITCH)
-        self.all_give(SWITCH, self._is_on, f"each provider follows a {change}")
+        self.flag(change, PAUSED)
+        self.flag("on" if self._is_on else "off", SWITCH)
+        self.all_give(SWITCH, self._is_on, "each provider follows a switch")
+        self.all_give(PAUSED, self._is_on, f"each provider follows a {change}")
 
     def all_give(self, flag: str, value: bool, claim: str, user: str = USER) -> None:
         all_reach(self.examples, lambda example: example.ask(flag, user).gives(value), claim)

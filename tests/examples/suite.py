@@ -4,20 +4,20 @@ import argparse
 import re
 import time
 
-import evaluations
 from clusters import EtcdCluster, VaylixCluster
 from counters import CONTENDERS, Counters
+from evaluations import EVALUATIONS, agreement
 from faults import FAULTS
 from providers import COMMANDS, PAGES, Providers
 
 from scenario import Options, expect, main, needs
 
-STEPS = ["agreement", "unusual_flags", *FAULTS]
+STEPS = ["agreement", *EVALUATIONS, *FAULTS]
 
 
 def scenario(options: Options) -> None:
     needs("etcdctl", "tests/etcd/setup etcd")
-    cluster = EtcdCluster(options) if options.server == "etcd" else VaylixCluster(options)
+    cluster = VaylixCluster(options) if options.server == "vaylix" else EtcdCluster(options)
     steps = options.step or STEPS
     kinds: list[Counters | Providers] = []
 
@@ -27,10 +27,9 @@ def scenario(options: Options) -> None:
         providers.start()
         kinds.append(providers)
         if "agreement" in steps:
-            evaluations.agreement(providers, options.users)
-        if "unusual_flags" in steps:
-            evaluations.unusual_flags(providers)
-            evaluations.large_sets(providers)
+            agreement(providers, options.users)
+        for step in filter(EVALUATIONS.__contains__, steps):
+            EVALUATIONS[step](providers)
 
     counters = Counters(cluster, [name for name in CONTENDERS if re.search(options.only, name)])
     if counters.examples:
@@ -48,11 +47,12 @@ def scenario(options: Options) -> None:
         for situation in FAULTS[step](cluster):
             work(situation)
     counters.summarise()
+    for node in cluster.group.nodes:
+        node.end()
 
 
 parser = argparse.ArgumentParser("tests/examples/run", description=__doc__)
-parser.add_argument("--server", choices=("vaylix", "etcd"), default="vaylix", help="etcd is the control")
-parser.add_argument("--etcd", default="etcd-3.7", metavar="PROGRAM", help="default: etcd-3.7")
+parser.add_argument("--server", choices=("vaylix", "etcd", "etcd-3.7"), default="vaylix")
 parser.add_argument("--server-options", default="", metavar="TEXT", help="more options for the nodes")
 parser.add_argument("--only", default="", metavar="REGEX", help="examples, such as 'java|go-etcd'")
 parser.add_argument("--step", action="append", choices=STEPS, help="can be repeated; default: all")

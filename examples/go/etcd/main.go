@@ -53,17 +53,23 @@ func connect() (*clientv3.Client, error) {
 	})
 }
 
-// The client resumes the watch on another node by itself.
+// The client resumes a watch on another node by itself, but gives up if its login there fails.
 func watch(client *clientv3.Client, key string) {
-	for response := range client.Watch(context.Background(), key) {
-		if err := response.Err(); err != nil {
-			log.Fatal("the watch has ended: ", err)
+	var next int64 // 0 stands for the present.
+	for {
+		for response := range client.Watch(context.Background(), key, clientv3.WithRev(next)) {
+			if response.CompactRevision != 0 {
+				log.Fatal("changes are missing: ", response.Err())
+			} else if response.Err() != nil {
+				log.Print("watching again: ", response.Err())
+			}
+			for _, event := range response.Events {
+				fmt.Printf("saw %s in version %d\n", event.Kv.Value, event.Kv.Version)
+				next = event.Kv.ModRevision + 1
+			}
 		}
-		for _, event := range response.Events {
-			fmt.Printf("saw %s in version %d\n", event.Kv.Value, event.Kv.Version)
-		}
+		time.Sleep(time.Second)
 	}
-	log.Fatal("the watch has ended")
 }
 
 // Counts until a call fails. If the program dies, its lock ends with the session's lease.
