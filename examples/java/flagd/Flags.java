@@ -17,6 +17,8 @@ final class Flags {
         headers.put(Metadata.Key.of("x-api-key", ASCII_STRING_MARSHALLER), System.getenv("API_TOKEN"));
         headers.put(Metadata.Key.of("flagd-selector", ASCII_STRING_MARSHALLER), "flagSetId=shop");
         var options = FlagdOptions.builder()
+                // The default of 500 ms can be too short for the first connection of a new JVM.
+                .deadline(Integer.parseInt(System.getenv().getOrDefault("FLAGD_DEADLINE_MS", "5000")))
                 .clientInterceptors(List.of(MetadataUtils.newAttachHeadersInterceptor(headers)))
                 .build();
 
