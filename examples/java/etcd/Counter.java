@@ -2,18 +2,25 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.Client;
+import io.etcd.jetcd.common.exception.CompactedException;
 import io.etcd.jetcd.op.Cmp;
 import io.etcd.jetcd.op.CmpTarget;
 import io.etcd.jetcd.op.Op;
 import io.etcd.jetcd.options.PutOption;
+import io.etcd.jetcd.options.WatchOption;
 import io.etcd.jetcd.support.Observers;
 import io.etcd.jetcd.watch.WatchResponse;
 import java.io.File;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
 
 /** Raises a counter under a lock, and watches it. Its argument is the key of the counter. */
 final class Counter {
     private static final long LEASE_SECONDS = 60;
+
+    /** Where the watch goes on. 0 stands for the present. */
+    private static volatile long nextRevision;
 
     public static void main(String[] arguments) throws Exception {
         if (arguments.length != 1) {
@@ -27,11 +34,7 @@ final class Counter {
                 .sslContext(tls -> tls.trustManager(new File(System.getenv("CA_FILE"))))
                 .build();
 
-        // The client resumes the watch on another node by itself.
-        client.getWatchClient().watch(key, Counter::print, System.err::println, () -> {
-            System.err.println("the watch has ended");
-            System.exit(1);
-        });
+        watch(client, key);
         while (true) {
             try {
                 count(client, key);
@@ -43,10 +46,26 @@ final class Counter {
         }
     }
 
+    /** The client resumes a watch by itself after most errors, but not after "channel closed". */
+    private static void watch(Client client, ByteSequence key) {
+        var option = WatchOption.builder().withRevision(nextRevision).build();
+        var ended = new CompletableFuture<Void>();
+        client.getWatchClient().watch(key, option, Counter::print, Counter::warn, () -> ended.complete(null));
+        ended.thenRunAsync(() -> watch(client, key), CompletableFuture.delayedExecutor(1, TimeUnit.SECONDS));
+    }
+
+    private static void warn(Throwable error) {
+        System.err.println("the watch has failed: " + error.getMessage());
+        if (error instanceof CompactedException) {
+            System.exit(1); // Changes are missing.
+        }
+    }
+
     private static void print(WatchResponse response) {
         for (var event : response.getEvents()) {
             var entry = event.getKeyValue();
             System.out.println("saw " + entry.getValue() + " in version " + entry.getVersion());
+            nextRevision = entry.getModRevision() + 1;
         }
     }
 
