@@ -4,7 +4,8 @@ import { FlagdProvider } from "@openfeature/flagd-provider";
 import { OpenFeature } from "@openfeature/server-sdk";
 
 const selector = `flagSetId=shop,token=${process.env.API_TOKEN}`;
-await OpenFeature.setProviderAndWait(new FlagdProvider({ selector }));
+// The resolver "rpc" opens its stream without the selector, and so without a login.
+await OpenFeature.setProviderAndWait(new FlagdProvider({ selector, resolverType: "in-process" }));
 
 const client = OpenFeature.getClient();
 for await (const line of createInterface({ input: process.stdin })) {

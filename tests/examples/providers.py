@@ -24,7 +24,6 @@ COMMANDS = {
     "go-ofrep": go("ofrep"),
     "java-rpc": java("flagd", "Flags"),
     "java-in-process": java("flagd", "Flags"),
-    "node-rpc": node("flagd"),
     "node-in-process": node("flagd"),
     "node-ofrep": node("ofrep"),
 }
