@@ -117,7 +117,9 @@ export function planDialog({
     const kept = plan.keptSecrets && `These secrets stay: ${plan.keptSecrets.map(visible).join(", ")}`;
     if (counts.length === 0) {
       const warned = plan.warning && `Warning: ${visible(plan.warning)}`;
-      return toast(["Nothing to change", plan.skippedCount && skipped, kept, warned].filter(Boolean).join(". "));
+      return toast(
+        ["Nothing to change", plan.skippedCount && skipped, kept, warned].filter(Boolean).join(". "),
+      );
     }
     const message = messageInput();
     message.control.removeAttribute("autofocus");
