@@ -24,9 +24,9 @@ const BATCH: u8 = 1;
 
 /// The operations that no recorded log can have. One of a new feature level stands here until its release is
 /// recorded.
-const NEVER_RECORDED: [&str; 2] = [
+const NEVER_RECORDED: [&str; 3] = [
     // Feature level 6.
-    "Op::RV", // Every release writes `ExecWithin` instead of `Exec`.
+    "Op::IC", "Op::RV", // Every release writes `ExecWithin` instead of `Exec`.
     "Op::X",
 ];
 

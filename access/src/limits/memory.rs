@@ -408,7 +408,9 @@ async fn watch(gateway: Weak<Inner>, mut judges: Judges) {
         }
         let resident = resident_bytes().unwrap_or_default();
         judges.observe(resident, last.map(|last| last.needed(resident)));
-        inner.memory.apply(&judges, resident, inner.rules.policy.load().has_several_writers());
+        // Only the leader charges users.
+        let has_shares = inner.node.is_leader() && inner.rules.policy.load().has_several_writers();
+        inner.memory.apply(&judges, resident, has_shares);
         drop(inner);
         if counting.is_none() && judges.limit.thresholds.is_count_due(resident, last.as_ref(), Instant::now())
         {

@@ -184,11 +184,12 @@ fn refusals_before_admission_are_audited() {
 RATE_LIMIT error SRV-012 - command {}
 DECODE error TRN-007 - command {}
 DECODE error TRN-002 - command {}
-GET error SRV-013 - command {}
-AUTH error SRV-013 - command {}
+GET error SRV-013 - command {"reason":"REASON"}
+AUTH error SRV-013 - command {"reason":"REASON"}
 GET error SRV-017 bob command {"key":"a"}
 DROP_USER error SRV-017 bob rbac_drop_user {"result":"error","target_user":"root"}"#;
-        assert_eq!(refused, expected.trim().lines().collect::<Vec<_>>());
+        let reason = "request exceeds configured quotas: 2000 bytes in a key or name where 1024 are allowed (--max-key-bytes)";
+        assert_eq!(refused, expected.replace("REASON", reason).trim().lines().collect::<Vec<_>>());
     });
 }
 

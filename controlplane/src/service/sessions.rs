@@ -52,6 +52,7 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
         return Err(ApiError::field("id", "give either a session id or a user name"));
     }
     let mut caller = auth.identify().await?;
+    let id = id.trim_end_matches(&format!("@{}", caller.executor().node_name)).to_owned();
     if auth.is_forwarded() || local || user.is_empty() && !id.contains('@') {
         let choice = if user.is_empty() { SessionChoice::Id(id) } else { SessionChoice::User(user) };
         let ended_count = caller.end_sessions(choice).await? as u64;

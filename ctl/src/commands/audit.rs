@@ -84,7 +84,7 @@ impl Layout {
             or_none(&event.opcode),
             or_none(&event.peer),
             or_none(&event.node),
-            or_none(&keys(event)),
+            or_none(&subject(event)),
         ];
         session.ui.show_next(event, &line(&self.select(WIDTHS), &self.select(cells)))
     }
@@ -95,6 +95,16 @@ impl Layout {
             cells.remove(NODE_COLUMN);
         }
         cells
+    }
+}
+
+/// What an event is about: a member, keys, or the limit that has refused a request.
+fn subject(event: &AuditEvent) -> String {
+    let detail = |name| crate::render::escaped(event.details.get(name).map_or("", String::as_str));
+    match (&*event.event_type, keys(event)) {
+        ("membership", _) => format!("{} at {}: {}", detail("node_id"), detail("address"), detail("state")),
+        ("command", keys) if keys.is_empty() => detail("reason"),
+        (_, keys) => keys,
     }
 }
 

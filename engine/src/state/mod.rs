@@ -424,7 +424,12 @@ impl OpContext<'_> {
     fn record_changes(&mut self, op: &Op<'_>, author: [&str; 3]) {
         let is_restore =
             matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. } | Op::ImportCommit { .. });
-        let source = Source { at: self.view.moment(), author, is_restore, level: self.view.level };
+        let mut at = self.view.moment();
+        if matches!(op, Op::ImportCommit { .. }) {
+            // Its leases have taken further revisions, but the keys with history have that of the restore.
+            at.revision = self.view.keys.base_revision();
+        }
+        let source = Source { at, author, is_restore, level: self.view.level };
         self.view.key_history.record(self.changes, &self.view.keys, source);
         if self.changes.replaced().is_some() {
             let reason = if is_restore { ResyncReason::Restored } else { ResyncReason::Cleared };

@@ -60,6 +60,9 @@ impl Leases {
                 return Err(format!("the TTL of the lease {id} is too long"));
             }
         }
+        if BTreeSet::from_iter(self.keys.iter().map(|leased| &leased.key)).len() < self.keys.len() {
+            return Err("a key has two leases".to_owned());
+        }
         match self.keys.iter().find(|key| !ids.contains(&key.lease)) {
             Some(LeasedKey { lease, .. }) => Err(format!("a key has the lease {lease}, which is not listed")),
             None => Ok(()),

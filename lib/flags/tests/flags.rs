@@ -359,7 +359,7 @@ fn a_rule_changes_only_the_users_that_meet_it_and_reads_back_as_it_was_given() {
         condition("targetingKey", Test::OneOf(vec![json!("first"), json!("absent")])),
         condition("email", Test::StartsWith("al@".into())),
         condition("email", Test::EndsWith("@example.com".into())),
-        condition("app.version", version(">=", "2.9")),
+        condition("app.version", version(">=", "2.9.0")),
     ] {
         let mut flag = original.clone();
         for _ in 0..2 {

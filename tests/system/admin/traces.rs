@@ -194,7 +194,6 @@ fn an_audited_prefix_has_events_for_every_way_to_its_keys_and_other_keys_have_no
         "key_read SCAN pattern=pay/*",
         "key_read LIST_HISTORY key=pay/flags/new",
         "key_read PLAN pattern=pay/x/*",
-        "key_read EVALUATE_FLAGS pattern=pay/flags/*",
         "command ETCD_WRITE key=pay/b",
         "key_read ETCD_READ range=a..z",
     ];

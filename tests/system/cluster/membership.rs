@@ -248,7 +248,7 @@ fn a_removed_node_that_keeps_running_disturbs_no_member_and_gets_no_entries() {
     let get = Command::Get { key: "k".into() };
     let refusal =
         || cluster.nodes[removed].call(&get).err().filter(|refusal| refusal.message.contains("removed"));
-    assert_eq!(until("it refuses reads", refusal).code, "SRV-036");
+    assert_eq!(until("it refuses reads", refusal).code, "SRV-005");
 
     // The others do not vote for it even without a leader.
     cluster.kill(leader);

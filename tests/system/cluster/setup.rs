@@ -214,6 +214,12 @@ fn a_repetition_changes_nothing_and_data_is_not_touched() {
     assert!(host.set_up(&["invite"], "").unwrap_err().contains("run `vaylix init` with the hosts"));
     assert!(host.set_up(&["join", &address], "").unwrap_err().contains("no invitation"));
     assert_eq!(host.text("vaylix.toml"), settings);
+    for (line, reason) in
+        [("archive = 'file:///a'", "set archive-key-file"), ("disable-auth = true", "with disable-auth")]
+    {
+        fs::write(host.file("vaylix.toml"), format!("kek-file = {kek:?}\n{line}")).unwrap();
+        assert!(host.set_up(&init, "").unwrap_err().contains(reason), "{line}");
+    }
 }
 
 #[test]
@@ -298,7 +304,8 @@ fn a_plain_cluster_turns_tls_on() {
         let port = host.address.port();
         let settings = format!(
             "node-id = 'n{number}'\ncluster-peers = {peers:?}\nport = {port}\nadmin-port = {}\n\
-             password-file = {password:?}\ncluster-secret-file = {secret:?}\ndata-dir = {data:?}",
+             password-file = {password:?}\ncluster-secret-file = {secret:?}\ndata-dir = {data:?}\n\
+             admin-bind = '127.0.0.1'\nmax-connections = {number}00",
             port + 1
         );
         fs::write(host.file("vaylix.toml"), settings).unwrap();
@@ -308,6 +315,11 @@ fn a_plain_cluster_turns_tls_on() {
     hosts[0].ctl(&["key", "put", "k", "plain"]).unwrap();
     hosts.iter_mut().for_each(Host::stop);
     set_up_and_start(&mut hosts, &[]);
+    for (host, number) in hosts.iter().zip(1..) {
+        let settings = host.text("vaylix.toml");
+        let own = ["admin-bind = \"127.0.0.1\"".to_owned(), format!("max-connections = {number}00")];
+        assert!(own.iter().all(|line| settings.contains(line)), "{settings}");
+    }
     assert!(hosts[1].ctl(&["status"]).unwrap().contains("automatic, renewed daily"));
     assert_eq!(until("it reads", || hosts[1].ctl(&["key", "get", "k", "--raw"]).ok()), "plain");
 }

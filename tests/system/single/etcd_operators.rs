@@ -245,10 +245,11 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
         old.put(key, "first", id).await;
         old.put(key, "second", id).await;
     }
-    old.put("plain", "1", 0).await;
+    old.put("plain/k", "1", 0).await;
     let mut target = Node::start(&[]);
     let owner = target.app("worker", "job/");
     target.app("other", "other/");
+    target.ctl("prefix set plain/ --history on").ok();
     let import =
         |owner| target.ctl(&format!("--yes import etcd http://{} --lease-owner {owner}", source.address));
     import("other").failed(1, "other may not write job/9");
@@ -264,6 +265,9 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
         Vec::from_iter(keys.iter().map(|key| (key.lease, key.version))),
         [(0, 1), (9, 2), (-3, 2), (5, 2)]
     );
+    target.ctl("key put plain/k 2").ok();
+    target.ctl(&format!("--yes key rollback --prefix plain/ --to {}", keys[0].mod_revision)).ok();
+    assert_eq!(target.ctl("key get plain/k --raw").ok(), "1");
     let revoke = LeaseRevokeRequest { id: -3 };
     target
         .client(&owner)
@@ -300,7 +304,7 @@ async fn the_audit_log_finds_a_prefix_and_has_refusals_of_a_quota_but_no_evaluat
     }
     let put = PutRequest { key: "small/k".into(), ..Default::default() };
     node.admin().await.call::<PutResponse>("/etcdserverpb.KV/Put", put).await.unwrap_err();
-    let refusals = node.ctl("--json audit list --status error").ok();
+    let refusals = node.ctl("audit list --status error").ok();
     assert!(refusals.contains("small/"), "{refusals}");
 
     for (key, is_found) in [("flags/", true), ("fl*", true), ("flags", false), ("flags/f/", false)] {

@@ -40,7 +40,7 @@ fn no_plan_ends_a_pause() {
         (FILE.replace("{}", "{if: [true, 'on', 'off']}"), false),
         (FILE.replace("ENABLED", "DISABLED"), false),
         (FILE.replace("false", "true"), true),
-        (FILE.replace("'off'", "none"), false),
+        (FILE.replace(", 'off': false}\n", "}\n"), true),
         (FILE.replace("wallet", "other"), true),
     ] {
         desk.write("flags.yaml", &file);

@@ -316,7 +316,7 @@ fn a_node_that_is_cut_off_or_removed_makes_no_backup() {
         refusal.message.contains("removed").then_some(())
     });
     for line in ["backup create nightly.json", &save] {
-        run(&at(cut_off), line).failed(1, "no backup was made: this node was removed");
+        run(&at(cut_off), line).failed(1, "SRV-005 this node was removed");
         run(&all, line).ok();
     }
 }

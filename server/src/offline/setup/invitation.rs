@@ -1,7 +1,7 @@
 //! The line that `vaylix invite` prints and `vaylix join` reads: all that the nodes of a cluster share.
 //!
 //! It is `vaylix-invitation-1.`, a TOML document in base64url, and `.end`. The document has the tables `settings`,
-//! and `files` with a list of contents in base64url for each setting that names files.
+//! and `files` with a list of contents in base64url for each setting that names files. It may have `ipv6 = true`.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +31,8 @@ pub(super) struct Invitation {
     pub(super) settings: Table,
     /// By the settings of [`SHARED_FILES`].
     pub(super) files: BTreeMap<&'static str, Vec<Vec<u8>>>,
+    /// Whether the inviter listens on IPv6. A cluster that does not may have no firewall for it.
+    pub(super) has_ipv6: bool,
 }
 
 impl Invitation {
@@ -46,6 +48,7 @@ impl Invitation {
         let document = Table::from_iter([
             ("settings".to_owned(), Value::Table(self.settings.clone())),
             ("files".to_owned(), Value::Table(files)),
+            ("ipv6".to_owned(), self.has_ipv6.into()),
         ]);
         format!("{BEGINNING}{}{END}", URL_SAFE_NO_PAD.encode(document.to_string()))
     }
@@ -76,7 +79,7 @@ impl Invitation {
                 contents.as_array()?.iter().map(|content| URL_SAFE_NO_PAD.decode(content.as_str()?).ok());
             files.insert(setting, decoded.collect::<Option<_>>()?);
         }
-        Some(Self { settings, files })
+        Some(Self { settings, files, has_ipv6: document.get("ipv6") == Some(&true.into()) })
     }
 }
 
@@ -88,6 +91,7 @@ mod tests {
         Invitation {
             settings: "tls-auto = true\ncluster-peers = ['a@a:1']".parse().unwrap(),
             files: BTreeMap::from([("cluster-secret-file", vec![vec![0, 255, 10], b"second".to_vec()])]),
+            has_ipv6: true,
         }
     }
 

@@ -37,8 +37,6 @@ const DEFAULT_PORT: u16 = 9173;
 const EVERYWHERE: &str = "::";
 const EVERYWHERE_V4: &str = "0.0.0.0";
 
-const RESTART: &str = "this node keeps its data; restart it if it runs\n";
-
 /// The longest text in which `join` looks for an invitation.
 const INPUT_BYTES_MAX: u64 = 8 << 20;
 
@@ -89,7 +87,8 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     if has_data {
         with_data::keep_names(&mut founders, &node.settings)?;
     }
-    let is_set_up = is_set_up(&read_settings(&dir)?);
+    let present = read_settings(&dir)?;
+    let is_set_up = is_set_up(&present);
     check_ports(&arguments.hosts, arguments.metrics_bind.as_deref())?;
     if let Some(Location::Directory(directory)) = &arguments.archive
         && !directory.is_dir()
@@ -100,7 +99,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         );
     }
     let settings = &mut node.settings;
-    if !is_set_up {
+    if !is_set_up && !(has_data && present.contains_key("cluster-peers")) {
         open_listeners(settings, EVERYWHERE);
     }
     set_own_address(settings, &arguments.hosts[0], &founders[0].name);
@@ -140,7 +139,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     report += &format!("then, on each host: {}\n", start_command(&dir));
     let has_changed = node_files::install(&dir, node, Role::Founds)?;
     if has_data && has_changed {
-        report += RESTART;
+        report += &with_data::describe_changes(&present, &read_settings(&dir)?);
     }
     Ok(format!("{}\n{report}", outcome(&dir, has_changed)))
 }
@@ -178,6 +177,8 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
         peers.push(Seed { name: name.to_owned(), address: address.to_owned() });
     }
     set_peers(&mut node.settings, &peers);
+    node.has_ipv6 =
+        node.settings.get("bind").and_then(address_in).is_some_and(|bind| bind.host.contains(':'));
     for name in BIND_SETTINGS {
         if node.settings.get(name).is_some_and(is_address_of_one_host) {
             node.settings.remove(name);
@@ -191,10 +192,8 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
     let private =
         node.settings.get("admin-bind").filter(|bind| address_in(bind).is_some_and(|at| at.is_loopback()));
     let private = private.map(|bind| ("admin-bind".to_owned(), bind.clone()));
-    let has_ipv6 = node.settings.get("bind").and_then(Value::as_str) != Some(EVERYWHERE_V4);
     node.settings.retain(|name, _| !OWN_SETTINGS.contains(&name));
     node.settings.extend(private);
-    node.settings.extend(has_ipv6.then(|| ("bind".to_owned(), EVERYWHERE.into())));
     for name in REBUILD_SETTINGS {
         if node.settings.remove(name).is_some() {
             tracing::warn!(
@@ -212,11 +211,15 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
 }
 
 pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
-    let Invitation { settings: mut shared, files } = read_invitation()?;
+    let Invitation { settings: mut shared, files, has_ipv6 } = read_invitation()?;
     let dir = absolute(&arguments.place.dir)?;
     let mut peers = peers_of(&shared)?;
     let address = address_of(&arguments.host);
-    let listed = peers.iter().find(|peer| peer.address == address).map(|peer| peer.name.clone());
+    let present = read_settings(&dir)?;
+    let has_data = with_data::has_data(&dir, &present)?;
+    let own_name = if has_data { with_data::name_at(&address, &present)? } else { None };
+    let listed =
+        own_name.or_else(|| peers.iter().find(|peer| peer.address == address).map(|peer| peer.name.clone()));
     let (name, role) = match (&arguments.replace, listed) {
         (Some(name), Some(listed)) if *name != listed => {
             return refuse(format!("{address} is the address of the node {listed}, not of {name}"));
@@ -244,23 +247,24 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
             (name, "joins at its first start")
         }
     };
-    for peer in peers.iter_mut().filter(|peer| peer.name == name) {
-        peer.address.clone_from(&address);
+    for peer in peers.iter_mut().filter(|peer| peer.name == name || peer.address == address) {
+        *peer = Seed { name: name.clone(), address: address.clone() };
     }
 
-    let mut settings = read_settings(&dir)?;
-    let has_data = with_data::has_data(&dir, &settings)?;
-    // A cluster that listens only on IPv4 may have no firewall for IPv6.
-    let has_ipv6 = shared.remove("bind").is_some() || arguments.host.host.contains(':');
-    if !is_set_up(&settings) {
+    let mut settings = present.clone();
+    if !has_data && !is_set_up(&settings) {
+        let has_ipv6 = has_ipv6 || arguments.host.host.contains(':');
         open_listeners(&mut settings, if has_ipv6 { EVERYWHERE } else { EVERYWHERE_V4 });
     }
+    let stays = |name: &str| has_data && !with_data::is_of_cluster(name);
+    shared.retain(|name, _| !stays(name));
     // What the invitation lacks must not stay from another cluster, or from a single server.
     settings.retain(|name, value| {
-        let is_own =
-            OWN_SETTINGS.contains(&name) || BIND_SETTINGS.contains(&name) && is_address_of_one_host(value);
+        let is_own = stays(name)
+            || OWN_SETTINGS.contains(&name)
+            || BIND_SETTINGS.contains(&name) && is_address_of_one_host(value);
         let is_invited = shared.contains_key(name) || files.contains_key(name);
-        if !is_own && !is_invited {
+        if !is_own && !is_invited && !has_data {
             tracing::warn!(
                 "{name} is removed from the settings of this host, because the invitation lacks it"
             );
@@ -272,8 +276,12 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
     set_peers(&mut settings, &peers);
     // A mistyped name after --replace must not add a member.
     settings.insert("cluster-join".to_owned(), arguments.replace.is_none().into());
-    let has_changed = node_files::install(&dir, Invitation { settings, files }, Role::Joins)?;
-    let restart = if has_data && has_changed { RESTART } else { "" };
+    let has_changed = node_files::install(&dir, Invitation { settings, files, has_ipv6 }, Role::Joins)?;
+    let restart = if has_data && has_changed {
+        with_data::describe_changes(&present, &read_settings(&dir)?)
+    } else {
+        String::new()
+    };
     Ok(format!(
         "{}: node {name} {role}\nnext: {}\n{restart}",
         outcome(&dir, has_changed),
@@ -405,8 +413,10 @@ fn open_listeners(settings: &mut Table, everywhere: &str) {
 
 fn set_own_address(settings: &mut Table, host: &Address, name: &str) {
     let port = host.port.unwrap_or(DEFAULT_PORT);
-    settings.insert("port".to_owned(), i64::from(port).into());
-    if host.port.is_some() {
+    let earlier = settings.insert("port".to_owned(), i64::from(port).into());
+    let is_moved =
+        earlier.and_then(|earlier| earlier.as_integer()).unwrap_or(DEFAULT_PORT.into()) != i64::from(port);
+    if host.port.is_some() && (is_moved || !settings.contains_key("admin-port")) {
         settings.insert("admin-port".to_owned(), (i64::from(port) + 1).into());
     }
     settings.insert("node-id".to_owned(), name.into());

@@ -42,7 +42,7 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
     if has_data {
         with_data::check(dir, &node, role)?;
     }
-    let Invitation { mut settings, files } = node;
+    let Invitation { mut settings, files, .. } = node;
     let data_dir = with_data::data_dir(dir, &settings);
     settings.insert("data-dir".to_owned(), path_value(&data_dir));
     let present = read_settings(dir)?;

@@ -1,6 +1,7 @@
 //! What `init` and `join` may change on a node that has data: everything except its secrets, its KEK, its name
 //! and its cluster.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
@@ -9,7 +10,7 @@ use vaylix_settings::INSTALLED_DIR;
 
 use super::invitation::Invitation;
 use super::node_files::Role;
-use super::{peers_of, read_node};
+use super::{peers_of, read_node, read_settings};
 use crate::error::{ServerError, refuse};
 use crate::own_files::exists;
 
@@ -44,16 +45,51 @@ pub(super) fn keep_names(nodes: &mut [Seed], present: &Table) -> Result<(), Serv
     }
 }
 
+/// The name of the node with the `present` settings, if this is its address.
+pub(super) fn name_at(address: &str, present: &Table) -> Result<Option<String>, ServerError> {
+    let text = |setting| present.get(setting).and_then(Value::as_str);
+    let is_listed =
+        peers_of(present)?.iter().any(|peer| Some(&*peer.name) == text("node-id") && peer.address == address);
+    let is_own = is_listed || text("replication-advertise-addr") == Some(address);
+    Ok(text("node-id").filter(|_| is_own).map(str::to_owned))
+}
+
+/// Whether a member takes this setting from an invitation. The others are tuned for its host by now.
+pub(super) fn is_of_cluster(setting: &str) -> bool {
+    ["cluster-", "tls-", "ssl", "archive", "user", "password"]
+        .into_iter()
+        .any(|start| setting.starts_with(start))
+}
+
+/// Names each setting that has changed, because clients depend on the addresses of such a node.
+pub(super) fn describe_changes(before: &Table, after: &Table) -> String {
+    let shown = |name: &str, settings: &Table| match settings.get(name) {
+        None => "not set".to_owned(),
+        Some(_) if name == "password" => "a password".to_owned(),
+        Some(value) => value.to_string(),
+    };
+    let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
+    let lines = changed.map(|name| format!("  {name}: {} -> {}\n", shown(name, before), shown(name, after)));
+    format!("this node keeps its data; restart it if it runs\n{}", lines.collect::<String>())
+}
+
 /// Refuses settings and files with which the node in `dir` could no longer use its data.
 pub(super) fn check(dir: &Path, wanted: &Invitation, role: Role) -> Result<(), ServerError> {
-    let Some(harm) = harm(&read_node(dir, false)?, wanted, role)? else { return Ok(()) };
+    let Some(harm) = harm(dir, wanted, role)? else { return Ok(()) };
     refuse(format!(
         "{} has data, so nothing was changed: {harm}. To begin anew, stop the server and move its data away",
         data_dir(dir, &wanted.settings).display()
     ))
 }
 
-fn harm(present: &Invitation, wanted: &Invitation, role: Role) -> Result<Option<String>, ServerError> {
+fn harm(dir: &Path, wanted: &Invitation, role: Role) -> Result<Option<String>, ServerError> {
+    let present = &read_node(dir, false)?;
+    let named = read_settings(dir)?;
+    let unseen = [("cluster-peers", "cluster-secret-file"), ("archive", "archive-key-file")]
+        .into_iter()
+        .find(|(user, file)| named.contains_key(*user) && !named.contains_key(*file));
+    let has_no_logins = wanted.settings.get("disable-auth") == Some(&true.into());
     let differs = |setting| present.settings.get(setting) != wanted.settings.get(setting);
     let is_member = present.settings.contains_key("cluster-peers");
     let kek_file = wanted.settings.get("kek-file").and_then(Value::as_str);
@@ -69,6 +105,10 @@ fn harm(present: &Invitation, wanted: &Invitation, role: Role) -> Result<Option<
         format!("it belongs to the node {name}. Name this host first")
     } else if differs("kek-file") || lacks_kek {
         "the node would get another key-encryption key. docs/operations.md says how to change that".to_owned()
+    } else if has_no_logins && (differs("bind") || differs("admin-bind")) {
+        "with disable-auth, everyone on the network would get that data. Remove the setting".to_owned()
+    } else if let Some((_, file)) = unseen {
+        format!("the node has a secret that its settings do not name. Move that into a file, and set {file}")
     } else if let Some(setting) = replaced {
         format!("the node would lose the secret in its {setting}. To replace that, move the file away first")
     } else {
