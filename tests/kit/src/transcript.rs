@@ -20,7 +20,7 @@
 //! `<detail>`.
 //!
 //! The transcripts were recorded from another implementation. Where Vaylix intentionally answers differently, a
-//! [`Difference`] has its answer and names the paragraph of `docs/compatibility.md` that explains it. A difference that
+//! [`Difference`] has its answer and names the paragraph of `CHANGELOG.md` that explains it. A difference that
 //! does not exist fails the replay, so the list stays correct.
 
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub struct Difference {
     pub file: String,
     /// The line of the directive whose output differs.
     pub line: usize,
-    /// The anchor in `docs/compatibility.md` that explains it.
+    /// The anchor in `CHANGELOG.md` that explains it.
     pub because: String,
     /// The output of Vaylix, masks included.
     pub output: Vec<String>,

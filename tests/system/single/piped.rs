@@ -136,8 +136,7 @@ fn non_interactive_runs_are_as_recorded_or_as_listed() {
     let recording = std::fs::read_to_string(data("transcripts/piped.txt")).unwrap();
     let mut listed = differences(&std::fs::read_to_string(data("piped-differences.txt")).unwrap());
     let explained =
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compatibility.md"))
-            .unwrap();
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../CHANGELOG.md")).unwrap();
     let server = Server::start(&[]).unwrap();
     let runs = runs(&recording);
     assert_eq!(runs.len(), recording.matches("\n$ ").count());
