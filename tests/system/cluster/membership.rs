@@ -254,7 +254,7 @@ fn a_removed_node_that_keeps_running_disturbs_no_member_and_gets_no_entries() {
     cluster.kill(leader);
     cluster.set("k", b"x");
     assert_ne!(cluster.leader(), removed);
-    assert_eq!(cluster.nodes[removed].call(&get).unwrap_err().code, "SRV-036");
+    assert_eq!(cluster.nodes[removed].call(&get).unwrap_err().code, "SRV-005");
 }
 
 #[test]
