@@ -137,7 +137,7 @@ fn read(
             "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
             // Read as false, `validateOnly` would execute what was only to be validated.
             "validateOnly" | "values" | "count" | "reveal" | "details" | "preview" | "skipGaps"
-            | "keysOnly" | "escaped" | "binaryKeys" | "withoutLastUse" => {
+            | "keysOnly" | "escaped" | "binaryKeys" | "withoutLastUse" | "local" | "withSecretCounts" => {
                 let is_on = switch(&name, &value)?;
                 fields.insert(name, Value::Bool(is_on));
             }

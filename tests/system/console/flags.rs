@@ -164,17 +164,19 @@ fn the_list_filters_and_switches(node: &SingleNode) {
     browser.await_texts(".key-link", &["checkout"]);
     browser.await_text(serving, "30 % on");
     browser.await_text("main td[data-label=Changed]", "vaylix");
-    // A question is about the flag as the user has seen it.
+    // A pause holds, even if the flag has changed since the question.
+    let rolled_out = node.get("flags/shop/checkout").unwrap();
     browser.click(".partly [role=switch]");
     browser.await_element(SUBMIT);
     node.call("POST", "/v1/flags/switch", r#"{"name":"checkout","variant":"on"}"#);
     browser.await_text(serving, "on for all users");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem-title", "Another client has changed this");
-    assert_eq!(variant(node, &json!({})), "on");
-    browser.press(Key::Escape);
+    browser.await_text(serving, "aused");
+    assert_eq!(variant(node, &json!({})), "off");
     browser.pick(&actions("checkout"), "Undo the last change");
     browser.click(SUBMIT);
+    browser.await_text(serving, "on for all users");
+    node.set("flags/shop/checkout", &rolled_out);
     browser.await_text(serving, "30 % on");
     // A disabled flag keeps its rules when it is enabled.
     let enabled = String::from_utf8(node.get("flags/shop/checkout").unwrap()).unwrap();
