@@ -99,7 +99,8 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         );
     }
     let settings = &mut node.settings;
-    if !is_set_up && !(has_data && present.contains_key("cluster-peers")) {
+    let is_member = has_data && present.contains_key("cluster-peers");
+    if !is_set_up && !is_member {
         open_listeners(settings, EVERYWHERE);
     }
     set_own_address(settings, &arguments.hosts[0], &founders[0].name);
