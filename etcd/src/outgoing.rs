@@ -182,7 +182,8 @@ pub(crate) fn json_response(body: Body) -> Response<Body> {
 /// The last line of a stream in JSON that has failed. etcd 3.7 writes `code`; clients of earlier releases read
 /// `grpc_code` and `http_code`.
 fn error_line(Status { code, message, .. }: Status) -> Bytes {
-    let (code, http_code) = (code as u8, code.http().as_u16());
+    let http_code = code.http().as_u16();
+    let code = code as u8;
     let error = json!({ "code": code, "grpc_code": code, "http_code": http_code, "message": message });
     format!("{}\n", json!({ "error": error })).into()
 }

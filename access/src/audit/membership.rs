@@ -1,5 +1,5 @@
-//! Audits each change of the membership on every node, whoever has asked for it: a node with the cluster secret
-//! can add itself.
+//! Every node audits each change of the membership. An operator is not the only cause: a node with the cluster
+//! secret can add itself.
 
 use vaylix_consensus::{ListedMember, Node};
 

@@ -23,7 +23,10 @@ impl Fills {
     /// The figures of the leader. A follower that is full itself says so too: it would refuse as the next leader.
     pub(crate) fn of_cluster(&self, status: &Status) -> Fill {
         let own = self.own(status);
-        let leader = self.of_leader.lock().filter(|_| status.role != Role::Leader).unwrap_or(own);
+        if status.role == Role::Leader {
+            return own;
+        }
+        let leader = self.of_leader.lock().unwrap_or(own);
         Fill {
             lacks_memory: leader.lacks_memory || own.lacks_memory,
             lacks_disk: leader.lacks_disk || own.lacks_disk,

@@ -468,7 +468,8 @@ mod tests {
 
     #[test]
     fn the_size_reaches_the_quota_before_a_user_is_refused_and_falls_with_deletions() {
-        let (memory, mut judges) = (Memory::new(Some(0)), Judges::new(thresholds()));
+        let memory = Memory::new(Some(0));
+        let mut judges = Judges::new(thresholds());
         let mut percent = |resident, needed, has_shares| {
             judges.observe(resident * MB, Some(needed * MB));
             memory.apply(&judges, resident * MB, has_shares);

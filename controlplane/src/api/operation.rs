@@ -132,7 +132,9 @@ where
     };
     Box::pin(async move {
         let request = decoded?;
-        if let Some(gateway) = auth.lifecycle.gateway().filter(|_| !operation.is(Mark::Own)) {
+        if !operation.is(Mark::Own)
+            && let Some(gateway) = auth.lifecycle.gateway()
+        {
             gateway.check_membership()?;
         }
         let forwarding =

@@ -28,8 +28,10 @@ pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Res
         }
     }
     sessions.sort_by(|a, b| a.id.cmp(&b.id));
-    let (sessions, next_token) = page(sessions, |session| &session.id, request.page);
-    let next_token = sessions.last().filter(|_| has_more).map_or(next_token, |last| last.id.clone());
+    let (sessions, mut next_token) = page(sessions, |session| &session.id, request.page);
+    if has_more && let Some(last) = sessions.last() {
+        next_token.clone_from(&last.id);
+    }
     Ok(ListSessionsResponse { header: header(&caller), sessions, next_token })
 }
 

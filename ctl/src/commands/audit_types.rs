@@ -35,7 +35,7 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("maintenance_mode", "A user has turned maintenance mode on or off."),
     (
         "membership",
-        "A member is new, changed or gone, whoever asked for it. `state` is `learner`, `voter` or `removed`.",
+        "The leader has changed a member, for an operator or a joining node. `state` is `learner`, `voter` or `removed`.",
     ),
     ("prefix_delete", "A user has removed the settings of a prefix."),
     ("prefix_set", "A user has changed the settings of a prefix."),

@@ -51,7 +51,7 @@ pub(super) fn name_at(address: &str, present: &Table) -> Result<Option<String>, 
     let is_listed =
         peers_of(present)?.iter().any(|peer| Some(&*peer.name) == text("node-id") && peer.address == address);
     let is_own = is_listed || text("replication-advertise-addr") == Some(address);
-    Ok(text("node-id").filter(|_| is_own).map(str::to_owned))
+    Ok(if is_own { text("node-id").map(str::to_owned) } else { None })
 }
 
 /// Whether a member takes this setting from an invitation. The others are tuned for its host by now.
@@ -101,7 +101,9 @@ fn harm(dir: &Path, wanted: &Invitation, role: Role) -> Result<Option<String>, S
         "only an empty node can join. To grow this server, run `vaylix init` here with all hosts".to_owned()
     } else if is_member && !wanted.settings.contains_key("cluster-peers") {
         "a member cannot become a single server. Name all hosts of its cluster".to_owned()
-    } else if let Some(name) = present.settings.get("node-id").filter(|_| differs("node-id")) {
+    } else if differs("node-id")
+        && let Some(name) = present.settings.get("node-id")
+    {
         format!("it belongs to the node {name}. Name this host first")
     } else if differs("kek-file") || lacks_kek {
         "the node would get another key-encryption key. docs/operations.md says how to change that".to_owned()

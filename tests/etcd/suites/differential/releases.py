@@ -133,14 +133,14 @@ DIFFERENCES = (
     ),
     Difference(
         "the HTTP status of AuthStatus without a login, and for a user who is no administrator",
-        lambda subject: [subject.post("auth/status", user)[0] for user in ("nobody", "app")],
+        lambda subject: [subject.post("auth/status", user)[0] for user in ("anonymous", "app")],
         of_3_5=[400, 403],
         of_3_7=[200, 200],
         vaylix_follows=ETCD_3_7,
     ),
     Difference(
         "Defragment, Hash and HashKV without a login",
-        maintenance_as("nobody"),
+        maintenance_as("anonymous"),
         of_3_5={"UNKNOWN: auth: user name is empty"},
         of_3_7={NO_USER},
         vaylix_follows=ETCD_3_7,

@@ -21,7 +21,7 @@ class Subject:
     def __init__(self, store: Store) -> None:
         self.client = store.clients[-1]
         app = self.client.log_in(*store.add_user("app", "app/"))
-        self.tokens = {"root": self.client.log_in(*ROOT), "app": app, "nobody": "", "expired": "expired.1"}
+        self.tokens = {"root": self.client.log_in(*ROOT), "app": app, "anonymous": "", "expired": "expired.1"}
         self.call("LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=3600))
         self.revision = self.call("Put", pb.PutRequest(key=KEY, lease=1)).header.revision
         # The node has applied the write when it answers this.
