@@ -7,9 +7,9 @@ pub(crate) struct Random(u64);
 impl Random {
     /// A generator for one of several parallel streams of the same seed.
     pub(crate) fn new(seed: u64, stream: u64) -> Self {
-        let mut random = Self(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        random.next();
-        random
+        // All streams walk one cycle of states. Mixing puts their starts far apart on it.
+        let mixed_seed = Self(seed).next();
+        Self(Self(mixed_seed ^ stream).next())
     }
 
     /// A number below `bound`, which must not be 0.
@@ -48,5 +48,17 @@ mod tests {
         assert_eq!(draw(1, 1), draw(1, 1));
         assert_ne!(draw(1, 1), draw(1, 2));
         assert_ne!(draw(1, 1), draw(2, 1));
+    }
+
+    #[test]
+    fn no_stream_is_a_shifted_copy_of_another() {
+        for seed in [0, 1, 42] {
+            let mut drawn = std::collections::HashSet::new();
+            for stream in 0..64 {
+                let mut random = Random::new(seed, stream);
+                drawn.extend((0..300).map(|_| random.next()));
+            }
+            assert_eq!(drawn.len(), 64 * 300, "seed {seed}");
+        }
     }
 }
