@@ -1,23 +1,20 @@
 //! The operations on the continuous archive.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use vaylix_archive::{Archiver, Error};
-pub use vaylix_archive::{Drill, DrillOutcome, Phase, Range, Schedule, Status};
 use vaylix_consensus::ClusterId;
 use vaylix_engine::op::KeyWrite;
 use vaylix_proto::{Code, ErrorReply, OperationKind};
 
 use crate::configuration::check_reads_prefix;
-use crate::convert::{now_ms, rfc3339};
-use crate::errors;
-use crate::execute::read_error;
-use crate::gateway::Gateway;
-use crate::limits::concurrency_limit::CancelOnDrop;
-use crate::limits::size_limits;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallError, CallFuture, Caller};
+use crate::core::convert::{now_ms, rfc3339};
+use crate::core::execute::read_error;
+use crate::core::limits::concurrency_limit::CancelOnDrop;
+use crate::core::{CallError, CallFuture, Caller, ConcurrencyLimit, Operation, errors, size_limits};
+
+pub use vaylix_archive::{Drill, DrillOutcome, Phase, Range, Schedule, Status};
 
 /// The archive as one node knows it.
 #[derive(Clone, Debug)]
@@ -47,69 +44,82 @@ pub struct PrefixChoice<'a> {
     pub is_cancelled: &'a AtomicBool,
 }
 
-impl Gateway {
+/// Shows, flushes, drills and reads the continuous archive.
+pub struct Archive {
+    /// Empty on a server without an archive.
+    archiver: OnceLock<(Archiver, PrefixReader)>,
+    /// Each read restores the whole state in a child process.
+    reads: ConcurrencyLimit,
+}
+
+impl Archive {
+    pub(crate) fn new() -> Self {
+        Self { archiver: OnceLock::new(), reads: ConcurrencyLimit::new(1) }
+    }
+
     /// Gives the gateway the archive of its node. Only the first call has an effect.
     pub fn set_archiver(&self, archiver: Archiver, reader: PrefixReader) {
-        self.0.archiver.get_or_init(|| (archiver, reader));
+        self.archiver.get_or_init(|| (archiver, reader));
     }
 
     /// The archive, for metrics; `None` if the server has none.
     #[must_use]
-    pub fn archive_report(&self) -> Option<ArchiveReport> {
-        let (archiver, _) = self.0.archiver.get()?;
+    pub fn report(&self) -> Option<ArchiveReport> {
+        let (archiver, _) = self.archiver.get()?;
         let location = archiver.location().to_string();
         Some(ArchiveReport { location, schedule: archiver.schedule(), status: archiver.status() })
     }
 
     fn archiver(&self) -> Result<&(Archiver, PrefixReader), ErrorReply> {
         let message = "feature is not active: the leader was started without --archive";
-        self.0.archiver.get().ok_or_else(|| ErrorReply::new(Code::FeatureNotActive, message))
+        self.archiver.get().ok_or_else(|| ErrorReply::new(Code::FeatureNotActive, message))
     }
-}
 
-impl Caller {
     /// The archive; `None` if the server has none.
-    pub fn archive(&mut self) -> CallFuture<'_, Option<ArchiveReport>> {
-        self.operate(Operation::new(OperationKind::ShowArchive), |gateway| async {
-            Ok(gateway.archive_report())
-        })
+    pub fn show<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, Option<ArchiveReport>> {
+        caller.operate(Operation::new(OperationKind::ShowArchive), |_| async { Ok(self.report()) })
     }
 
     /// Returns when the archive can restore every acknowledged write, with the last entry that it can restore.
-    pub fn flush_archive(&mut self) -> CallFuture<'_, u64> {
-        let operation = Operation::new(OperationKind::FlushArchive).event("archive_flush", &[]);
-        self.operate(operation, |gateway| async { gateway.archiver()?.0.flush().await.map_err(refusal) })
+    pub fn flush<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, u64> {
+        let operation = Operation::audited(OperationKind::FlushArchive, "archive_flush", &[]);
+        caller.operate(operation, |_| async { self.archiver()?.0.flush().await.map_err(refusal) })
     }
 
     /// Requests a drill, and returns the time of the request.
-    pub fn start_drill(&mut self) -> CallFuture<'_, u64> {
-        let operation = Operation::new(OperationKind::StartDrill).event("archive_drill", &[]);
-        self.operate(operation, |gateway| async { gateway.archiver()?.0.request_drill().map_err(refusal) })
+    pub fn start_drill<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, u64> {
+        let operation = Operation::audited(OperationKind::StartDrill, "archive_drill", &[]);
+        caller.operate(operation, |_| async { self.archiver()?.0.request_drill().map_err(refusal) })
     }
 
     /// The keys that were under a prefix at a time, without those that had a lease.
-    pub fn read_archive(&mut self, prefix: String, time_ms: u64) -> CallFuture<'_, Vec<KeyWrite<'static>>> {
+    pub fn read<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        prefix: String,
+        time_ms: u64,
+    ) -> CallFuture<'a, Vec<KeyWrite<'static>>> {
         let details = [("prefix", &*prefix), ("time", &rfc3339(time_ms))];
-        let operation = Operation::new(OperationKind::ReadArchive).event("archive_read", &details);
-        let may_read = self.logged_in().and_then(|identity| check_reads_prefix(identity, &prefix));
-        self.operate(operation, move |gateway| async move {
+        let operation = Operation::audited(OperationKind::ReadArchive, "archive_read", &details);
+        let may_read = caller.logged_in().and_then(|identity| check_reads_prefix(identity, &prefix));
+        caller.operate(operation, move |gateway| async move {
             may_read?;
             size_limits::check_entry(&prefix, &[], gateway.limits())?;
             if time_ms > now_ms() {
                 return Err(errors::invalid("the time is in the future").into());
             }
-            let (archiver, reader) = gateway.archiver()?;
+            let (archiver, reader) = self.archiver()?;
             if archiver.status().restorable.last().is_none_or(|newest| newest.to_ms <= time_ms) {
                 archiver.flush().await.map_err(refusal)?;
             }
             let reader = Arc::clone(reader);
-            let cluster = gateway.0.node.identity().cluster;
+            let cluster = gateway.node.identity().cluster;
             let cancel_on_drop = CancelOnDrop::default();
             let is_cancelled = cancel_on_drop.flag();
             let choose = move || {
                 reader(&PrefixChoice { cluster, prefix: &prefix, time_ms, is_cancelled: &is_cancelled })
             };
-            Ok(gateway.0.work.archive_reads.spawn("archive-read", move |_| choose()).await??)
+            Ok(self.reads.spawn("archive-read", move |_| choose()).await??)
         })
     }
 }

@@ -1,6 +1,7 @@
 //! The access layer: authentication, authorization, and execution of commands.
 //!
-//! Both planes use a [`Gateway`] and nothing behind it. A session keeps the [`ClientContext`] that
+//! [`Access`] holds the [`Gateway`], which is the core, and the features above it. Listeners use nothing behind
+//! these. A session keeps the [`ClientContext`] that
 //! [`Gateway::new_client`] returned, creates a [`RequestContext`] for each request, and passes each command to
 //! [`Gateway::admit`]. The result is an [`Admission`], and only the [`AuthorizedRequest`] inside can be executed: no
 //! code path can skip the checks of login, size or permission. Every result is an [`AuditedResponse`], which is audited
@@ -26,75 +27,80 @@
 //! authorizes it again. So a revoked permission is gone everywhere at once, and rules and keys have one history.
 //! Maintenance mode is such a record too: no command that was authorized before it is applied after it.
 
+mod access;
 pub mod archive;
-pub mod audit;
-mod auth;
 mod backup;
+pub mod cluster;
 mod configuration;
-pub mod convert;
-pub mod errors;
+mod core;
 pub mod etcd;
-mod execute;
 pub mod flags;
-mod forwarding;
-mod gateway;
-mod limits;
+pub mod keys;
+pub mod locks;
+mod maintenance;
 pub mod peers;
-mod rbac;
-mod request;
-mod settings;
 mod status;
-mod watch;
-mod write;
+#[cfg(test)]
+mod tests;
+mod users;
 
-pub use auth::administrator::is_limited_user;
-pub use auth::identity::Identity;
-pub use auth::lockout::{Lockout, network};
-pub use auth::secret::Secret;
-pub use auth::session::{SessionChoice, SessionView};
-pub use auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
-pub use backup::Scope as BackupScope;
-pub use backup::backup_operations::{Download, RestoreMode, Restored, Upload};
-pub use backup::save::{SavedPart, Saving};
-pub use configuration::backup::PrefixPlan;
-pub use configuration::history::{Forgotten, HistoryChoice, HistoryPage};
-pub use configuration::plan::{Plan, PlanRequest, PlanSource};
-pub use configuration::prefixes::{PrefixChange, PrefixUpdate, PrefixView};
-pub use configuration::quotas::QuotaChange;
-pub use execute::Pending;
-pub use execute::cluster;
-pub use execute::folders::Grouping;
-pub use execute::keys::{KeyChoice, KeyOutput, KeyPage};
-pub use execute::lease_lists::{LeaseView, LockView};
-pub use execute::leases::BrokenLock;
-pub use execute::lost_grants::LostKeys;
-pub use execute::scrub::{Finding, ScrubSummary, Verification};
-pub use forwarding::commands::{Execution, Executor};
-pub use forwarding::format::Format;
-pub use forwarding::login::ForwardedLogin;
-pub use forwarding::requests::ForwardedRequests;
-pub use gateway::{Gateway, OpenError};
-pub use limits::memory::{MemoryLevel, resident_bytes};
-pub use limits::memory_available::free_memory_bytes;
-pub use limits::rate_limit::{Bucket, Rate};
-pub use rbac::backup::{AccessChanges, NameChanges};
-pub use rbac::credentials::{NewToken, TokenRequest, TokenView};
-pub use request::admission::{
+pub use self::core::audit::token_uses::token_uses_known_since_ms;
+pub use self::core::auth::identity::Identity;
+pub use self::core::auth::lockout::{Lockout, network};
+pub use self::core::auth::secret::Secret;
+pub use self::core::auth::session::{SessionChoice, SessionView};
+pub use self::core::auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
+pub use self::core::counters::{Counters, Metric};
+pub use self::core::execute::Pending;
+pub use self::core::forwarding::commands::{Execution, Executor};
+pub use self::core::forwarding::format::Format;
+pub use self::core::forwarding::login::ForwardedLogin;
+pub use self::core::forwarding::requests::ForwardedRequests;
+pub use self::core::gateway::{Gateway, OpenError};
+pub use self::core::latency::{RequestClass, RequestTimes};
+pub use self::core::leases::lost_grants::LostKeys;
+pub use self::core::limits::memory::{MemoryLevel, resident_bytes};
+pub use self::core::limits::memory_available::free_memory_bytes;
+pub use self::core::limits::rate_limit::{Bucket, Rate};
+pub use self::core::request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
-pub use request::caller::{CallError, CallFuture, Caller, ErrorDetail};
-pub use request::listener::{Connection, Listener, SharedConnection};
-pub use request::{AuditedResponse, ClientContext, RequestContext};
-pub use settings::{Administrator, Authentication, Limits, Settings};
-pub use status::counters::{Counters, Metric};
-pub use status::latency::{RequestClass, RequestTimes};
+pub use self::core::request::caller::{CallError, CallFuture, Caller, ErrorDetail};
+pub use self::core::request::listener::{Connection, Listener, SharedConnection};
+pub use self::core::request::{AuditedResponse, ClientContext, RequestContext};
+pub use self::core::server_info::ServerInfo;
+pub use self::core::settings::{Administrator, Authentication, Limits, Settings};
+pub use self::core::watch::Watches;
+pub use self::core::{audit, convert, errors};
+pub use access::Access;
+pub use backup::operations::{Download, RestoreMode, Restored, Upload};
+pub use backup::save::{SavedPart, Saving};
+pub use backup::{Backups, Scope as BackupScope};
+pub use configuration::Configuration;
+pub use configuration::backup::PrefixPlan;
+pub use configuration::history::{HistoryChoice, HistoryPage};
+pub use configuration::plan::{Plan, PlanRequest, PlanSource};
+pub use configuration::prefixes::{PrefixChange, PrefixUpdate, PrefixView};
+pub use configuration::quotas::{PrefixUse, QuotaChange};
+pub use keys::folders::Grouping;
+pub use keys::forget::Forgotten;
+pub use keys::{KeyChoice, KeyOutput, KeyPage};
+pub use locks::ending::BrokenLock;
+pub use locks::{LeaseView, LockView};
+pub use maintenance::Maintenance;
+pub use maintenance::scrub::{Finding, ScrubSummary, Verification};
+pub use status::Reports;
 pub use status::metrics_page::MetricsPage;
 pub use status::metrics_sample::{LeaderInfo, MetricsSample};
 pub use status::node_health::NodeHealth;
-pub use status::node_status::{MetricsReport, NodeReport, RightView, RightsView, RoleView, UserView, WhoAmI};
-pub use status::server_info::ServerInfo;
+pub use status::node_status::{MetricsReport, NodeReport};
 pub use status::tls::Certificate;
-pub use status::usage::{PrefixUse, UsageReport, UserUse};
+pub use status::usage::{UsageReport, UserUse};
+pub use users::Users;
+pub use users::administrator::is_limited_user;
+pub use users::backup::{AccessChanges, NameChanges};
+pub use users::credentials::{NewToken, TokenRequest, TokenView};
+pub use users::views::{RightView, RightsView, RoleView, UserView, WhoAmI};
 pub use vaylix_consensus::{
     BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberReport, MemberStatus, Role,
     Status,
@@ -110,4 +116,3 @@ pub use vaylix_engine::prefixes::{Bucketing, FlagSet, ManagedPrefixes};
 pub use vaylix_engine::state::key_history::{At, Origin, Record};
 pub use vaylix_engine::state::{KeyRecord, Usage};
 pub use vaylix_proto::{Permission, Permissions};
-pub use watch::Watches;

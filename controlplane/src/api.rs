@@ -369,14 +369,14 @@ fn backup_name(name: Result<Path<String>, PathRejection>) -> Result<String> {
 /// `/metrics` for users with the permission for METRICS.
 async fn metrics_for_users(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
     let mut caller = auth.identify().await?;
-    let report = caller.metrics().await?;
+    let report = auth.access()?.reports.metrics(&mut caller).await?;
     Ok(metrics_page(&report, Some(&caller), &auth.lifecycle).await)
 }
 
 /// `/metrics` on a listener that the operator opened for it.
 async fn metrics_for_collectors(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
-    let gateway = auth.lifecycle.gateway().ok_or_else(ApiError::starting)?;
-    Ok(metrics_page(&gateway.unauthenticated_metrics()?, None, &auth.lifecycle).await)
+    let access = auth.access()?;
+    Ok(metrics_page(&access.reports.unauthenticated_metrics()?, None, &auth.lifecycle).await)
 }
 
 /// Without a caller, the page names no prefix and no user.
@@ -387,13 +387,13 @@ async fn metrics_page(
 ) -> Response {
     let revision = lifecycle.gateway().map_or(0, |gateway| gateway.revision());
     // If the file system does not answer in time, the page has the other metrics.
-    let sample = async { lifecycle.gateway()?.sample_metrics().await.ok() };
-    let fullest_quota = async { lifecycle.gateway()?.fullest_quota().await.ok() };
-    let usage = async { caller?.usage_metrics().await.ok() };
-    let of_etcd = async { lifecycle.gateway()?.etcd_metrics().await.ok() };
+    let sample = async { lifecycle.access()?.reports.sample_metrics().await.ok() };
+    let fullest_quota = async { lifecycle.access()?.reports.fullest_quota().await.ok() };
+    let usage = async { lifecycle.access()?.reports.usage_metrics(caller?).await.ok() };
+    let of_etcd = async { lifecycle.access()?.etcd.metrics().await.ok() };
     let (usage, fullest_quota, sample, of_etcd) =
         tokio::join!(in_time(usage), in_time(fullest_quota), in_time(sample), in_time(of_etcd));
-    let archive = lifecycle.gateway().and_then(|gateway| gateway.archive_report());
+    let archive = lifecycle.access().and_then(|access| access.archive.report());
     let mut page =
         metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
     page.push_str(&metrics::usage::text(fullest_quota, &usage.unwrap_or_default()));

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
 use vaylix_access::{
-    Caller, ClientContext, Connection, Executor, FeatureLevel, ForwardedLogin, Gateway, Identity, Listener,
-    network,
+    Access, Caller, ClientContext, Connection, Executor, FeatureLevel, ForwardedLogin, Gateway, Identity,
+    Listener, network,
 };
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{ClientCertificate, bearer_token};
@@ -198,6 +198,11 @@ impl RequestAuth {
             Some(token) => gateway.check_token(token).ok(),
             None => gateway.identify(self.certificate()?.user.as_deref()?),
         }
+    }
+
+    /// The features; `SRV-005` before the server is ready.
+    pub(crate) fn access(&self) -> Result<Arc<Access>> {
+        self.lifecycle.access().ok_or_else(ApiError::starting)
     }
 
     /// Authenticates the caller; without credentials it has no identity.

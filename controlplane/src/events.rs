@@ -12,7 +12,7 @@ use http::{HeaderName, StatusCode, header};
 use serde::Serialize;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
-use vaylix_access::{Caller, LeaderReport};
+use vaylix_access::{Access, Caller, LeaderReport};
 use vaylix_admin_proto::v1::{LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, WatchRequest};
 
 use crate::auth::RequestAuth;
@@ -31,7 +31,8 @@ const HEADERS: [(HeaderName, &str); 2] = [
 /// The history, and then the node's status with its metrics every second.
 pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
     let mut caller = auth.identify().await?;
-    let mut status = node_status(&mut caller).await?;
+    let access = auth.access()?;
+    let mut status = node_status(&access, &mut caller).await?;
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     let lifecycle = auth.lifecycle;
     Ok(response(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
@@ -52,7 +53,7 @@ pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
                 changed = metrics.changed() => changed.map_err(|_| ApiError::stopping())?,
             }
             caller.check_login()?;
-            status = node_status(&mut caller).await?;
+            status = node_status(&access, &mut caller).await?;
         }
     })))
 }
@@ -96,8 +97,8 @@ impl LeaderWatcher {
 }
 
 /// The current status. The caller's permission is checked each time.
-async fn node_status(caller: &mut Caller) -> Result<NodeStatus> {
-    Ok(cluster::status(&caller.overview().await?))
+async fn node_status(access: &Access, caller: &mut Caller) -> Result<NodeStatus> {
+    Ok(cluster::status(&access.reports.overview(caller).await?))
 }
 
 /// The events of the audit log, as they are written. Each node numbers its own log, so the id of an event is

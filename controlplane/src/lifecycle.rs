@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use vaylix_access::{Gateway, NodeHealth};
+use vaylix_access::{Access, Gateway, NodeHealth};
 
 use crate::cookie::SessionCookie;
 use crate::handlers::Handlers;
@@ -36,7 +36,7 @@ pub struct Lifecycle(Arc<Shared>);
 #[derive(Default)]
 struct ServerState {
     /// None until the server is ready.
-    gateway: Option<Gateway>,
+    access: Option<Arc<Access>>,
     is_stopping: bool,
 }
 
@@ -71,13 +71,13 @@ impl Lifecycle {
         }))
     }
 
-    /// The server is ready: from now on requests go to this gateway.
-    pub fn serve(&self, gateway: Gateway) {
-        self.0.node_id.get_or_init(|| gateway.node_health().node_id);
+    /// The server is ready: from now on requests go to `access`.
+    pub fn serve(&self, access: Arc<Access>) {
+        self.0.node_id.get_or_init(|| access.reports.node_health().node_id);
         self.0.state.send_if_modified(|state| {
-            let is_next = state.gateway.is_none() && !state.is_stopping;
+            let is_next = state.access.is_none() && !state.is_stopping;
             if is_next {
-                state.gateway = Some(gateway);
+                state.access = Some(access);
             }
             is_next
         });
@@ -96,7 +96,12 @@ impl Lifecycle {
 
     /// The gateway, once the server is ready.
     pub(crate) fn gateway(&self) -> Option<Gateway> {
-        self.0.state.borrow().gateway.clone()
+        self.0.state.borrow().access.as_ref().map(|access| access.gateway.clone())
+    }
+
+    /// The features, once the server is ready.
+    pub(crate) fn access(&self) -> Option<Arc<Access>> {
+        self.0.state.borrow().access.clone()
     }
 
     pub(crate) fn handlers(&self) -> &Handlers {
@@ -134,7 +139,7 @@ impl Lifecycle {
 
     /// The current health of the node; `None` before the server is ready.
     pub(crate) fn health(&self) -> Option<NodeHealth> {
-        self.gateway().map(|gateway| gateway.node_health())
+        self.access().map(|access| access.reports.node_health())
     }
 
     /// A receiver for later changes of the state.

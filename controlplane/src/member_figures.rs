@@ -31,8 +31,8 @@ pub(crate) struct FiguresRequest {
 impl FiguresRequest {
     /// The figures of this node.
     pub(crate) fn answer(&self, lifecycle: &Lifecycle) -> Result<MemberFigures> {
-        let gateway = lifecycle.gateway().ok_or_else(ApiError::starting)?;
-        let report = gateway.node_report()?;
+        let access = lifecycle.access().ok_or_else(ApiError::starting)?;
+        let report = access.reports.node_report()?;
         Ok(MemberFigures {
             node_id: report.status.identity.node.to_string(),
             figures: lifecycle.metrics_history().figures_after(self.figures_after_ms),
@@ -40,7 +40,7 @@ impl FiguresRequest {
             ready: report.health.ready,
             reason: report.health.reason.to_owned(),
             draining: report.health.draining,
-            key_count: gateway.key_count() as u64,
+            key_count: access.reports.key_count() as u64,
             memory_limit_bytes: report.memory_limit_bytes.unwrap_or(0),
             last_backup_at_ms: report.last_backup_ms,
         })
@@ -50,7 +50,8 @@ impl FiguresRequest {
 /// A message for each member that answers, every second. A member that hangs delays no other.
 pub(crate) async fn messages(auth: RequestAuth) -> Result<Messages<MemberFigures>> {
     let mut caller = auth.identify().await?;
-    let own = caller.overview().await?.status.identity.node;
+    let access = auth.access()?;
+    let own = access.reports.overview(&mut caller).await?.status.identity.node;
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     let lifecycle = auth.lifecycle;
     Ok(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
@@ -65,7 +66,7 @@ pub(crate) async fn messages(auth: RequestAuth) -> Result<Messages<MemberFigures
                 () = changes.stopping() => return Err(ApiError::stopping()),
                 _ = ticks.tick() => {
                     caller.check_login()?;
-                    for node in caller.overview().await?.members.iter().map(|member| member.node) {
+                    for node in access.reports.overview(&mut caller).await?.members.iter().map(|member| member.node) {
                         let Some(after_ms) = known.entry(node).or_insert(Some(0)).take() else { continue };
                         let request = ask(lifecycle.clone(), (node != own).then_some(node), after_ms);
                         requests.spawn(async move { (node, after_ms, request.await) });

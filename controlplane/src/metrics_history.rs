@@ -96,13 +96,13 @@ pub(crate) async fn record_loop(lifecycle: Lifecycle) {
     let mut next_sample = Instant::now();
     loop {
         ticks.tick().await;
-        let Some(gateway) = lifecycle.gateway() else { return };
-        lifecycle.metrics_history().record_leader(gateway.leader_info(), now_ms());
+        let Some(access) = lifecycle.access() else { return };
+        lifecycle.metrics_history().record_leader(access.reports.leader_info(), now_ms());
         if Instant::now() < next_sample {
             continue;
         }
         next_sample = Instant::now() + SAMPLE_INTERVAL - LEADER_POLL_INTERVAL / 2;
-        match gateway.sample_metrics().await {
+        match access.reports.sample_metrics().await {
             Ok(sample) => lifecycle.metrics_history().record_sample(sample),
             Err(error) => tracing::error!(target: "admin.live", %error, "failed to sample metrics"),
         }

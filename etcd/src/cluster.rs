@@ -33,14 +33,14 @@ pub(crate) async fn member_list(
 ) -> Result<MemberListResponse> {
     let has_login = request.caller.client().identity().is_some();
     if has_login {
-        request.caller.etcd_status().await?;
+        request.origin.shared.etcd.status(&mut request.caller).await?;
     }
-    let Shared { gateway, probes, .. } = &*request.origin.shared;
+    let Shared { etcd, probes, .. } = &*request.origin.shared;
     if message.linearizable {
-        let confirmation = probes.wait(request.origin.stranger(), gateway.etcd_require_majority());
+        let confirmation = probes.wait(request.origin.stranger(), etcd.require_majority());
         confirmation.await.ok_or(Status::TOO_MANY_REQUESTS)??;
     }
-    let Standing { node, members, .. } = gateway.etcd_standing();
+    let Standing { node, members, .. } = etcd.standing();
     let own_url = request.origin.own_url(members.len() == 1);
     let members = members.into_iter().map(|member| Member {
         id: member.id,
@@ -48,7 +48,7 @@ pub(crate) async fn member_list(
         client_ur_ls: Vec::from_iter(if member.id == node {
             Some(own_url.clone())
         } else {
-            gateway.etcd_url_of(&member.name)
+            etcd.url_of(&member.name)
         }),
         name: member.name,
         is_learner: !member.is_voter,
@@ -58,8 +58,8 @@ pub(crate) async fn member_list(
 
 pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<StatusResponse> {
     // Kubernetes takes a size of 0 for a failure.
-    let size = request.caller.etcd_status().await?.max(1).cast_signed();
-    let standing = request.origin.shared.gateway.etcd_standing();
+    let size = request.origin.shared.etcd.status(&mut request.caller).await?.max(1).cast_signed();
+    let standing = request.origin.shared.etcd.standing();
     let no_leader = (standing.leader == 0).then(|| Status::NO_LEADER.message.into_owned());
     let no_space = standing.is_full.then(|| format!("memberID:{} alarm:NOSPACE ", standing.node));
     Ok(StatusResponse {
@@ -79,13 +79,13 @@ pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<St
 pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Result<AlarmResponse> {
     // `etcdctl endpoint health` asks with any certificate.
     if request.caller.client().identity().is_some() {
-        request.caller.etcd_status().await?;
+        request.origin.shared.etcd.status(&mut request.caller).await?;
     }
     if message.action != i32::from(AlarmAction::Get) {
         let reason = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
         return Err(Status::own(Code::Unimplemented, reason));
     }
-    let Standing { node, is_full, .. } = request.origin.shared.gateway.etcd_standing();
+    let Standing { node, is_full, .. } = request.origin.shared.etcd.standing();
     let is_asked = is_full && message.alarm != i32::from(AlarmType::Corrupt);
     let alarms =
         Vec::from_iter(is_asked.then(|| AlarmMember { member_id: node, alarm: AlarmType::Nospace.into() }));
@@ -93,7 +93,7 @@ pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Resul
 }
 
 pub(crate) async fn defragment(request: &mut Request, _: DefragmentRequest) -> Result<DefragmentResponse> {
-    request.caller.etcd_defragment().await?;
+    request.origin.shared.etcd.defragment(&mut request.caller).await?;
     Ok(DefragmentResponse { header: request.present_header() })
 }
 
@@ -102,8 +102,13 @@ pub(crate) async fn authenticate(
     message: AuthenticateRequest,
 ) -> Result<AuthenticateResponse> {
     let key = &request.origin.shared.settings.token_key;
-    let token =
-        request.caller.sign_in(key, &message.name, &message.password).await?.ok_or(Status::WITHOUT_LOGINS)?;
+    let token = request
+        .origin
+        .shared
+        .etcd
+        .sign_in(&mut request.caller, key, &message.name, &message.password)
+        .await?
+        .ok_or(Status::WITHOUT_LOGINS)?;
     Ok(AuthenticateResponse { header: request.present_header(), token })
 }
 

@@ -154,13 +154,14 @@ async fn contend(
 }
 
 async fn wait_for_turn(request: &mut Request, key: Bytes, created: u64) -> Result<(KeyValue, u64)> {
-    let contender = request.caller.etcd_contender(key.clone().into(), created);
+    let contender = request.origin.shared.etcd.contender(key.clone().into(), created);
     loop {
-        let (before, revision) = match request.caller.etcd_turn(&contender).await? {
-            (Turn::Holds(own), revision) => return Ok((own, revision)),
-            (Turn::Behind(before), revision) => (before.into_bytes(), revision),
-            (Turn::Gone, _) => return Err(Status::SESSION_EXPIRED),
-        };
+        let (before, revision) =
+            match request.origin.shared.etcd.turn(&mut request.caller, &contender).await? {
+                (Turn::Holds(own), revision) => return Ok((own, revision)),
+                (Turn::Behind(before), revision) => (before.into_bytes(), revision),
+                (Turn::Gone, _) => return Err(Status::SESSION_EXPIRED),
+            };
         let spans = [key.clone(), before].map(|key| Span { key, end: Bytes::new() });
         let mut changes = Changes::after(request, revision, spans).await?;
         while changes.next(request).await?.is_some_and(|event| !event.is_delete) {}
@@ -179,7 +180,7 @@ impl Drop for Withdrawal {
         };
         runtime.spawn(async move {
             for _ in 0..WITHDRAWALS_MAX {
-                match request.caller.etcd_withdraw(key.clone(), modified).await.map_err(Status::from) {
+                match request.origin.shared.etcd.withdraw(&request.caller, key.clone(), modified).await.map_err(Status::from) {
                     Err(status) if status.code == Code::Unavailable => tokio::time::sleep(WITHDRAWAL_PAUSE).await,
                     Err(status) => return tracing::debug!(target: "etcd.lock", ?status, "a contender that has gone keeps its key"),
                     Ok(()) => return,
@@ -197,7 +198,8 @@ struct Changes {
 
 impl Changes {
     async fn after<const N: usize>(request: &Request, revision: u64, spans: [Span; N]) -> Result<Self> {
-        let mut watches = request.sibling().caller.span_watches(request.origin.needs_leader);
+        let mut watches =
+            request.origin.shared.etcd.watches(request.sibling().caller, request.origin.needs_leader);
         for (id, span) in (0..).zip(spans) {
             watches
                 .create(id, Subject { span, start: revision.cast_signed() + 1, ..Subject::default() })
@@ -233,7 +235,8 @@ async fn read<const N: usize>(
 ) -> Result<([Option<KeyValue>; N], u64)> {
     let txn = Txn { success: ranges.map(Step::Range).into(), ..Txn::default() };
     // Each range returns one key, so the answer needs no room.
-    let (answer, revision) = request.caller.etcd_read(txn, false, Box::pin(async {})).await?;
+    let (answer, revision) =
+        request.origin.shared.etcd.read(&mut request.caller, txn, false, Box::pin(async {})).await?;
     Ok((firsts(answer)?, revision))
 }
 

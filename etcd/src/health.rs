@@ -81,9 +81,9 @@ async fn health(origin: &Origin, query: Option<&str>) -> Response<Body> {
 }
 
 async fn health_failure(origin: &Origin, query: Option<&str>) -> Option<String> {
-    let gateway = &origin.shared.gateway;
-    let Standing { leader, is_full, .. } = gateway.etcd_standing();
-    for (alarm, is_raised) in [("NOSPACE", is_full), ("CORRUPT", gateway.is_quarantined())] {
+    let etcd = &origin.shared.etcd;
+    let Standing { leader, is_full, .. } = etcd.standing();
+    for (alarm, is_raised) in [("NOSPACE", is_full), ("CORRUPT", etcd.is_quarantined())] {
         if is_raised && !is_excluded(query, alarm) {
             return Some(format!("ALARM {alarm}"));
         }
@@ -106,24 +106,22 @@ fn is_excluded(query: Option<&str>, name: &str) -> bool {
 
 impl Check {
     async fn failure(self, origin: &Origin) -> Option<&'static str> {
-        let Shared { gateway, probes, .. } = &*origin.shared;
+        let Shared { etcd, reports, probes, .. } = &*origin.shared;
         match self {
             Self::Answers => None,
-            Self::NotQuarantined => gateway.is_quarantined().then_some("alarm activated: CORRUPT"),
-            Self::SerializableRead => gateway.probe_etcd_read(true).await.err().map(reason),
-            Self::LinearizableRead => {
-                match probes.wait(origin.stranger(), gateway.probe_etcd_read(false)).await {
-                    Some(read) => read.err().map(reason),
-                    None => Some("etcdserver: too many requests"),
-                }
-            }
+            Self::NotQuarantined => etcd.is_quarantined().then_some("alarm activated: CORRUPT"),
+            Self::SerializableRead => etcd.probe_read(true).await.err().map(reason),
+            Self::LinearizableRead => match probes.wait(origin.stranger(), etcd.probe_read(false)).await {
+                Some(read) => read.err().map(reason),
+                None => Some("etcdserver: too many requests"),
+            },
             Self::Votes => {
-                let Standing { node, members, .. } = gateway.etcd_standing();
+                let Standing { node, members, .. } = etcd.standing();
                 let is_learner = members.iter().any(|member| member.id == node && !member.is_voter);
                 is_learner.then_some("not supported for learner")
             }
             Self::TakesClients => {
-                let health = gateway.node_health();
+                let health = reports.node_health();
                 match () {
                     () if health.draining => Some("the node is drained"),
                     () if health.disk == "disk_failing" => Some("the disk is failing"),

@@ -61,7 +61,13 @@ pub(crate) async fn compact(request: &mut Request, message: CompactionRequest) -
 
 /// Has the leader make a change. Returns the answer and its revision.
 pub(crate) async fn change(request: &mut Request, change: Change) -> Result<(Answer, u64)> {
-    let outcome = request.caller.etcd_call(&etcd::LeaderCall::Change(change)).await.map_err(Status::from);
+    let outcome = request
+        .origin
+        .shared
+        .etcd
+        .call(&mut request.caller, &etcd::LeaderCall::Change(change))
+        .await
+        .map_err(Status::from);
     outcome.inspect_err(|status| request.origin.shared.metrics.count_failed_change(status))
 }
 

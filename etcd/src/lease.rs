@@ -59,7 +59,12 @@ pub(crate) async fn keep_alive(
         let Some(LeaseKeepAliveRequest { id }) = message else { return Ok(()) };
         request.origin.check_rate()?;
         request.caller.check_login()?;
-        let (header, ttl) = match request.caller.etcd_call(&etcd::LeaderCall::Renew(id.cast_unsigned())).await
+        let (header, ttl) = match request
+            .origin
+            .shared
+            .etcd
+            .call(&mut request.caller, &etcd::LeaderCall::Renew(id.cast_unsigned()))
+            .await
         {
             Ok((Answer::Lease { ttl_ms, .. }, revision)) => (request.header(revision), seconds(ttl_ms)),
             Ok(_) => return Err(unexpected()),
@@ -76,8 +81,10 @@ pub(crate) async fn time_to_live(
 ) -> Result<LeaseTimeToLiveResponse> {
     let LeaseTimeToLiveRequest { id, keys: with_keys } = message;
     match request
-        .caller
-        .etcd_call(&etcd::LeaderCall::TimeToLive { lease: id.cast_unsigned(), with_keys })
+        .origin
+        .shared
+        .etcd
+        .call(&mut request.caller, &etcd::LeaderCall::TimeToLive { lease: id.cast_unsigned(), with_keys })
         .await
     {
         Ok((Answer::Lease { ttl_ms, left_ms, keys, .. }, revision)) => Ok(LeaseTimeToLiveResponse {
@@ -99,7 +106,7 @@ pub(crate) async fn time_to_live(
 }
 
 pub(crate) async fn leases(request: &mut Request, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-    let (ids, revision) = request.caller.etcd_leases().await?;
+    let (ids, revision) = request.origin.shared.etcd.leases(&mut request.caller).await?;
     let leases = ids.into_iter().map(|id| LeaseStatus { id: id.cast_signed() }).collect();
     Ok(LeaseLeasesResponse { header: request.header(revision), leases })
 }

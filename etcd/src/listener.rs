@@ -10,8 +10,8 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
-use vaylix_access::etcd::{LastToken, TokenKey};
-use vaylix_access::{BoxFuture, Gateway, Metric, SharedConnection};
+use vaylix_access::etcd::{Etcd, LastToken, TokenKey};
+use vaylix_access::{Access, BoxFuture, Gateway, Metric, Reports, SharedConnection};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_fairness::User;
 use vaylix_http::{
@@ -55,7 +55,7 @@ pub struct Settings {
 pub fn serve(
     socket: Socket,
     settings: Settings,
-    gateway: Gateway,
+    Access { gateway, etcd, reports, .. }: &Access,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, io::Result<()>> {
     let limits = Limits {
@@ -74,10 +74,12 @@ pub fn serve(
     let calls_max = gateway.within_memory(CALLS_MAX, MEMORY_PER_CALL_BYTES);
     let metrics = Arc::new(Metrics::new(routes::grpc_methods()));
     let shown = Arc::clone(&metrics);
-    gateway.set_etcd_metrics(move |figures| shown.text(figures));
+    etcd.set_metrics(move |figures| shown.text(figures));
     let shared = Arc::new(Shared {
         request_bytes_max: gateway.limits().value_bytes_max.max(VALUE_BYTES_DEFAULT),
-        gateway,
+        gateway: gateway.clone(),
+        etcd: etcd.clone(),
+        reports: reports.clone(),
         settings,
         waits: ShareLimit::new(calls_max, calls_max / 4 * 3),
         calls: ShareLimit::new(calls_max, calls_max / 4 * 3),
@@ -101,6 +103,8 @@ pub fn serve(
 /// What all requests share.
 pub(crate) struct Shared {
     pub(crate) gateway: Gateway,
+    pub(crate) etcd: Etcd,
+    pub(crate) reports: Reports,
     pub(crate) settings: Settings,
     /// The largest request that writes.
     pub(crate) request_bytes_max: usize,
@@ -126,7 +130,7 @@ impl Shared {
         let mut known = self.header.lock();
         known.take_if(|(at, header)| at.elapsed() > TERM_AGE_MAX || header.cluster_id == 0);
         let (_, header) = known.get_or_insert_with(|| {
-            let standing = self.gateway.etcd_standing();
+            let standing = self.etcd.standing();
             let (cluster_id, member_id, raft_term) = (standing.cluster, standing.node, standing.term);
             (Instant::now(), ResponseHeader { cluster_id, member_id, raft_term, revision: 0 })
         });

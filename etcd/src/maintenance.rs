@@ -11,13 +11,14 @@ use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
 pub(crate) async fn hash(request: &mut Request, _: HashRequest) -> Result<HashResponse> {
-    let (hash, revision) = request.caller.etcd_hash().await?;
+    let (hash, revision) = request.origin.shared.etcd.hash(&mut request.caller).await?;
     Ok(HashResponse { header: request.header(revision), hash })
 }
 
 pub(crate) async fn hash_kv(request: &mut Request, message: HashKvRequest) -> Result<HashKvResponse> {
     let wanted = u64::try_from(message.revision).unwrap_or(0);
-    let (KeysHash { hash, compacted }, revision) = request.caller.etcd_hash_keys(wanted).await?;
+    let (KeysHash { hash, compacted }, revision) =
+        request.origin.shared.etcd.hash_keys(&mut request.caller, wanted).await?;
     Ok(HashKvResponse {
         header: request.header(revision),
         hash,
@@ -30,13 +31,15 @@ pub(crate) async fn move_leader(
     request: &mut Request,
     message: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse> {
-    let Standing { node, members, .. } = request.origin.shared.gateway.etcd_standing();
+    let Standing { node, members, .. } = request.origin.shared.etcd.standing();
     let target = members.into_iter().find(|member| member.id == message.target_id && member.is_voter);
     // Where there is nothing to move, the call still needs the leader and the permission.
     let is_dry_run = target.as_ref().is_none_or(|target| target.id == node);
     let name =
         target.as_ref().map_or_else(|| format!("{:x}", message.target_id), |target| target.name.clone());
-    request.caller.transfer_leadership(name, is_dry_run).await.map_err(not_moved)?;
+    vaylix_access::cluster::transfer_leadership(&mut request.caller, name, is_dry_run)
+        .await
+        .map_err(not_moved)?;
     target.ok_or(Status::BAD_TRANSFEREE)?;
     Ok(MoveLeaderResponse { header: request.present_header() })
 }

@@ -234,8 +234,8 @@ pub(crate) async fn page(origin: &Origin, headers: &HeaderMap) -> Response<Body>
         origin.check_rate()?;
         let mut request = origin.identify(headers).await?;
         request.claim_connection()?;
-        request.caller.metrics().await?;
-        Ok(origin.shared.gateway.etcd_metrics().await?)
+        request.origin.shared.reports.metrics(&mut request.caller).await?;
+        Ok(origin.shared.etcd.metrics().await?)
     };
     let status: Status = match metrics.await {
         Ok(metrics) => {

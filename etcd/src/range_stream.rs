@@ -28,13 +28,14 @@ pub(crate) async fn range_stream(
     let room = request.room();
     let mut counting = None;
     let turn = Box::pin(async { counting = room.for_long_read().await });
-    let mut parts = request.caller.etcd_begin_range(range, is_serializable, turn).await?;
+    let mut parts =
+        request.origin.shared.etcd.begin_range(&mut request.caller, range, is_serializable, turn).await?;
     drop(counting);
     loop {
         // In this order, a client that does not read holds no turn, and no part outside of its room.
         outgoing.wait_until_taken().await?;
         let _turn = room.for_long_read().await;
-        let keys = request.caller.etcd_next_part(&mut parts).await?;
+        let keys = request.origin.shared.etcd.next_part(&mut request.caller, &mut parts).await?;
         let mut part =
             RangeResponse { kvs: keys.into_iter().map(key_value).collect(), ..RangeResponse::default() };
         if parts.has_ended() {

@@ -76,7 +76,7 @@ impl Origin {
     /// Refuses a call that needs a leader while the node has none.
     pub(crate) async fn check_leader(&self) -> Result<()> {
         if self.needs_leader {
-            self.shared.gateway.etcd_require_leader().await?;
+            self.shared.etcd.require_leader().await?;
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ impl Origin {
     /// The request of the user that the token names, or else the certificate. As in etcd, a certificate whose
     /// name is no user is [denied](Status::DENIED).
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Request> {
-        let Shared { gateway, settings, .. } = &*self.shared;
+        let Shared { gateway, etcd, settings, .. } = &*self.shared;
         let connection = self.connection.shared.client;
         if !gateway.requires_login() {
             return Ok(self.anonymous());
@@ -123,7 +123,7 @@ impl Origin {
             let token = String::from_utf8_lossy(token.as_bytes());
             let token = bearer_token(&token).unwrap_or(&token);
             let request_id = self.connection.next_request_id();
-            let client = gateway
+            let client = etcd
                 .client_from_signed(
                     connection,
                     request_id,
@@ -181,14 +181,14 @@ impl Request {
     pub(crate) async fn read(&mut self, txn: Txn, is_serializable: bool) -> Result<(Answer, u64)> {
         let room = self.room();
         let turn = Box::pin(async { self.long_read = room.for_long_read().await });
-        Ok(self.caller.etcd_read(txn, is_serializable, turn).await?)
+        Ok(self.origin.shared.etcd.read(&mut self.caller, txn, is_serializable, turn).await?)
     }
 
     /// The same for one range.
     pub(crate) async fn list(&mut self, range: Range, is_serializable: bool) -> Result<(Listing, u64)> {
         let room = self.room();
         let turn = Box::pin(async { self.long_read = room.for_long_read().await });
-        Ok(self.caller.etcd_list(range, is_serializable, turn).await?)
+        Ok(self.origin.shared.etcd.list(&mut self.caller, range, is_serializable, turn).await?)
     }
 
     /// The header of a response about the state at this revision.

@@ -201,7 +201,7 @@ async fn serve(
         let method = method?;
         origin.check_rate()?;
         if shared.gateway.requires_login() {
-            shared.gateway.etcd_start().await;
+            shared.etcd.await_start().await;
         }
         origin.check_leader().await?;
         if matches!(method.kind, Kind::Open | Kind::OpenParts) {
@@ -218,7 +218,7 @@ async fn serve(
             }
             Err(status) if status == Status::DENIED => {
                 // `etcdctl endpoint health` takes a denial as proof that a majority answers.
-                shared.gateway.etcd_require_majority().await?;
+                shared.etcd.require_majority().await?;
                 return Err(status);
             }
             Err(status) if status == Status::INVALID_TOKEN && method.grpc == WATCH && form == Form::Grpc => {

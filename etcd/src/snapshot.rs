@@ -23,13 +23,16 @@ pub(crate) async fn snapshot(
     outgoing: &Outgoing,
 ) -> Result<()> {
     let SnapshotRequest {} = incoming.only().await?;
-    let snapshot = request.caller.etcd_snapshot().await.map_err(|error| match Status::from(error) {
-        // etcdctl would repeat the call for ever, and a backup job would hang.
-        refusal if refusal.message == Status::NO_LEADER.message => {
-            Status::own(Code::FailedPrecondition, "a snapshot needs a leader, and this node has none")
-        }
-        refusal => refusal,
-    })?;
+    let snapshot =
+        request.origin.shared.etcd.snapshot(&mut request.caller).await.map_err(
+            |error| match Status::from(error) {
+                // etcdctl would repeat the call for ever, and a backup job would hang.
+                refusal if refusal.message == Status::NO_LEADER.message => {
+                    Status::own(Code::FailedPrecondition, "a snapshot needs a leader, and this node has none")
+                }
+                refusal => refusal,
+            },
+        )?;
     request.caller.begin_stream();
     let mut header = request.header(snapshot.revision());
     let (sender, mut chunks) = mpsc::channel(1);

@@ -36,7 +36,7 @@ pub(crate) async fn watch(
     outgoing: &Outgoing,
 ) -> Result<()> {
     caller.begin_stream();
-    let watches = caller.span_watches(origin.needs_leader);
+    let watches = origin.shared.etcd.watches(caller, origin.needs_leader);
     let mut stream = Stream { origin: &origin, outgoing, watches, next_id: 0, fragmented: HashSet::new() };
     match serve(&mut stream, incoming).await {
         // Go's client gives up after any other code. With this one it opens a new stream, which needs a login.

@@ -74,14 +74,15 @@ pub(crate) async fn answer(
     let codec = form.codec();
     if is_stream {
         let permit = listener.stream_permit(caller.client())?;
-        let changes = listener.events(caller.flag_events(set).await?).map(move |event| match event {
-            Ok(Some(event)) => {
-                let name = if codec == Codec::Json { "all flags as JSON" } else { "all flags" };
-                Ok(event.message(name, |changes| Event::Changed(changes).encode(codec)))
-            }
-            Ok(None) => Ok(Event::KeepAlive.encode(codec)),
-            Err(refusal) => Err(failure(&refusal)),
-        });
+        let changes =
+            listener.events(listener.flags.events(caller, set).await?).map(move |event| match event {
+                Ok(Some(event)) => {
+                    let name = if codec == Codec::Json { "all flags as JSON" } else { "all flags" };
+                    Ok(event.message(name, |changes| Event::Changed(changes).encode(codec)))
+                }
+                Ok(None) => Ok(Event::KeepAlive.encode(codec)),
+                Err(refusal) => Err(failure(&refusal)),
+            });
         let ready = stream::iter([Ok(Event::Ready.encode(codec))]);
         return Ok((form.stream(ready.chain(changes)), Some(permit)));
     }
@@ -93,7 +94,7 @@ pub(crate) async fn answer(
         Some(kind) => one(evaluator, &flag, &context, kind, may_lack_value).map(|found| found.encode(codec)),
         None => Ok(all(evaluator, &context, codec)),
     };
-    Ok(match caller.evaluate_flags(set).await?.run(evaluate).await? {
+    Ok(match listener.flags.evaluator(&mut caller, set).await?.run(evaluate).await? {
         Ok(message) => {
             let permit = listener.sized_permit(held, &caller, message.len())?;
             (form.answer(message), Some(permit))

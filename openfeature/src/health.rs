@@ -59,9 +59,9 @@ pub(crate) fn check(listener: &Listener, call: &Call<'_>) -> Result<Answer, Erro
 fn obstacle(listener: &Listener) -> Option<&'static str> {
     if *listener.stopping.borrow() {
         Some("the node is stopping")
-    } else if !listener.gateway.serves_flags() {
+    } else if !listener.flags.is_serving() {
         Some("the node is catching up, being repaired, or removed")
     } else {
-        listener.gateway.node_health().draining.then_some("the node is drained")
+        listener.reports.node_health().draining.then_some("the node is drained")
     }
 }

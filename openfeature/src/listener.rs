@@ -8,7 +8,8 @@ use axum::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vaylix_access::{BoxFuture, Bucket, Gateway, Metric, SharedConnection};
+use vaylix_access::flags::Flags;
+use vaylix_access::{Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection};
 use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
@@ -41,7 +42,7 @@ pub struct Settings {
 pub fn serve(
     socket: Socket,
     Settings { tls, origins, connections_max }: Settings,
-    gateway: Gateway,
+    Access { gateway, flags, reports, .. }: &Access,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, io::Result<()>> {
     let limits =
@@ -50,6 +51,8 @@ pub fn serve(
     let stopping = watch::Sender::new(false);
     let listener = Listener {
         gateway: gateway.clone(),
+        flags: flags.clone(),
+        reports: reports.clone(),
         origins,
         bodies: PendingBodies::new(PENDING_BODIES_MAX),
         streams: shared_limit(connections_max),
@@ -58,13 +61,14 @@ pub fn serve(
         stopping: stopping.subscribe(),
         warnings: Mutex::new(Bucket::new(WARNINGS, Instant::now())),
     };
+    let flags = flags.clone();
     let shutdown = async move {
         tokio::select! {
             () = shutdown => {}
-            () = gateway.follow_flags() => {}
+            () = flags.run() => {}
         }
         stopping.send_replace(true);
-        gateway.remember_flags().await;
+        flags.remember().await;
     };
     let http = vaylix_http::Settings { tls, limits, connection_id_base: LISTENER.connection_id_base() };
     Box::pin(socket.serve(listener, http, shutdown))
@@ -73,6 +77,8 @@ pub fn serve(
 /// What all requests share.
 pub(crate) struct Listener {
     pub(crate) gateway: Gateway,
+    pub(crate) flags: Flags,
+    pub(crate) reports: Reports,
     origins: Vec<String>,
     pub(crate) bodies: PendingBodies,
     /// These three count by user.
@@ -99,7 +105,7 @@ impl Service for Listener {
     const MENDS_AUTHORITY: bool = true;
 
     fn takes_grpc(&self) -> bool {
-        self.gateway.serves_flags()
+        self.flags.is_serving()
     }
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {

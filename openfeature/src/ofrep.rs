@@ -95,13 +95,15 @@ async fn evaluate(
     let Login { mut caller, set, .. } = listener.identify(connection, &head.headers, "").await?;
     let held = listener.response_permit(&caller)?;
     if let Some(revision) = events::announced_revision(head.uri.query()) {
-        listener.gateway.await_flag_revision(revision).await;
+        listener.flags.await_revision(revision).await;
     }
-    let evaluator = caller.evaluate_flags(set).await?;
+    let evaluator = listener.flags.evaluator(&mut caller, set).await?;
     let is_for_all = key.is_none();
     let wanted = match key {
         Some(key) => Wanted::One(key),
-        None => Wanted::All { event_stream: events::description(&head.headers, &caller, evaluator.set()) },
+        None => Wanted::All {
+            event_stream: events::description(&head.headers, listener.flags.ticket(&caller), evaluator.set()),
+        },
     };
     let (status, json) = evaluator.run(move |evaluator| results(evaluator, wanted, &body)).await?;
     // The tag is that of the results: they depend on the context and the time too.

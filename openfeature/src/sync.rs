@@ -60,13 +60,13 @@ pub(crate) async fn answer(
         listener.identify(connection, call.headers, &selector).await?;
     let permit = listener.stream_permit(caller.client())?;
     let response = if follows {
-        let versions = listener.stream(caller.stream_flags(set).await?, FlagStream::next_version);
+        let versions = listener.stream(listener.flags.stream(caller, set).await?, FlagStream::next_version);
         call.form.stream(versions.map(move |version| match version {
             Ok(snapshot) => Ok(message(&snapshot, has_token_in_selector)),
             Err(failure) => Err((&failure).into()),
         }))
     } else {
-        grpc::answer(message(&*caller.read_flags(set).await?, has_token_in_selector))
+        grpc::answer(message(&*listener.flags.read(&mut caller, set).await?, has_token_in_selector))
     };
     Ok((response, Some(permit)))
 }

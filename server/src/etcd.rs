@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::runtime::Handle;
 use tracing::info;
-use vaylix_access::Gateway;
 use vaylix_access::etcd::TokenKey;
+use vaylix_access::{Access, Gateway};
 use vaylix_etcd::{KEY_BYTES_DEFAULT, Settings, VALUE_BYTES_DEFAULT, connections_within};
 use vaylix_http::Socket;
 use vaylix_tls::SharedTlsConfig;
@@ -59,26 +59,26 @@ impl Bound {
         self,
         listeners: &mut Listeners,
         options: &Options,
-        gateway: &Gateway,
+        access: &Access,
         (tls, token_key): (Option<SharedTlsConfig>, TokenKey),
         advertised: &str,
     ) {
         let connections_max = connections_within(open_files::limit());
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let Some(socket) = self.0 else { return gateway.announce_etcd_url(None) };
+        let Some(socket) = self.0 else { return access.etcd.announce_url(None) };
         let addresses = match &options.etcd_advertise_addr {
             Some(given) => [Some(given.clone()), Some(given.clone())],
             None => listed_addresses(socket.local_addr(), advertised),
         };
         let [announced, url] =
             addresses.map(|address| address.map(|address| format!("{scheme}://{address}")));
-        gateway.announce_etcd_url(announced);
+        access.etcd.announce_url(announced);
         let branch_len_max = options.etcd_max_txn_ops;
         info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
         let user_rule = options.admin_cert_user.map(Into::into);
         listeners.start(&Handle::current(), "etcd's API", socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, user_rule, token_key, url, connections_max, branch_len_max };
-            vaylix_etcd::serve(socket, settings, gateway.clone(), shutdown)
+            vaylix_etcd::serve(socket, settings, access, shutdown)
         });
     }
 }

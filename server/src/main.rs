@@ -34,7 +34,7 @@ use tokio::runtime::{Builder, Runtime};
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
-use crate::startup::Ended;
+use crate::startup::steps::{self, Ended};
 
 /// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
 const HANDLER_THREADS: usize = 2;
@@ -98,8 +98,8 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     // The control plane's connections have a thread of their own, so probes are answered while all others are busy.
     let control = start_runtime("control-plane", 1)?;
     let handlers = start_runtime("handlers", HANDLER_THREADS)?;
-    let runtimes = startup::ControlRuntimes { connections: control.handle(), handlers: handlers.handle() };
-    let ended = runtime.block_on(startup::serve(config, runtimes, telemetry.as_ref()));
+    let runtimes = steps::ControlRuntimes { connections: control.handle(), handlers: handlers.handle() };
+    let ended = runtime.block_on(steps::serve(config, runtimes, telemetry.as_ref()));
     if let Some(telemetry) = telemetry {
         telemetry.stop();
     }

@@ -4,7 +4,7 @@
 use clap::Args;
 use tokio::runtime::{Builder, Handle};
 use tracing::info;
-use vaylix_access::Gateway;
+use vaylix_access::{Access, Gateway};
 use vaylix_http::Socket;
 use vaylix_openfeature::{Settings, connections_within, parse_origin};
 use vaylix_settings::Unit;
@@ -69,13 +69,13 @@ impl Bound {
     }
 
     /// Serves from now on.
-    pub(crate) fn serve(self, listeners: &mut Listeners, gateway: &Gateway, tls: Option<SharedTlsConfig>) {
+    pub(crate) fn serve(self, listeners: &mut Listeners, access: &Access, tls: Option<SharedTlsConfig>) {
         let Some((socket, settings)) = self.0 else { return };
         info!("feature flags listen on {} (flagd's protocols and OFREP)", socket.local_addr());
         let name = "the listener for feature flags";
         listeners.start(&Handle::current(), name, socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, ..settings };
-            let served = vaylix_openfeature::serve(socket, settings, gateway.clone(), shutdown);
+            let served = vaylix_openfeature::serve(socket, settings, access, shutdown);
             let run =
                 || Builder::new_multi_thread().thread_name("flags").enable_all().build()?.block_on(served);
             Box::pin(async { tokio::task::spawn_blocking(run).await? })

@@ -7,8 +7,8 @@ use vaylix_engine::op::import::{ImportedLease, ImportedLeases};
 use vaylix_engine::state::budget::KEYS_CHANGED_MAX;
 use vaylix_proto::{Code, ErrorReply, Permission};
 
-use crate::errors::invalid;
-use crate::rbac::policy::Policy;
+use crate::core::Policy;
+use crate::core::errors::invalid;
 
 /// All leases go into one log entry.
 const BYTES_MAX: usize = 32 << 20;

@@ -3,28 +3,37 @@
 //! Documents can be large, so they are written and read on the blocking pool, a few at a time. They are taken from a
 //! consistent view of the keys that neither waits for writers nor blocks them, and that has every acknowledged write.
 
-pub(crate) mod backup_files;
-pub(crate) mod backup_operations;
+mod files;
 mod imported_leases;
+pub(crate) mod operations;
 pub(crate) mod save;
 
 use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use vaylix_consensus::{Consistency, Payload, ReadError, SnapshotError, View};
 use vaylix_engine::FeatureLevel;
+use vaylix_engine::backups::BackupDir;
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings};
 use vaylix_engine::state::StateView;
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
 use crate::configuration::backup::prefixes_of;
 use crate::configuration::quotas::{RestoredSizes, quotas_of};
-use crate::errors;
-use crate::execute::read_error;
-use crate::gateway::Gateway;
-use crate::rbac::backup::access_of;
-use crate::request::admission::AuthorizedCommand;
-use crate::status::entries::Entries;
-use crate::write::Authority;
+use crate::core::entries::Entries;
+use crate::core::execute::read_error;
+use crate::core::limits::memory;
+use crate::core::request::admission::AuthorizedCommand;
+use crate::core::{Authority, ConcurrencyLimit, Gateway, errors};
+use crate::users::backup::access_of;
+
+/// Logical backups that one user writes or reads at once. Each takes memory in proportion to a frame.
+const DOCUMENTS_AT_ONCE_MAX: usize = 2;
+
+/// Backup files that one user writes or reads at once. Each takes a few megabytes, and most of a core and
+/// of the disk.
+const BACKUP_FILES_AT_ONCE_MAX: usize = 2;
 
 /// What a backup or a restore covers. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,10 +66,29 @@ impl Scope {
     }
 }
 
-impl Gateway {
+/// Writes, transfers, verifies and restores logical backups.
+#[derive(Clone)]
+pub struct Backups {
+    gateway: Gateway,
+    dir: BackupDir,
+    /// The time of the newest known backup, in unix milliseconds; 0 if there is none.
+    pub(crate) last_backup_ms: Arc<AtomicU64>,
+    documents: ConcurrencyLimit,
+    files: ConcurrencyLimit,
+}
+
+impl Backups {
+    pub(crate) fn open(gateway: Gateway, dir: BackupDir) -> Self {
+        let documents = ConcurrencyLimit::shared(DOCUMENTS_AT_ONCE_MAX, 1);
+        let files = ConcurrencyLimit::shared(BACKUP_FILES_AT_ONCE_MAX, 1);
+        let backups = Self { gateway, dir, last_backup_ms: Arc::default(), documents, files };
+        backups.find_last_backup();
+        backups
+    }
+
     /// SAVE and SNAPSHOT.
     pub(crate) async fn snapshot(&self) -> Result<Reply, ErrorReply> {
-        match self.0.node.snapshot().await {
+        match self.gateway.node.snapshot().await {
             Ok(()) => Ok(Reply::Ok),
             Err(SnapshotError::Storage(error)) => Err(errors::engine(error.code(), error)),
             Err(SnapshotError::Closed) => Err(errors::closed()),
@@ -70,7 +98,7 @@ impl Gateway {
     /// A view for a backup: it has every write that was acknowledged before the call, whatever consistency the client
     /// has chosen for its reads.
     async fn current_view(&self) -> Result<View, ErrorReply> {
-        self.0.node.read(Consistency::Linearizable).await.map_err(|error| match error {
+        self.gateway.node.read(Consistency::Linearizable).await.map_err(|error| match error {
             ReadError::NotLeader { .. } | ReadError::Unconfirmed => {
                 errors::backup_not_current("no majority confirms that the state of this node is current")
             }
@@ -80,10 +108,10 @@ impl Gateway {
     }
 
     /// BACKUP: the whole keyspace as a document, if it fits in a frame.
-    pub(crate) async fn backup(&self) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn write_inline(&self) -> Result<Reply, ErrorReply> {
         let View { reader, now_ms } = self.current_view().await?;
-        let len_max = self.0.server_info.frame_len_max;
-        let written = self.0.work.documents.run(move || {
+        let len_max = self.gateway.server_info.frame_len_max;
+        let written = self.documents.run(move || {
             let mut document = LimitedBuffer { bytes: Vec::new(), len_max };
             match dump::write(&reader.root(), None, now_ms, &mut document) {
                 Ok(_) => Ok(Reply::Value(document.bytes.into())),
@@ -99,31 +127,31 @@ impl Gateway {
     }
 
     /// BACKUP VERIFY: what the document holds.
-    pub(crate) async fn verify_backup(&self, document: &Text) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn verify_inline(&self, document: &Text) -> Result<Reply, ErrorReply> {
         Ok(verification_reply(&self.check(document, Purpose::Verify).await?))
     }
 
     /// RESTORE CHECK: how many entries RESTORE would restore.
     pub(crate) async fn check_restore(&self, document: &Text) -> Result<Reply, ErrorReply> {
         let live_count = self.check(document, Purpose::Restore).await?.live_count;
-        self.check_memory_for_restore(document.len() as u64).await?;
-        if !self.root().await?.quotas().is_empty() {
+        memory::check_restore(&self.gateway, document.len() as u64).await?;
+        if !self.gateway.root().await?.quotas().is_empty() {
             self.parse_for_restore(document).await?;
         }
         Ok(Reply::Count(live_count))
     }
 
     /// RESTORE: the document's entries replace all keys, as one change.
-    pub(crate) async fn restore(
+    pub(crate) async fn restore_inline(
         &self,
         mut authorized: AuthorizedCommand,
         document: &Text,
     ) -> Result<Reply, ErrorReply> {
-        self.check_memory_for_restore(document.len() as u64).await?;
+        memory::check_restore(&self.gateway, document.len() as u64).await?;
         let document = self.parse_for_restore(document).await?;
         self.pass_revision(&mut authorized, document.summary().header.source_revision).await?;
-        let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms)));
-        Ok(self.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
+        let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.gateway.now_ms())));
+        Ok(self.gateway.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
     }
 
     /// Makes sure that the restore which follows continues above `revision`, that of its backup. The jump of a restore
@@ -134,8 +162,8 @@ impl Gateway {
         revision: Option<u64>,
     ) -> Result<(), ErrorReply> {
         let Some(revision) = revision else { return Ok(()) };
-        let mut jumped = self.root().await?;
-        jumped.skip_revisions(self.0.node.local().now_ms);
+        let mut jumped = self.gateway.root().await?;
+        jumped.skip_revisions(self.gateway.now_ms());
         if jumped.revision() > revision {
             return Ok(());
         }
@@ -148,26 +176,14 @@ impl Gateway {
             return Ok(());
         }
         let payload = |_: &_| Ok(Payload::RaiseRevision(revision));
-        self.write_payload(Authority::Command(authorized), None, payload).await?;
+        self.gateway.write_payload(Authority::Command(authorized), None, payload).await?;
         Ok(())
-    }
-
-    /// Ends the leases of etcd's API that are older than a restore or `CLEAR` at this revision. Nothing else tells their
-    /// clients that they have lost a lock.
-    pub(crate) async fn end_etcd_leases_before(&self, revision: u64) -> Result<(), ErrorReply> {
-        let root = self.root().await?;
-        let older = move || {
-            let leases = root.leases_from(0).filter(|(id, lease)| lease.is_of_etcd(*id));
-            leases.map(|(_, lease)| lease.granted).filter(|granted| *granted < revision).collect::<Vec<_>>()
-        };
-        let grants = self.0.work.long_reads.run(older).await?;
-        self.0.node.end_grants(&grants).await.map_err(crate::execute::proposal_error)
     }
 
     /// Reads a document, and refuses it if its entries exceed a quota.
     async fn parse_for_restore(&self, text: &Text) -> Result<Document, ErrorReply> {
         let text = text.clone();
-        let sizes = RestoredSizes::new(&self.root().await?, &[], self.0.node.local().now_ms);
+        let sizes = RestoredSizes::new(&self.gateway.root().await?, &[], self.gateway.now_ms());
         let parse = move || {
             let document = Document::parse(&text).map_err(|error| dump_error(&error, Purpose::Restore))?;
             if document.summary().etcd_leases.is_some() {
@@ -179,13 +195,12 @@ impl Gateway {
             }
             Ok(document)
         };
-        self.0.work.documents.run(parse).await?
+        self.documents.run(parse).await?
     }
 
     async fn check(&self, document: &Text, purpose: Purpose) -> Result<Checked, ErrorReply> {
-        let (document, now_ms) = (document.clone(), self.0.node.local().now_ms);
-        let checked =
-            self.0.work.documents.run(move || dump::check(document.as_bytes().as_ref(), now_ms)).await?;
+        let (document, now_ms) = (document.clone(), self.gateway.now_ms());
+        let checked = self.documents.run(move || dump::check(document.as_bytes().as_ref(), now_ms)).await?;
         checked.map_err(|error| dump_error(&error, purpose))
     }
 }

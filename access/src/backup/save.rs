@@ -9,13 +9,10 @@ use vaylix_engine::backups::ContinueCheck;
 use vaylix_engine::dump::{self, Summary};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Text};
 
-use super::Scope;
-use super::backup_files::FileWork;
-use super::backup_operations::{CHUNK_BYTES, CHUNKS_AHEAD_MAX};
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallError, CallFuture, Caller};
+use super::files::FileWork;
+use super::operations::{CHUNK_BYTES, CHUNKS_AHEAD_MAX};
+use super::{Backups, Scope};
+use crate::core::{CallError, CallFuture, Caller, Operation, errors};
 
 /// How long a client may take no chunk. Meanwhile it holds one of the few transfers, and an old state in memory.
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -40,9 +37,14 @@ pub enum SavedPart {
 
 type Parts = mpsc::Sender<Result<SavedPart, CallError>>;
 
-impl Caller {
+impl Backups {
     /// Starts a backup for the client. It has every acknowledged write, unless the client `accepts_stale`.
-    pub fn save_backup(&mut self, scope: Scope, accepts_stale: bool) -> CallFuture<'_, Saving> {
+    pub fn save<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        scope: Scope,
+        accepts_stale: bool,
+    ) -> CallFuture<'a, Saving> {
         let kind = match scope {
             Scope::Keys | Scope::Prefixes => OperationKind::SaveBackup,
             Scope::Users => OperationKind::SaveBackupWithUsers,
@@ -51,17 +53,17 @@ impl Caller {
         if accepts_stale {
             details.push(("stale", "true"));
         }
-        self.operate(Operation::new(kind).event("backup_save", &details), move |gateway| async move {
+        caller.operate(Operation::audited(kind, "backup_save", &details), move |gateway| async move {
             // Not the usual `SRV-016`, by which a client knows a release without this operation.
-            if scope == Scope::Users && !gateway.0.auth.requires_login {
+            if scope == Scope::Users && !gateway.auth.requires_login {
                 return Err(errors::invalid("a server without authentication has no users to save").into());
             }
-            let view = if accepts_stale { gateway.stale_view()? } else { gateway.current_view().await? };
+            let view = if accepts_stale { self.stale_view()? } else { self.current_view().await? };
             let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
-            let gateway = gateway.clone();
+            let backups = self.clone();
             vaylix_fairness::spawn(async move {
                 tokio::select! {
-                    sent = gateway.send_backup(view, scope, &sender) => {
+                    sent = backups.send_backup(view, scope, &sender) => {
                         // The client may have gone.
                         _ = sender.send(sent.map(SavedPart::Summary)).await;
                     }
@@ -73,19 +75,17 @@ impl Caller {
     }
 
     /// Records that the client has checked and stored the backup of this time. The node cannot see that by itself.
-    pub fn confirm_backup(&mut self, created_at_ms: u64) -> CallFuture<'_, ()> {
-        self.operate(Operation::new(OperationKind::ConfirmBackup), move |gateway| async move {
+    pub fn confirm<'a>(&'a self, caller: &'a mut Caller, created_at_ms: u64) -> CallFuture<'a, ()> {
+        caller.operate(Operation::new(OperationKind::ConfirmBackup), move |gateway| async move {
             // A time in the future would hide that later backups fail.
-            let created_at_ms = created_at_ms.min(gateway.0.node.local().now_ms);
-            Ok(gateway.record_backup(created_at_ms).await?)
+            let created_at_ms = created_at_ms.min(gateway.now_ms());
+            Ok(self.record_backup(created_at_ms).await?)
         })
     }
-}
 
-impl Gateway {
     /// The state of this node, however old it is.
     fn stale_view(&self) -> Result<View, ErrorReply> {
-        let node = &self.0.node;
+        let node = &self.gateway.node;
         if node.is_quarantined() {
             return Err(errors::quarantined());
         }

@@ -7,30 +7,25 @@ use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::At;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use super::check_key;
 use super::plan::{ENTRY_BYTES_MAX, Plan, PlanRequest, PlanSource, Planner, conflict};
-use crate::audit::audit_details::AuditDetails;
-use crate::auth::identity::Identity;
-use crate::errors;
+use super::{Configuration, check_key, read_for_write};
+use crate::core::write::WriteError;
+use crate::core::{
+    Attempt, AuditDetails, Authority, CallFuture, Caller, Draft, Effects, Gateway, Identity, Limits,
+    Operation, RequestContext, errors, size_limits,
+};
 use crate::flags::validation;
-use crate::gateway::Gateway;
-use crate::limits::size_limits;
-use crate::request::RequestContext;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallFuture, Caller};
-use crate::settings::Limits;
-use crate::write::effects::Effects;
-use crate::write::{Attempt, Authority, Draft, WriteError};
 
-impl Caller {
+impl Configuration {
     /// Makes a plan, and changes nothing.
-    pub fn plan(&mut self, request: PlanRequest) -> CallFuture<'_, Plan> {
+    pub fn plan<'a>(&'a self, caller: &'a mut Caller, request: PlanRequest) -> CallFuture<'a, Plan> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::Plan);
             let request = Arc::new(request);
-            let mut context = self.authorize_read(&operation, request.keys()).await?;
+            let mut context = caller.authorize_read(&operation, request.keys()).await?;
             let planning = Planning::new(&self.gateway, Arc::clone(&request));
-            let (gateway, listener) = (self.gateway.clone(), self.client.listener());
+            let Self { gateway, flags } = self.clone();
+            let listener = caller.client.listener();
             let read = move |root: &StateView, identity: &Identity, now_ms| {
                 let plan = planning.plan(root, identity, now_ms)?;
                 // The operator learns now of a value for which its execution would be refused.
@@ -38,19 +33,19 @@ impl Caller {
                     let effects = Effects::of(&op);
                     gateway.check_sizes(&effects)?;
                     validation::check_values(root.key_history().prefixes(), &effects, root.feature_level())?;
-                    gateway.check_sets(root, &op, listener, now_ms)?;
+                    flags.check_sets(root, &op, listener, now_ms)?;
                     root.check_quotas(&op, now_ms).map_err(errors::quota_exceeded)?;
                 }
                 Ok(plan)
             };
-            let plan = self.read_state(&operation, true, read).await;
+            let plan = caller.read_state(&operation, true, read).await;
             context.name_denial(plan.as_ref().err(), || Some(request.keys()));
-            self.or_leader(context.conclude(plan)).await
+            caller.or_leader(context.conclude(plan)).await
         })
     }
 
     /// Makes a plan and executes it: all changes at one revision, or none.
-    pub fn apply(&mut self, request: PlanRequest) -> CallFuture<'_, Plan> {
+    pub fn apply<'a>(&'a self, caller: &'a mut Caller, request: PlanRequest) -> CallFuture<'a, Plan> {
         Box::pin(async move {
             let source = match request.source {
                 PlanSource::Entries { prunes: false, .. } => "entries".to_owned(),
@@ -59,18 +54,18 @@ impl Caller {
                 PlanSource::Undo { revision, .. } => format!("undo of revision {revision}"),
                 PlanSource::Return(At::Revision(revision)) => format!("return to revision {revision}"),
                 PlanSource::Return(At::Time(time_ms)) => {
-                    format!("return to {}", crate::convert::rfc3339(time_ms))
+                    format!("return to {}", crate::core::convert::rfc3339(time_ms))
                 }
             };
-            let (prefix, message) = (request.prefix.clone(), self.client.message.clone());
+            let (prefix, message) = (request.prefix.clone(), caller.client.message.clone());
             let details =
                 [("prefix", &*prefix), ("source", &source), ("message", message.as_deref().unwrap_or(""))];
-            let operation = Operation::new(OperationKind::Apply).event("apply", &details);
+            let operation = Operation::audited(OperationKind::Apply, "apply", &details);
             let request = Arc::new(request);
-            let mut context = self.authorize_read(&operation, request.keys()).await?;
-            let applied = self.execute_plan(&operation, &mut context, Arc::clone(&request)).await;
+            let mut context = caller.authorize_read(&operation, request.keys()).await?;
+            let applied = execute_plan(caller, &operation, &mut context, Arc::clone(&request)).await;
             context
-                .name_denial(applied.as_ref().err(), || Some(request.denied_keys(self.client.identity()?)));
+                .name_denial(applied.as_ref().err(), || Some(request.denied_keys(caller.client.identity()?)));
             if let Ok(plan) = &applied {
                 let (changes, revision) = (plan.writes.len().to_string(), plan.revision.to_string());
                 let details = [
@@ -82,39 +77,37 @@ impl Caller {
                 ];
                 context.set_audit_details(Some(AuditDetails::new("apply", &details)));
             }
-            self.or_leader(context.conclude(applied)).await
+            caller.or_leader(context.conclude(applied)).await
         })
     }
+}
 
-    /// A plan that fails in the log is made again. That names the changed keys, if the client expects an
-    /// earlier plan.
-    async fn execute_plan(
-        &mut self,
-        operation: &Operation,
-        context: &mut RequestContext,
-        request: Arc<PlanRequest>,
-    ) -> Result<Plan, ErrorReply> {
-        let gateway = &self.gateway;
-        let draft = |attempt: Attempt| {
-            let planning = Planning::new(gateway, Arc::clone(&request));
-            gateway.read_for_write(move |root, now_ms| {
-                let identity = attempt.identity()?;
-                let plan = planning.plan(root, identity, now_ms)?;
-                plan.writes
-                    .iter()
-                    .try_for_each(|write| check_key(identity, Permission::Write, &write.key))?;
-                let draft = (!plan.writes.is_empty()).then(|| Draft::Guarded(plan.payload()));
-                Ok((plan, draft))
-            })
-        };
-        match gateway.write(Authority::Operation(&mut self.client, operation), Some(context), draft).await {
-            Ok((plan, _)) if plan.writes.is_empty() => Ok(plan),
-            Ok((plan, committed)) => Ok(Plan { revision: committed.revision, ..plan }),
-            Err(WriteError::Failed(ProposeError::Stale)) => {
-                Err(conflict("other clients keep changing keys under the prefix; take a longer prefix"))
-            }
-            Err(error) => Err(error.into()),
+/// A plan that fails in the log is made again. That names the changed keys, if the client expects an
+/// earlier plan.
+async fn execute_plan(
+    caller: &mut Caller,
+    operation: &Operation,
+    context: &mut RequestContext,
+    request: Arc<PlanRequest>,
+) -> Result<Plan, ErrorReply> {
+    let gateway = &caller.gateway;
+    let draft = |attempt: Attempt| {
+        let planning = Planning::new(gateway, Arc::clone(&request));
+        read_for_write(gateway, move |root, now_ms| {
+            let identity = attempt.identity()?;
+            let plan = planning.plan(root, identity, now_ms)?;
+            plan.writes.iter().try_for_each(|write| check_key(identity, Permission::Write, &write.key))?;
+            let draft = (!plan.writes.is_empty()).then(|| Draft::Guarded(plan.payload()));
+            Ok((plan, draft))
+        })
+    };
+    match gateway.write(Authority::Operation(&mut caller.client, operation), Some(context), draft).await {
+        Ok((plan, _)) if plan.writes.is_empty() => Ok(plan),
+        Ok((plan, committed)) => Ok(Plan { revision: committed.revision, ..plan }),
+        Err(WriteError::Failed(ProposeError::Stale)) => {
+            Err(conflict("other clients keep changing keys under the prefix; take a longer prefix"))
         }
+        Err(error) => Err(error.into()),
     }
 }
 

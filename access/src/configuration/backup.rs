@@ -12,14 +12,10 @@ use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::prefixes::{PREFIXES_MAX, check, check_level, check_rules_level, new_rules, too_many_prefixes};
-use super::quotas;
-use crate::rbac::access_commands::edit_payload;
-use crate::rbac::backup::NameChanges;
-use crate::rbac::change::Edit;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::Caller;
-use crate::settings::Limits;
-use crate::write::{Attempt, Authority, Draft};
+use super::{edit_settings, quotas};
+use crate::core::rbac::edit::Edit;
+use crate::core::{Caller, Limits, Operation};
+use crate::users::backup::NameChanges;
 
 /// What a restore does to the settings of prefixes, and what it leaves undone.
 #[derive(Clone, Debug, Default)]
@@ -59,34 +55,22 @@ fn flag_set_of(settings: &Prefix) -> Option<FlagSet> {
     })
 }
 
-impl Caller {
-    /// Gives the prefixes of a backup their settings, in one log entry.
-    pub(crate) async fn restore_prefixes(
-        &mut self,
-        backup: &[Prefix],
-        quotas: &[saved::Quota],
-        is_dry_run: bool,
-    ) -> Result<PrefixPlan, ErrorReply> {
-        let gateway = &self.gateway;
-        let _lock = gateway.0.rules.change_lock.lock().await;
-        let draft = |attempt: Attempt| {
-            let backup = backup.to_vec();
-            let quotas = quotas.to_vec();
-            let planner = gateway.clone();
-            gateway.read_for_write(move |root, _| {
-                let (mut edits, mut plan) = plan(root, &backup, planner.limits())?;
-                edits.extend(plan_quotas(root, &quotas, planner.limits(), &mut plan.changes)?);
-                if is_dry_run || edits.is_empty() {
-                    return Ok((plan, None));
-                }
-                Ok((plan, Some(Draft::Propose(edit_payload(&attempt.policy, edits)))))
-            })
-        };
-        let operation = Operation::new(OperationKind::SetPrefix);
-        let (plan, _) =
-            gateway.write(Authority::Operation(&mut self.client, &operation), None, draft).await?;
-        Ok(plan)
-    }
+/// Gives the prefixes of a backup their settings, in one log entry.
+pub(crate) async fn restore_prefixes(
+    caller: &mut Caller,
+    backup: &[Prefix],
+    quotas: &[saved::Quota],
+    is_dry_run: bool,
+) -> Result<PrefixPlan, ErrorReply> {
+    let backup = backup.to_vec();
+    let quotas = quotas.to_vec();
+    let limits = caller.gateway.limits().clone();
+    let plan = move |root: &StateView, _| {
+        let (mut edits, mut plan) = plan(root, &backup, &limits)?;
+        edits.extend(plan_quotas(root, &quotas, &limits, &mut plan.changes)?);
+        Ok((edits, plan))
+    };
+    edit_settings(caller, &Operation::new(OperationKind::SetPrefix), is_dry_run, plan).await
 }
 
 /// The plan of a restore that leaves the settings of the cluster as they are. `backup` is none if the backup has none.

@@ -17,77 +17,35 @@ use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::Unavailable;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, api_token};
 
-use crate::auth::identity::Identity;
-use crate::convert::rfc3339;
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallFuture, Caller};
-
-/// The longest message of a change.
-const MESSAGE_BYTES_MAX: usize = 1024;
+use crate::core::convert::rfc3339;
+use crate::core::rbac::edit::{Edit, edit_payload};
+use crate::core::{Attempt, Authority, Caller, Draft, Gateway, Identity, Operation};
+use crate::flags::Flags;
 
 /// The keys that an audit event or an error names. It counts all.
 const NAMED_KEYS_MAX: usize = 5;
 
-impl Caller {
-    /// Says why this caller changes keys. Their history keeps it, without the secret of a token.
-    ///
-    /// # Errors
-    /// `SRV-013` if it is too long.
-    pub fn set_message(&mut self, message: &str) -> Result<(), ErrorReply> {
-        if message.len() > MESSAGE_BYTES_MAX {
-            let len = message.len();
-            return Err(errors::quota_exceeded(format_args!(
-                "a message has at most {MESSAGE_BYTES_MAX} bytes, not {len}"
-            )));
-        }
-        self.client.message = (!message.is_empty()).then(|| api_token::redact(message).into());
-        Ok(())
-    }
+/// Manages prefixes and quotas, shows the history of keys, and applies plans.
+#[derive(Clone)]
+pub struct Configuration {
+    gateway: Gateway,
+    flags: Flags,
+}
 
-    /// Audits that the client gets the secret values of these keys, or of the keys that match this pattern.
-    /// The request that has read them has checked the permission.
-    pub fn reveal(&mut self, kind: &'static str, names: &[&str]) -> CallFuture<'_, ()> {
-        let details = [(kind, &*name_some(names.iter())), ("count", &names.len().to_string())];
-        let operation = Operation::new(OperationKind::RevealSecrets).event("secret_reveal", &details);
-        self.operate(operation, |_| async { Ok(()) })
-    }
-
-    /// Reads one state, off the threads that serve connections. `read` checks the rights on keys, by the
-    /// rules of that state or newer ones.
-    pub(crate) async fn read_state<T: Send + 'static>(
-        &mut self,
-        operation: &Operation,
-        is_linearizable: bool,
-        read: impl FnOnce(&StateView, &Identity, u64) -> Result<T, ErrorReply> + Send + 'static,
-    ) -> Result<T, ErrorReply> {
-        let view = self.gateway.view(is_linearizable || self.client.has_linearizable_reads()).await?;
-        let root = self.gateway.root().await?;
-        self.gateway.check_operation(&mut self.client, operation)?;
-        let (identity, now_ms) = (self.logged_in()?.clone(), root.now(view.now_ms));
-        self.gateway.0.work.long_reads.run(move || read(&root, &identity, now_ms)).await?
+impl Configuration {
+    pub(crate) fn new(gateway: Gateway, flags: Flags) -> Self {
+        Self { gateway, flags }
     }
 }
 
-impl Gateway {
-    /// Reads the newest state for the draft of a write, off the threads that serve connections.
-    async fn read_for_write<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&StateView, u64) -> Result<T, ErrorReply> + Send + 'static,
-    ) -> Result<T, ErrorReply> {
-        let now_ms = self.view(true).await?.now_ms;
-        let root = self.root().await?;
-        self.0.work.long_reads.run(move || read(&root, root.now(now_ms))).await?
-    }
-
-    /// The managed prefixes, as this node has applied them.
-    ///
-    /// # Errors
-    /// `SRV-026` when the access records are unreadable.
-    pub fn managed_prefixes(&self) -> Result<ManagedPrefixes, ErrorReply> {
-        Ok(self.policy()?.prefixes.clone())
-    }
+/// Reads the newest state for the draft of a write, off the threads that serve connections.
+async fn read_for_write<T: Send + 'static>(
+    gateway: &Gateway,
+    read: impl FnOnce(&StateView, u64) -> Result<T, ErrorReply> + Send + 'static,
+) -> Result<T, ErrorReply> {
+    let now_ms = gateway.view(true).await?.now_ms;
+    let root = gateway.root().await?;
+    gateway.long_reads.run(move || read(&root, root.now(now_ms))).await?
 }
 
 pub(crate) fn check_reads_prefix(identity: &Identity, prefix: &str) -> Result<(), ErrorReply> {
@@ -130,10 +88,30 @@ pub(crate) fn unavailable(prefix: &str, why: Unavailable) -> ErrorReply {
 }
 
 /// The first few, and how many follow.
-fn name_some(mut names: impl Iterator<Item = impl Display>) -> String {
+pub(crate) fn name_some(mut names: impl Iterator<Item = impl Display>) -> String {
     let named: Vec<_> = names.by_ref().take(NAMED_KEYS_MAX).map(|name| name.to_string()).collect();
     match names.count() {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),
     }
+}
+
+/// Writes the edits of the settings of prefixes that `plan` makes from the newest state and its time.
+async fn edit_settings<T: Send + 'static>(
+    caller: &mut Caller,
+    operation: &Operation,
+    is_dry_run: bool,
+    plan: impl FnOnce(&StateView, u64) -> Result<(Vec<Edit>, T), ErrorReply> + Clone + Send + 'static,
+) -> Result<T, ErrorReply> {
+    let gateway = &caller.gateway;
+    let _lock = gateway.rules.change_lock.lock().await;
+    let draft = move |attempt: Attempt| {
+        let plan = plan.clone();
+        read_for_write(gateway, move |root, now_ms| {
+            let (edits, result) = plan(root, now_ms)?;
+            let writes = !is_dry_run && !edits.is_empty();
+            Ok((result, writes.then(|| Draft::Propose(edit_payload(&attempt.policy, edits)))))
+        })
+    };
+    Ok(gateway.write(Authority::Operation(&mut caller.client, operation), None, draft).await?.0)
 }

@@ -16,10 +16,9 @@ use vaylix_proto::{Code, ErrorReply, Permission};
 use super::pauses::{self, Outcome};
 use super::placeholders::{Meaning, Rule};
 use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
-use crate::audit::named_keys::Keys;
-use crate::auth::identity::Identity;
-use crate::convert::{hex, rfc3339};
-use crate::errors::{self, invalid};
+use crate::core::convert::{hex, rfc3339};
+use crate::core::errors::{self, invalid};
+use crate::core::{Identity, Keys};
 
 /// The changes of a plan from entries, and the bytes of their keys and values.
 const ENTRY_CHANGES_MAX: usize = 10_000;

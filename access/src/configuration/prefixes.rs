@@ -12,18 +12,13 @@ use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::{Extent, KeyHistory};
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use crate::auth::identity::Identity;
-use crate::errors::{self, invalid};
-use crate::execute::proposal_error;
-use crate::gateway::Gateway;
-use crate::limits::size_limits;
-use crate::rbac::access_commands::edit_payload;
-use crate::rbac::change::Edit;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallFuture, Caller};
-use crate::settings::Limits;
-use crate::status::usage::{PrefixUse, sees_usage};
-use crate::write::{Attempt, Authority, Draft};
+use super::quotas::{PrefixUse, sees_usage};
+use super::{Configuration, edit_settings};
+use crate::configuration;
+use crate::core::errors::{self, invalid};
+use crate::core::execute::proposal_error;
+use crate::core::rbac::edit::Edit;
+use crate::core::{CallFuture, Caller, Identity, Limits, Operation, size_limits};
 
 pub(super) const PREFIXES_MAX: usize = 256;
 const SECRETS_MAX: usize = 32;
@@ -82,13 +77,16 @@ pub struct PrefixChange {
     pub masked_counts: Vec<u64>,
 }
 
-impl Caller {
+impl Configuration {
     /// The managed prefixes that have keys which the user may read, and the prefixes with a quota whose keys
     /// it may all read; with `inspect` all.
-    pub fn prefixes(&mut self) -> CallFuture<'_, (Vec<PrefixView>, Vec<PrefixUse>)> {
+    pub fn prefixes<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+    ) -> CallFuture<'a, (Vec<PrefixView>, Vec<PrefixUse>)> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ListPrefixes);
-            let context = self.authorize_operation(&operation).await?;
+            let context = caller.authorize_operation(&operation).await?;
             let read = |root: &StateView, identity: &Identity, _| {
                 let all = root.key_history().prefixes().iter().map(|managed| &*managed.prefix);
                 let shown = all.filter(|prefix| concerns(identity, prefix));
@@ -96,71 +94,65 @@ impl Caller {
                 let quotas = root.quotas().iter().filter(|quota| sees_usage(identity, &quota.prefix));
                 Ok((managed, quotas.map(|quota| PrefixUse::of(root, &quota.prefix)).collect()))
             };
-            context.conclude(self.read_state(&operation, false, read).await)
+            context.conclude(caller.read_state(&operation, false, read).await)
         })
     }
 
     /// Changes the rules of a prefix; without an update, ends its management.
-    pub fn change_prefix(
-        &mut self,
+    pub fn change_prefix<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         prefix: String,
         update: Option<PrefixUpdate>,
         is_dry_run: bool,
-    ) -> CallFuture<'_, PrefixChange> {
+    ) -> CallFuture<'a, PrefixChange> {
         Box::pin(async move {
             let operation = match &update {
-                Some(update) => Operation::new(OperationKind::SetPrefix)
-                    .event("prefix_set", &[("prefix", &prefix), ("settings", &update.describe())]),
+                Some(update) => Operation::audited(
+                    OperationKind::SetPrefix,
+                    "prefix_set",
+                    &[("prefix", &prefix), ("settings", &update.describe())],
+                ),
                 None => {
-                    Operation::new(OperationKind::DeletePrefix).event("prefix_delete", &[("prefix", &prefix)])
+                    Operation::audited(OperationKind::DeletePrefix, "prefix_delete", &[("prefix", &prefix)])
                 }
             };
-            let context = self.authorize_operation(&operation).await?;
-            let changed = self.store_prefix(&operation, prefix, update, is_dry_run).await;
-            if is_dry_run && changed.is_ok() {
-                context.finish_dry_run();
-                return Ok(changed?);
-            }
-            self.or_leader(context.conclude(changed)).await
+            let context = caller.authorize_operation(&operation).await?;
+            let changed = self.store_prefix(caller, &operation, prefix, update, is_dry_run).await;
+            caller.conclude(context, changed, is_dry_run).await
         })
     }
 
     async fn store_prefix(
-        &mut self,
+        &self,
+        caller: &mut Caller,
         operation: &Operation,
         name: String,
         update: Option<PrefixUpdate>,
         is_dry_run: bool,
     ) -> Result<PrefixChange, ErrorReply> {
-        let gateway = &self.gateway;
-        let _lock = gateway.0.rules.change_lock.lock().await;
-        let draft = |attempt: Attempt| {
-            let prefix = name.clone();
-            let update = update.clone();
-            let planner = gateway.clone();
-            gateway.read_for_write(move |root, now_ms| {
-                let (edit, mut change) = plan(&planner, root, &prefix, update.as_ref())?;
-                if is_dry_run && let Some(update) = &update {
-                    change.masked_counts = masked_counts(root, &prefix, &update.added_secrets, now_ms);
-                }
-                let payload = edit.map(|edit| edit_payload(&attempt.policy, vec![edit]));
-                Ok((change, if is_dry_run { None } else { payload.map(Draft::Propose) }))
-            })
+        let prefix = name.clone();
+        let configuration = self.clone();
+        let plan = move |root: &StateView, now_ms| {
+            let (edit, mut change) = plan(&configuration, root, &prefix, update.as_ref())?;
+            if is_dry_run && let Some(update) = &update {
+                change.masked_counts = masked_counts(root, &prefix, &update.added_secrets, now_ms);
+            }
+            Ok((Vec::from_iter(edit), change))
         };
-        let (change, _) =
-            gateway.write(Authority::Operation(&mut self.client, operation), None, draft).await?;
+        let change = edit_settings(caller, operation, is_dry_run, plan).await?;
         if is_dry_run {
             return Ok(change);
         }
         // A new history begins at the time of the entry.
-        let stored = view_of(gateway.root().await?.key_history(), &name);
+        let stored = view_of(self.gateway.root().await?.key_history(), &name);
         Ok(PrefixChange { view: stored.or(change.view), ..change })
     }
 }
 
 /// The edit of the record, if something changes, and its effect.
 fn plan(
-    gateway: &Gateway,
+    Configuration { gateway, flags }: &Configuration,
     root: &StateView,
     prefix: &str,
     update: Option<&PrefixUpdate>,
@@ -181,7 +173,7 @@ fn plan(
     let edit =
         Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: rules.as_ref().map(PrefixRules::encode) };
     let after = root.key_history_after(&[edit.clone().into_change()]);
-    gateway.check_new_prefix(root, prefix, after.prefixes())?;
+    flags.check_new_prefix(root, prefix, after.prefixes())?;
     let view = view_of(&after, prefix).or_else(|| view_of(before, prefix));
     let dropped_count = (before.record_count() - after.record_count()) as u64;
     Ok((Some(edit), PrefixChange { view, dropped_count, masked_counts: Vec::new() }))

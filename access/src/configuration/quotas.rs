@@ -8,21 +8,36 @@ use vaylix_engine::FeatureLevel;
 use vaylix_engine::dump::{self, prefixes as saved};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::{Quota, Quotas, RECORD_PREFIX, bytes_of};
-use vaylix_engine::state::StateView;
-use vaylix_proto::{ErrorReply, OperationKind, Text};
+use vaylix_engine::state::{PrefixUsage, StateView};
+use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 
-use crate::errors::{self, invalid};
-use crate::execute::proposal_error;
-use crate::limits::size_limits;
-use crate::rbac::access_commands::edit_payload;
-use crate::rbac::change::Edit;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallFuture, Caller};
-use crate::settings::Limits;
-use crate::status::usage::PrefixUse;
-use crate::write::{Attempt, Authority, Draft};
+use super::{Configuration, edit_settings};
+use crate::core::errors::{self, invalid};
+use crate::core::execute::proposal_error;
+use crate::core::rbac::edit::Edit;
+use crate::core::{CallFuture, Caller, Identity, Limits, Operation, size_limits};
 
 const QUOTAS_MAX: usize = 1024;
+
+/// What the keys with a prefix take. Nested prefixes count the same keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrefixUse {
+    /// Literal text; empty for all keys.
+    pub prefix: String,
+    /// The keys.
+    pub key_count: u64,
+    /// What a quota counts.
+    pub bytes: u64,
+    /// The quota of exactly this prefix.
+    pub quota_bytes: Option<u64>,
+}
+
+impl PrefixUse {
+    pub(crate) fn of(root: &StateView, prefix: &str) -> Self {
+        let PrefixUsage { key_count, bytes } = root.usage_under(prefix);
+        Self { prefix: prefix.to_owned(), key_count, bytes, quota_bytes: root.quotas().get(prefix) }
+    }
+}
 
 /// What a change of a quota has done, or would do.
 #[derive(Debug)]
@@ -33,55 +48,36 @@ pub struct QuotaChange {
     pub previous_bytes: Option<u64>,
 }
 
-impl Caller {
+impl Configuration {
     /// Sets the quota of a prefix, or removes it.
-    pub fn set_quota(
-        &mut self,
+    pub fn set_quota<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         prefix: String,
         bytes: Option<u64>,
         is_dry_run: bool,
-    ) -> CallFuture<'_, QuotaChange> {
+    ) -> CallFuture<'a, QuotaChange> {
         Box::pin(async move {
             let quota = bytes.map_or_else(|| "off".to_owned(), |bytes| bytes.to_string());
-            let operation = Operation::new(OperationKind::SetQuota)
-                .event("quota_set", &[("prefix", &prefix), ("quota", &quota)]);
-            let context = self.authorize_operation(&operation).await?;
-            let changed = self.store_quota(&operation, prefix, bytes, is_dry_run).await;
-            if is_dry_run && changed.is_ok() {
-                context.finish_dry_run();
-                return Ok(changed?);
-            }
-            self.or_leader(context.conclude(changed)).await
-        })
-    }
-
-    async fn store_quota(
-        &mut self,
-        operation: &Operation,
-        prefix: String,
-        bytes: Option<u64>,
-        is_dry_run: bool,
-    ) -> Result<QuotaChange, ErrorReply> {
-        let gateway = &self.gateway;
-        let _lock = gateway.0.rules.change_lock.lock().await;
-        let draft = |attempt: Attempt| {
-            let prefix = prefix.clone();
-            let planner = gateway.clone();
-            gateway.read_for_write(move |root, _| {
-                let edits = edits(root, &[(&prefix, bytes)], planner.limits())?;
+            let operation = Operation::audited(
+                OperationKind::SetQuota,
+                "quota_set",
+                &[("prefix", &prefix), ("quota", &quota)],
+            );
+            let context = caller.authorize_operation(&operation).await?;
+            let limits = self.gateway.limits().clone();
+            let plan = move |root: &StateView, _| {
+                let edits = edits(root, &[(&prefix, bytes)], &limits)?;
                 let present = PrefixUse::of(root, &prefix);
                 let previous_bytes = present.quota_bytes;
-                let change =
-                    QuotaChange { usage: PrefixUse { quota_bytes: bytes, ..present }, previous_bytes };
-                if is_dry_run || edits.is_empty() {
-                    return Ok((change, None));
-                }
-                Ok((change, Some(Draft::Propose(edit_payload(&attempt.policy, edits)))))
-            })
-        };
-        let (change, _) =
-            gateway.write(Authority::Operation(&mut self.client, operation), None, draft).await?;
-        Ok(change)
+                Ok((
+                    edits,
+                    QuotaChange { usage: PrefixUse { quota_bytes: bytes, ..present }, previous_bytes },
+                ))
+            };
+            let changed = edit_settings(caller, &operation, is_dry_run, plan).await;
+            caller.conclude(context, changed, is_dry_run).await
+        })
     }
 }
 
@@ -181,6 +177,13 @@ impl RestoredSizes {
         }
         Ok(())
     }
+}
+
+/// Whether a user sees what a prefix takes.
+pub(crate) fn sees_usage(identity: &Identity, prefix: &str) -> bool {
+    let rights = identity.rights();
+    rights.allow_everywhere(Permission::Inspect.into())
+        || rights.allow_prefix(Permission::Read, prefix.as_bytes())
 }
 
 #[cfg(test)]

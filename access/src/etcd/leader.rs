@@ -9,19 +9,13 @@ use vaylix_engine::state::Lease;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::{check_txn, denied_keys, read_keys};
-use super::{Error, LeaderCall, Outcome, conclude};
-use crate::audit::audit_details::AuditDetails;
-use crate::audit::named_keys::Keys;
-use crate::auth::identity::Identity;
-use crate::convert::millis;
-use crate::errors;
-use crate::execute::{proposal_error, read_error};
-use crate::gateway::Gateway;
-use crate::request::RequestContext;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::Caller;
-use crate::write::effects::Effects;
-use crate::write::{Attempt, Authority};
+use super::{Error, LeaderCall, Outcome, conclude, locks};
+use crate::core::convert::millis;
+use crate::core::execute::{proposal_error, read_error};
+use crate::core::{
+    Attempt, AuditDetails, Authority, Caller, Effects, Gateway, Identity, Keys, Operation, RequestContext,
+    errors, leases,
+};
 
 /// Compaction takes the right to write this key. Kubernetes writes it before each one.
 const COMPACTION_KEY: &str = "compact_rev_key";
@@ -30,195 +24,182 @@ const COMPACTION_KEY: &str = "compact_rev_key";
 /// leases.
 const LEASE_ID_MIN: u64 = 1 << 62;
 
-impl Caller {
-    /// Authorizes, executes and audits a call on this node; `SRV-037` if that does not lead.
-    pub(crate) async fn lead(&mut self, call: &LeaderCall) -> Outcome {
-        let mut operation = operation(call);
-        if let LeaderCall::Change(Change::Txn(txn)) = call
-            && self.gateway.policy()?.in_maintenance()
-        {
-            operation.gives_back = self.gives_back(txn).await?;
-        }
-        let mut context = self.authorize_operation(&operation).await?;
-        let outcome = match *call {
-            LeaderCall::Change(ref change) => {
-                // The event of a refusal names the keys too.
-                let audited = self.gateway.audited_prefixes();
-                context.name_changes(&audited, &Effects::of_etcd(change));
-                if let Change::Txn(txn) = change
-                    && !audited.is_empty()
-                {
-                    context.name_reads(&audited, read_keys(txn));
-                }
-                let outcome = self.change_etcd(&operation, &mut context, change).await;
-                if let (Change::Txn(txn), Err(Error::Failed(refusal))) = (change, &outcome) {
-                    context.name_denial(Some(refusal), || denied_keys(self.client.identity()?, txn));
-                }
-                outcome
+/// Authorizes, executes and audits a call on this node; `SRV-037` if that does not lead.
+pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
+    let mut operation = operation(call);
+    if let LeaderCall::Change(Change::Txn(txn)) = call
+        && caller.gateway.policy()?.in_maintenance()
+    {
+        operation.gives_back = gives_back(caller, txn).await?;
+    }
+    let mut context = caller.authorize_operation(&operation).await?;
+    let outcome = match *call {
+        LeaderCall::Change(ref change) => {
+            // The event of a refusal names the keys too.
+            let audited = caller.gateway.audited_prefixes();
+            context.name_changes(&audited, &Effects::of_etcd(change));
+            if let Change::Txn(txn) = change
+                && !audited.is_empty()
+            {
+                context.name_reads(&audited, read_keys(txn));
             }
-            LeaderCall::Renew(lease) => self.renew(lease).await,
-            LeaderCall::TimeToLive { lease, with_keys } => {
-                self.time_to_live(lease, with_keys, &mut context).await
+            let outcome = write(caller, &operation, &mut context, change).await;
+            if let (Change::Txn(txn), Err(Error::Failed(refusal))) = (change, &outcome) {
+                context.name_denial(Some(refusal), || denied_keys(caller.client.identity()?, txn));
             }
-        };
-        conclude(context, outcome)
-    }
-
-    async fn change_etcd(
-        &mut self,
-        operation: &Operation,
-        context: &mut RequestContext,
-        change: &Change,
-    ) -> Outcome {
-        if let Change::Txn(txn) = change
-            && txn.puts().filter_map(|put| put.lease).any(|id| self.owns_inherited(id))
-        {
-            return Err(Refusal::LeaseNotFound.into());
+            outcome
         }
-        let ending = match *change {
-            Change::Revoke { id, .. } => Some(id),
-            Change::Grant { id, .. } if self.owns_inherited(id) => Some(id),
-            _ => None,
-        };
-        let gateway = &self.gateway;
-        let mut ended_keys = Vec::new();
-        if let Some(id) = ending {
-            if context.names_changes() {
-                ended_keys = gateway.keys_of_lease(id).await?;
-            }
-            if matches!(change, Change::Grant { .. }) {
-                gateway.end_inherited(id).await?;
-            }
+        LeaderCall::Renew(lease) => renew(caller, lease).await,
+        LeaderCall::TimeToLive { lease, with_keys } => {
+            time_to_live(caller, lease, with_keys, &mut context).await
         }
-        let payload = |attempt: &Attempt| {
-            let identity = attempt.identity()?;
-            let change = gateway.authorize_change(identity, change)?;
-            Ok(Payload::Etcd(Arc::new(Write { user: identity.user().clone(), change })))
-        };
-        let authority = Authority::Operation(&mut self.client, operation);
-        let written = gateway.write_payload(authority, Some(&mut *context), payload);
-        let committed = written.await.map_err(ErrorReply::from)?;
-        let answer = (*committed.etcd.ok_or_else(errors::outcome_unknown)?)?;
-        if !ended_keys.is_empty() {
-            context.name_ended_keys(ended_keys);
-        }
-        Ok((answer, committed.revision))
-    }
-
-    /// Whether a transaction deletes single keys of the user's own leases, and writes nothing else. A revocation
-    /// of those leases would delete them too.
-    async fn gives_back(&self, txn: &Txn) -> Result<bool, ErrorReply> {
-        let (root, Some(identity)) = (self.gateway.root().await?, self.client.identity()) else {
-            return Ok(false);
-        };
-        let is_own = |id: u64| root.lease(id).is_some_and(|lease| lease.owner == *identity.user());
-        Ok(txn.steps().all(|step| match step {
-            Step::Delete { span, .. } => span.is_one() && root.lease_at(span).is_none_or(is_own),
-            Step::Put(_) => false,
-            Step::Range(_) | Step::Txn(_) => true,
-        }))
-    }
-
-    fn owns_inherited(&self, id: u64) -> bool {
-        let reader = &self.gateway.0.reader;
-        let is_own = |lease: Lease| self.logged_in().is_ok_and(|identity| lease.owner == *identity.user());
-        reader.is_inherited(id) && reader.lease(id).is_some_and(is_own)
-    }
-
-    async fn renew(&self, id: u64) -> Outcome {
-        let (node, reader) = (&self.gateway.0.node, &self.gateway.0.reader);
-        let identity = self.logged_in()?;
-        let own = || {
-            let lease = reader.lease(id)?;
-            Some(if is_in_charge(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
-        };
-        own().transpose()?;
-        // Its keys stay until its TTL is over. Its holder learns that it may have lost some.
-        if reader.is_inherited(id) {
-            return Err(Refusal::LeaseNotFound.into());
-        }
-        let is_renewed = node.renew_lease(id).await.map_err(read_error)?;
-        // The lease may have been granted meanwhile.
-        let Lease { ttl_ms, .. } = own().filter(|_| is_renewed).ok_or(Refusal::LeaseNotFound)??;
-        Ok((Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() }, reader.revision()))
-    }
-
-    async fn time_to_live(&self, id: u64, with_keys: bool, context: &mut RequestContext) -> Outcome {
-        let (gateway, identity) = (&self.gateway, self.logged_in()?.clone());
-        drop(gateway.view(true).await?);
-        let root = gateway.root().await?;
-        let (revision, lease) = (root.revision(), root.lease(id).ok_or(Refusal::LeaseNotFound)?);
-        // Any other user learns of a lease through its keys, and has to be allowed to read them all.
-        let is_foreign = !is_in_charge(&identity, lease);
-        if is_foreign && root.key_count_of_lease(id) == 0 {
-            return Err(Refusal::ForeignLease.into());
-        }
-        if root.is_inherited(id) {
-            return Err(Refusal::LeaseNotFound.into());
-        }
-        let ttl_ms = lease.ttl_ms;
-        // The leader begins to count with its next tick.
-        let left_ms = gateway.0.node.lease_time_left(id).map_or(ttl_ms, millis);
-        let list = move || {
-            let may_read = |key: &[u8]| identity.rights().allow_key(Permission::Read.into(), key);
-            let keys = root
-                .keys_of_lease(id)
-                .map(|entry| may_read(entry.key_bytes()).then(|| Bytes::copy_from_slice(entry.key_bytes())));
-            keys.collect::<Option<Vec<_>>>().ok_or_else(errors::denied)
-        };
-        let keys =
-            if with_keys || is_foreign { Some(gateway.0.work.long_reads.run(list).await??) } else { None };
-        let keys = keys.filter(|_| with_keys).unwrap_or_default();
-        context.name_reads(&gateway.audited_prefixes(), keys.iter().map(|key| Keys::One(key)));
-        context.reserve_for_reads().await?;
-        Ok((Answer::Lease { id, ttl_ms, left_ms, keys }, revision))
-    }
+    };
+    conclude(context, outcome)
 }
 
-impl Gateway {
-    /// The shortest TTL of a lease. Clients of etcd count in whole seconds.
-    pub(crate) fn etcd_ttl_ms_min(&self) -> u64 {
-        millis(self.0.node.lease_ttl_min()).next_multiple_of(1000)
+async fn write(
+    caller: &mut Caller,
+    operation: &Operation,
+    context: &mut RequestContext,
+    change: &Change,
+) -> Outcome {
+    if let Change::Txn(txn) = change
+        && txn.puts().filter_map(|put| put.lease).any(|id| owns_inherited(caller, id))
+    {
+        return Err(Refusal::LeaseNotFound.into());
     }
-
-    /// Ends an inherited lease whose client grants its id anew: that client was told that the lease is gone.
-    async fn end_inherited(&self, id: u64) -> Result<(), ErrorReply> {
-        let root = self.root().await?;
-        let Some(granted) = root.lease(id).map(|lease| lease.granted) else { return Ok(()) };
-        if root.is_inherited(id) {
-            self.0.node.end_grants(&[granted]).await.map_err(proposal_error)?;
+    let ending = match *change {
+        Change::Revoke { id, .. } => Some(id),
+        Change::Grant { id, .. } if owns_inherited(caller, id) => Some(id),
+        _ => None,
+    };
+    let gateway = &caller.gateway;
+    let mut ended_keys = Vec::new();
+    if let Some(id) = ending {
+        if context.names_changes() {
+            ended_keys = leases::keys_of(gateway, id).await?;
         }
-        Ok(())
+        if matches!(change, Change::Grant { .. }) {
+            end_inherited(gateway, id).await?;
+        }
     }
+    let payload = |attempt: &Attempt| {
+        let identity = attempt.identity()?;
+        let change = authorize_change(gateway, identity, change)?;
+        Ok(Payload::Etcd(Arc::new(Write { user: identity.user().clone(), change })))
+    };
+    let authority = Authority::Operation(&mut caller.client, operation);
+    let written = gateway.write_payload(authority, Some(&mut *context), payload);
+    let committed = written.await.map_err(ErrorReply::from)?;
+    let answer = (*committed.etcd.ok_or_else(errors::outcome_unknown)?)?;
+    if !ended_keys.is_empty() {
+        context.name_ended_keys(ended_keys);
+    }
+    Ok((answer, committed.revision))
+}
 
-    /// The change as it enters the log, if the rights and the limits of its user allow it.
-    fn authorize_change(&self, identity: &Identity, change: &Change) -> Result<Change, ErrorReply> {
-        Ok(match *change {
-            Change::Txn(ref txn) => {
-                check_txn(identity, txn)?;
-                self.check_contenders(txn, identity)?;
-                change.clone()
-            }
-            Change::Compact(_) if !identity.rights().allow_key(Permission::Write.into(), COMPACTION_KEY) => {
-                return Err(errors::denied());
-            }
-            Change::Compact(_) | Change::Pass(_) => change.clone(),
-            Change::Grant { id, ttl_ms } => {
-                self.check_lease_count(identity)?;
-                let id = if id == 0 { new_lease_id()? } else { id };
-                Change::Grant { id, ttl_ms: ttl_ms.max(self.etcd_ttl_ms_min()) }
-            }
-            Change::Revoke { id, .. } => Change::Revoke {
-                id,
-                of_any_user: identity.rights().allow_everywhere(Permission::Admin.into()),
-            },
-        })
+/// Whether a transaction deletes single keys of the user's own leases, and writes nothing else. A revocation
+/// of those leases would delete them too.
+async fn gives_back(caller: &Caller, txn: &Txn) -> Result<bool, ErrorReply> {
+    let (root, Some(identity)) = (caller.gateway.root().await?, caller.client.identity()) else {
+        return Ok(false);
+    };
+    let is_own = |id: u64| root.lease(id).is_some_and(|lease| lease.owner == *identity.user());
+    Ok(txn.steps().all(|step| match step {
+        Step::Delete { span, .. } => span.is_one() && root.lease_at(span).is_none_or(is_own),
+        Step::Put(_) => false,
+        Step::Range(_) | Step::Txn(_) => true,
+    }))
+}
+
+fn owns_inherited(caller: &Caller, id: u64) -> bool {
+    let reader = &caller.gateway.reader;
+    let is_own = |lease: Lease| caller.logged_in().is_ok_and(|identity| lease.owner == *identity.user());
+    reader.is_inherited(id) && reader.lease(id).is_some_and(is_own)
+}
+
+async fn renew(caller: &Caller, id: u64) -> Outcome {
+    let (node, reader) = (&caller.gateway.node, &caller.gateway.reader);
+    let identity = caller.logged_in()?;
+    let own = || {
+        let lease = reader.lease(id)?;
+        Some(if is_in_charge(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
+    };
+    own().transpose()?;
+    // Its keys stay until its TTL is over. Its holder learns that it may have lost some.
+    if reader.is_inherited(id) {
+        return Err(Refusal::LeaseNotFound.into());
     }
+    let is_renewed = node.renew_lease(id).await.map_err(read_error)?;
+    // The lease may have been granted meanwhile.
+    let Lease { ttl_ms, .. } = own().filter(|_| is_renewed).ok_or(Refusal::LeaseNotFound)??;
+    Ok((Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() }, reader.revision()))
+}
+
+async fn time_to_live(caller: &Caller, id: u64, with_keys: bool, context: &mut RequestContext) -> Outcome {
+    let (gateway, identity) = (&caller.gateway, caller.logged_in()?.clone());
+    drop(gateway.view(true).await?);
+    let root = gateway.root().await?;
+    let (revision, lease) = (root.revision(), root.lease(id).ok_or(Refusal::LeaseNotFound)?);
+    // Any other user learns of a lease through its keys, and has to be allowed to read them all.
+    let is_foreign = !is_in_charge(&identity, lease);
+    if is_foreign && root.key_count_of_lease(id) == 0 {
+        return Err(Refusal::ForeignLease.into());
+    }
+    if root.is_inherited(id) {
+        return Err(Refusal::LeaseNotFound.into());
+    }
+    let ttl_ms = lease.ttl_ms;
+    // The leader begins to count with its next tick.
+    let left_ms = gateway.node.lease_time_left(id).map_or(ttl_ms, millis);
+    let list = move || {
+        let may_read = |key: &[u8]| identity.rights().allow_key(Permission::Read.into(), key);
+        let keys = root
+            .keys_of_lease(id)
+            .map(|entry| may_read(entry.key_bytes()).then(|| Bytes::copy_from_slice(entry.key_bytes())));
+        keys.collect::<Option<Vec<_>>>().ok_or_else(errors::denied)
+    };
+    let keys = if with_keys || is_foreign { Some(gateway.long_reads.run(list).await??) } else { None };
+    let keys = keys.filter(|_| with_keys).unwrap_or_default();
+    context.name_reads(&gateway.audited_prefixes(), keys.iter().map(|key| Keys::One(key)));
+    context.reserve_for_reads().await?;
+    Ok((Answer::Lease { id, ttl_ms, left_ms, keys }, revision))
+}
+
+/// Ends an inherited lease whose client grants its id anew: that client was told that the lease is gone.
+async fn end_inherited(gateway: &Gateway, id: u64) -> Result<(), ErrorReply> {
+    let root = gateway.root().await?;
+    let Some(granted) = root.lease(id).map(|lease| lease.granted) else { return Ok(()) };
+    if root.is_inherited(id) {
+        gateway.node.end_grants(&[granted]).await.map_err(proposal_error)?;
+    }
+    Ok(())
+}
+
+/// The change as it enters the log, if the rights and the limits of its user allow it.
+fn authorize_change(gateway: &Gateway, identity: &Identity, change: &Change) -> Result<Change, ErrorReply> {
+    Ok(match *change {
+        Change::Txn(ref txn) => {
+            check_txn(identity, txn)?;
+            locks::check_contenders(gateway, txn, identity)?;
+            change.clone()
+        }
+        Change::Compact(_) if !identity.rights().allow_key(Permission::Write.into(), COMPACTION_KEY) => {
+            return Err(errors::denied());
+        }
+        Change::Compact(_) | Change::Pass(_) => change.clone(),
+        Change::Grant { id, ttl_ms } => {
+            leases::check_count(gateway, identity)?;
+            let id = if id == 0 { new_lease_id()? } else { id };
+            Change::Grant { id, ttl_ms: ttl_ms.max(leases::whole_ttl_ms_min(gateway)) }
+        }
+        Change::Revoke { id, .. } => Change::Revoke { id, of_any_user: identity.is_admin() },
+    })
 }
 
 /// Whether the user owns the lease, or is an administrator.
 fn is_in_charge(identity: &Identity, lease: &Lease) -> bool {
-    lease.owner == *identity.user() || identity.rights().allow_everywhere(Permission::Admin.into())
+    lease.owner == *identity.user() || identity.is_admin()
 }
 
 /// A positive id with 62 random bits. No client can take it beforehand, and no other cluster has had it.

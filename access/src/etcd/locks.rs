@@ -5,6 +5,7 @@
 //! them.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vaylix_consensus::BoxFuture;
@@ -13,13 +14,9 @@ use vaylix_engine::etcd::{KeyValue, Range, Sort, Span, Step, Txn};
 use vaylix_engine::state::{ReadBudget, StateView, Strangers, lock_of};
 use vaylix_proto::{ErrorReply, OperationKind};
 
-use super::{Outcome, conclude};
-use crate::auth::identity::Identity;
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::limits::KEYS_INLINE_MAX;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::Caller;
+use super::{Etcd, Outcome, conclude};
+use crate::core::limits::KEYS_INLINE_MAX;
+use crate::core::{Caller, Gateway, Identity, Operation, errors, leases};
 
 /// The locks for which a [`Contender`] exists on this node.
 #[derive(Default)]
@@ -42,6 +39,7 @@ struct Scan {
 /// A call on this node that waits for a lock.
 pub struct Contender {
     gateway: Gateway,
+    lock_scans: Arc<LockScans>,
     key: Key,
     created: u64,
     /// `NAME/`.
@@ -59,25 +57,35 @@ pub enum Turn {
     Gone,
 }
 
-impl Caller {
+impl Etcd {
     /// The contender with a key `NAME/LEASE` that was created at this revision.
     #[must_use]
-    pub fn etcd_contender(&self, key: Key, created: u64) -> Contender {
+    pub fn contender(&self, key: Key, created: u64) -> Contender {
         let lock = Key::from(&key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]);
-        self.gateway.0.lock_scans.0.lock().entry(lock.clone()).or_default().contenders += 1;
-        Contender { gateway: self.gateway.clone(), key, created, lock }
+        self.lock_scans.0.lock().entry(lock.clone()).or_default().contenders += 1;
+        Contender {
+            gateway: self.gateway.clone(),
+            lock_scans: Arc::clone(&self.lock_scans),
+            key,
+            created,
+            lock,
+        }
     }
 
     /// A linearizable read of the place of a contender. It needs the right to read all keys of the lock.
-    pub fn etcd_turn<'a>(&'a mut self, contender: &'a Contender) -> BoxFuture<'a, Outcome<Turn>> {
+    pub fn turn<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        contender: &'a Contender,
+    ) -> BoxFuture<'a, Outcome<Turn>> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::EtcdRead);
-            let mut context = self.begin_etcd(&operation).await?;
+            let mut context = self.begin(caller, &operation).await?;
             let outcome = async {
                 let read = Txn::of(Step::Range(Range { span: contender.span(), ..Range::default() }));
                 // Before the state is taken, which then is no older than the one that was scanned.
                 let known = contender.newest_scan();
-                let root = self.authorized_view(&operation, &read, false, &mut context).await?;
+                let root = self.authorized_view(caller, &operation, &read, false, &mut context).await?;
                 let revision = root.revision();
                 Ok((contender.turn(root, known).await?, revision))
             };
@@ -85,6 +93,22 @@ impl Caller {
             conclude(context, outcome)
         })
     }
+}
+
+/// Refuses a transaction that would take a new place in the queue of a lock above the user's limit.
+///
+/// The service Lock and the mutexes of etcd's clients also ask for the oldest key. A program that
+/// registers itself under the id of its lease does not, and waits for nothing.
+pub(super) fn check_contenders(gateway: &Gateway, txn: &Txn, identity: &Identity) -> Result<(), ErrorReply> {
+    let reader = &gateway.reader;
+    if !txn.steps().any(|step| matches!(step, Step::Range(Range { sort: Sort::Created, .. }))) {
+        return Ok(());
+    }
+    let waits = txn.puts().any(|put| {
+        let lock = put.lease.and_then(|lease| lock_of(&put.key, lease));
+        lock.is_some_and(|lock| reader.is_contended(lock)) && reader.record(&put.key, 0).is_none()
+    });
+    if waits { leases::check_waiter_count(gateway, identity) } else { Ok(()) }
 }
 
 impl Contender {
@@ -95,7 +119,7 @@ impl Contender {
     }
 
     fn newest_scan(&self) -> Scan {
-        let scans = self.gateway.0.lock_scans.0.lock();
+        let scans = self.lock_scans.0.lock();
         scans.get(&self.lock).map(|awaited| awaited.newest_scan).unwrap_or_default()
     }
 
@@ -112,7 +136,7 @@ impl Contender {
         super::tests::count_steps(root.len());
         let revision = root.revision();
         let Strangers { before, none_before } = self.scan(root).await?;
-        if let Some(awaited) = self.gateway.0.lock_scans.0.lock().get_mut(&self.lock) {
+        if let Some(awaited) = self.lock_scans.0.lock().get_mut(&self.lock) {
             awaited.newest_scan = awaited.newest_scan.max(Scan { revision, no_stranger_before: none_before });
         }
         Ok(before.map_or(Turn::Holds(own), Turn::Behind))
@@ -127,37 +151,17 @@ impl Contender {
         };
         match scan(KEYS_INLINE_MAX) {
             Some(found) => Ok(found),
-            None => {
-                self.gateway.0.work.long_reads.run(move || scan(usize::MAX)).await?.ok_or_else(errors::closed)
-            }
+            None => self.gateway.long_reads.run(move || scan(usize::MAX)).await?.ok_or_else(errors::closed),
         }
     }
 }
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        let mut scans = self.gateway.0.lock_scans.0.lock();
+        let mut scans = self.lock_scans.0.lock();
         match scans.get_mut(&self.lock) {
             Some(awaited) if awaited.contenders > 1 => awaited.contenders -= 1,
             _ => drop(scans.remove(&self.lock)),
         }
-    }
-}
-
-impl Gateway {
-    /// Refuses a transaction that would take a new place in the queue of a lock above the user's limit.
-    ///
-    /// The service Lock and the mutexes of etcd's clients also ask for the oldest key. A program that
-    /// registers itself under the id of its lease does not, and waits for nothing.
-    pub(super) fn check_contenders(&self, txn: &Txn, identity: &Identity) -> Result<(), ErrorReply> {
-        let reader = &self.0.reader;
-        if !txn.steps().any(|step| matches!(step, Step::Range(Range { sort: Sort::Created, .. }))) {
-            return Ok(());
-        }
-        let waits = txn.puts().any(|put| {
-            let lock = put.lease.and_then(|lease| lock_of(&put.key, lease));
-            lock.is_some_and(|lock| reader.is_contended(lock)) && reader.record(&put.key, 0).is_none()
-        });
-        if waits { self.check_waiter_count(identity) } else { Ok(()) }
     }
 }

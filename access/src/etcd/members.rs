@@ -7,13 +7,10 @@ use vaylix_consensus::BoxFuture;
 use vaylix_engine::FeatureLevel;
 use vaylix_proto::{ErrorReply, OperationKind};
 
-use super::{Error, conclude};
-use crate::forwarding::etcd::Request;
-use crate::gateway::Gateway;
-use crate::rbac::change::Edit;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::Caller;
-use crate::write::Authority;
+use super::forwarding::Request;
+use super::{Error, Etcd, conclude};
+use crate::core::rbac::edit::Edit;
+use crate::core::{Authority, Caller, Operation};
 
 /// The name of a node follows.
 const URL_RECORD_PREFIX: &str = "kv/url/";
@@ -55,37 +52,35 @@ pub struct Member {
     pub is_voter: bool,
 }
 
-impl Caller {
+impl Etcd {
     /// Authorizes a question about the cluster. Returns the bytes of the keys and of their history.
-    pub fn etcd_status(&mut self) -> BoxFuture<'_, Result<u64, Error>> {
+    pub fn status<'a>(&'a self, caller: &'a mut Caller) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdStatus)).await?;
-            let history_bytes = self.gateway.0.reader.history().extent().bytes as u64;
+            let context = self.begin(caller, &Operation::new(OperationKind::EtcdStatus)).await?;
+            let history_bytes = self.gateway.reader.history().extent().bytes as u64;
             let size = self.gateway.root().await.map(|root| root.key_bytes() + history_bytes);
             conclude(context, size.map_err(Error::from))
         })
     }
 
     /// Authorizes a defragmentation, which has nothing to do.
-    pub fn etcd_defragment(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn defragment<'a>(&'a self, caller: &'a mut Caller) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            conclude(self.begin_etcd(&Operation::new(OperationKind::EtcdDefragment)).await?, Ok(()))
+            conclude(self.begin(caller, &Operation::new(OperationKind::EtcdDefragment)).await?, Ok(()))
         })
     }
-}
 
-impl Gateway {
     /// This node and its cluster, as of now.
     #[must_use]
-    pub fn etcd_standing(&self) -> Standing {
-        let status = self.0.node.status();
-        let members = self.members(&status).into_iter().map(|member| Member {
+    pub fn standing(&self) -> Standing {
+        let status = self.gateway.node.status();
+        let members = self.reports.members(&status).into_iter().map(|member| Member {
             id: member.node.get(),
             name: member.name,
             address: member.address,
             is_voter: member.voter,
         });
-        let fill = self.0.memory.fills.of_cluster(&status);
+        let fill = self.gateway.memory.fills.of_cluster(&status);
         Standing {
             cluster: status.identity.cluster.to_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes),
             node: status.identity.node.get(),
@@ -100,26 +95,27 @@ impl Gateway {
 
     /// Where the member of this name serves etcd's API, if it has said so.
     #[must_use]
-    pub fn etcd_url_of(&self, name: &str) -> Option<String> {
-        String::from_utf8(self.0.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
+    pub fn url_of(&self, name: &str) -> Option<String> {
+        String::from_utf8(self.gateway.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
     }
 
     /// Tells the cluster where this node serves etcd's API, or that it does not, as soon as there is a
     /// leader.
-    pub fn announce_etcd_url(&self, url: Option<String>) {
-        let (gateway, Some(name)) = (self.clone(), self.0.server_info.node_id.clone()) else { return };
-        if self.0.node.rpc_handler().is_none() {
+    pub fn announce_url(&self, url: Option<String>) {
+        let Some(name) = self.gateway.server_info.node_id.clone() else { return };
+        if self.gateway.node.rpc_handler().is_none() {
             return;
         }
-        self.spawn(async move {
-            let (node, reader) = (&gateway.0.node, &gateway.0.reader);
-            while !node.is_caught_up() || gateway.etcd_url_of(&name) != url {
-                if node.is_caught_up() && reader.feature_level() >= FeatureLevel::ETCD {
+        let etcd = self.clone();
+        self.gateway.spawn(async move {
+            let node = &etcd.gateway.node;
+            while !node.is_caught_up() || etcd.url_of(&name) != url {
+                if node.is_caught_up() && etcd.gateway.feature_level() >= FeatureLevel::ETCD {
                     let request = Request::Announce { name: name.clone(), url: url.clone() };
                     let outcome = if node.is_leader() {
-                        gateway.lead_request(request).await
+                        etcd.lead_request(request).await
                     } else {
-                        gateway.ask_leader(&request).await
+                        etcd.ask_leader(&request).await
                     };
                     if let Err(error) = outcome {
                         tracing::debug!(?error, "cannot announce the URL of etcd's API; will retry");
@@ -133,11 +129,11 @@ impl Gateway {
     /// Stores the URL of a member, on the leader.
     pub(crate) async fn store_url(&self, name: &str, url: Option<String>) -> Result<(), ErrorReply> {
         let plan = |_: &_| {
-            let is_new = self.etcd_url_of(name) != url;
+            let is_new = self.url_of(name) != url;
             let edit =
                 Edit { key: format!("{URL_RECORD_PREFIX}{name}"), record: url.clone().map(Into::into) };
             Ok(((), if is_new { vec![edit] } else { Vec::new() }))
         };
-        self.edit_rules(Authority::Node, plan).await
+        self.gateway.edit_rules(Authority::Node, plan).await
     }
 }

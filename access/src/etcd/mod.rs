@@ -1,18 +1,24 @@
 //! The calls of [etcd's data model](vaylix_engine::etcd), on their way through the gateway.
 //!
-//! Every node takes every call. It reads by itself, and has the leader do [the rest](crate::forwarding::etcd). Without a
+//! Every node takes every call. It reads by itself, and has the leader do [the rest](crate::etcd::forwarding). Without a
 //! leader a call waits for one, for [`LEADER_WAIT_MAX`]. A write whose outcome is unknown is never repeated.
 
+mod binary_keys;
+pub(crate) mod forwarding;
 mod leader;
-pub(crate) mod locks;
+mod locks;
 mod members;
-pub(crate) mod monitoring;
+mod monitoring;
 mod range_parts;
-pub(crate) mod rights;
+mod rights;
+mod signed_token;
+mod signed_uses;
 mod snapshot;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
+mod watches;
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +29,14 @@ use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{self, Exceeded, History, ReadBudget, StateView};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Reply};
+
+use self::locks::LockScans;
+use self::monitoring::MetricsWriter;
+use self::signed_uses::SignedUses;
+use crate::core::execute::read_error;
+use crate::core::limits::KEYS_INLINE_MAX;
+use crate::core::{CallError, Caller, Gateway, Operation, RequestContext, errors};
+use crate::status::Reports;
 
 pub use locks::{Contender, Turn};
 pub use members::{Member, Standing};
@@ -36,16 +50,9 @@ pub use vaylix_engine::etcd::{
 pub use vaylix_engine::op::Relation;
 pub use vaylix_engine::state::Listing;
 
-pub use crate::auth::signed_token::{LastToken, TOKEN_TTL_DEFAULT, TokenKey};
-pub use crate::watch::spans::{KeyEvent, Notice, SpanWatches, Subject};
-
-use crate::errors;
-use crate::execute::read_error;
-use crate::gateway::Gateway;
-use crate::limits::KEYS_INLINE_MAX;
-use crate::request::RequestContext;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallError, Caller};
+pub use self::signed_token::{LastToken, TokenKey};
+pub use self::watches::{KeyEvent, Notice, SpanWatches, Subject};
+pub use crate::core::settings::TOKEN_TTL_DEFAULT;
 
 /// How long a call waits for a leader, and the pause between its attempts.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -53,10 +60,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// How often a read may examine all keys and the whole history, beyond the budget of a write.
 const READ_PASSES_MAX: usize = 4;
-
-/// The answers that are being sent take at most this part of the memory limit (1/8), within these bounds.
-const MEMORY_PART: u64 = 8;
-const ANSWER_BYTES: (u32, u32) = (64 << 20, 1 << 30);
 
 /// The keys of one Range. Go's client takes no message of 2 GiB, and the rest is for the header.
 const LISTING_BYTES_MAX: usize = (2 << 30) - 1024;
@@ -114,22 +117,45 @@ impl From<CallError> for Error {
 /// An answer, and the revision of the state that it is about.
 pub type Outcome<T = Answer> = Result<(T, u64), Error>;
 
-impl Caller {
+/// Executes the calls of etcd's API.
+#[derive(Clone)]
+pub struct Etcd {
+    gateway: Gateway,
+    reports: Reports,
+    lock_scans: Arc<LockScans>,
+    signed_uses: Arc<SignedUses>,
+    /// Empty on a server without a listener for etcd's API.
+    metrics: Arc<OnceLock<MetricsWriter>>,
+}
+
+impl Etcd {
+    pub(crate) fn new(gateway: Gateway, reports: Reports) -> Self {
+        Self {
+            gateway,
+            reports,
+            lock_scans: Arc::default(),
+            signed_uses: Arc::default(),
+            metrics: Arc::default(),
+        }
+    }
+
     /// Executes a transaction that does not write. It is linearizable, unless `is_serializable`. A read of
     /// many keys waits for `turn` first.
-    pub fn etcd_read<'a>(
-        &'a mut self,
+    pub fn read<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         txn: Txn,
         is_serializable: bool,
         turn: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Outcome> {
         let reading = Reading { read: StateView::read_etcd, bytes_max: self.gateway.room_bytes() as usize };
-        self.read_as(reading, txn, is_serializable, turn)
+        self.read_as(caller, reading, txn, is_serializable, turn)
     }
 
     /// The same for one range. Its answer copies no key and no value, so memory does not limit it.
-    pub fn etcd_list<'a>(
-        &'a mut self,
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         range: Range,
         is_serializable: bool,
         turn: BoxFuture<'a, ()>,
@@ -139,11 +165,12 @@ impl Caller {
             root.list_etcd(range, history, budget)
         };
         let reading = Reading { read, bytes_max: LISTING_BYTES_MAX };
-        self.read_as(reading, Txn::of(Step::Range(range)), is_serializable, turn)
+        self.read_as(caller, reading, Txn::of(Step::Range(range)), is_serializable, turn)
     }
 
     fn read_as<'a, T: Send + 'static>(
-        &'a mut self,
+        &'a self,
+        caller: &'a mut Caller,
         reading: Reading<T>,
         txn: Txn,
         is_serializable: bool,
@@ -151,19 +178,19 @@ impl Caller {
     ) -> BoxFuture<'a, Outcome<T>> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::EtcdRead);
-            let mut context = self.begin_etcd(&operation).await?;
+            let mut context = self.begin(caller, &operation).await?;
             let revision_of = |step: &Step| if let Step::Range(range) = step { range.revision } else { 0 };
             let newest = txn.steps().map(revision_of).max().unwrap_or(0);
             // The client may have its revision from a node that is ahead of this one.
             let is_local = is_serializable && newest <= self.gateway.revision();
             let outcome = async {
-                let root = self.authorized_view(&operation, &txn, is_local, &mut context).await?;
+                let root = self.authorized_view(caller, &operation, &txn, is_local, &mut context).await?;
                 let audited = self.gateway.audited_prefixes();
                 if !audited.is_empty() {
                     context.name_reads(&audited, rights::read_keys(&txn));
                 }
-                self.check_revisions(&txn, root.revision())?;
-                let answer = self.gateway.read_txn(reading, root, txn, turn).await?;
+                rights::check_revisions(caller, &txn, root.revision())?;
+                let answer = self.read_txn(reading, root, txn, turn).await?;
                 // After the read: the reads that wait for their turn could hold all slots.
                 context.reserve_for_reads().await?;
                 Ok(answer)
@@ -175,38 +202,39 @@ impl Caller {
 
     /// The state for a read that begins now, if the user has the rights for it.
     async fn authorized_view(
-        &mut self,
+        &self,
+        caller: &mut Caller,
         operation: &Operation,
         txn: &Txn,
         is_local: bool,
         context: &mut RequestContext,
     ) -> Result<StateView, ErrorReply> {
         // Also before a denial: `etcdctl endpoint health` takes one as proof that a majority answers.
-        let root = self.gateway.etcd_view(is_local).await?;
+        let root = self.view(is_local).await?;
         // The state that the read has waited for may have other rules.
-        self.gateway.check_operation(&mut self.client, operation)?;
-        self.authorize_txn(txn, context)?;
+        self.gateway.check_operation(&mut caller.client, operation)?;
+        rights::authorize_txn(caller, txn, context)?;
         Ok(root)
     }
 
     /// Has the leader execute a call.
-    pub fn etcd_call<'a>(&'a mut self, call: &'a LeaderCall) -> BoxFuture<'a, Outcome> {
+    pub fn call<'a>(&'a self, caller: &'a mut Caller, call: &'a LeaderCall) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             let deadline = Instant::now() + LEADER_WAIT_MAX;
-            self.gateway.await_etcd_level().await?;
+            self.await_level().await?;
             if matches!(call, LeaderCall::Change(change) if change.puts_binary_key()) {
-                self.gateway.check_binary_keys().await?;
+                self.check_binary_keys().await?;
             }
             // A leader of an earlier release would put it into a log that it cannot read.
-            if matches!(call, LeaderCall::Change(change) if change.feature_level() > self.gateway.0.reader.feature_level())
+            if matches!(call, LeaderCall::Change(change) if change.feature_level() > self.gateway.feature_level())
             {
                 return Err(errors::without_etcd().into());
             }
             loop {
-                let outcome = if self.gateway.0.node.is_leader() || self.client.identity().is_none() {
-                    self.lead(call).await
+                let outcome = if self.gateway.node.is_leader() || caller.client.identity().is_none() {
+                    leader::lead(caller, call).await
                 } else {
-                    self.forward_call(call).await
+                    self.forward_call(caller, call).await
                 };
                 let may_repeat = |refusal: &ErrorReply| match refusal.known_code() {
                     Some(Code::FollowerWriteRejected) => true,
@@ -228,9 +256,14 @@ impl Caller {
     /// Deletes the key that a failed call of this caller has written at the revision `modified`, unless it was
     /// written since. That call may have failed because its login or its right to read has ended, so this needs
     /// neither: only that the user exists, and may write the key.
-    pub fn etcd_withdraw(&self, key: Bytes, modified: u64) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn withdraw<'a>(
+        &'a self,
+        caller: &'a Caller,
+        key: Bytes,
+        modified: u64,
+    ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let mut withdrawer = self.without_proof()?;
+            let mut withdrawer = without_proof(caller)?;
 
             let span = Span { key, end: Bytes::new() };
             let mut txn = Txn::of(Step::Delete { span: span.clone(), returns_previous: false });
@@ -239,35 +272,23 @@ impl Caller {
                 txn.compares.push(Compare { span, relation: Relation::Equal, operand });
             } else {
                 // A condition needs `read`. So does a call that contends, so none writes the key after this look.
-                let root = self.gateway.etcd_view(false).await?;
+                let root = self.view(false).await?;
                 if root.get(&span.key, 0).is_none_or(|entry| root.revisions_of(entry).1 != modified) {
                     return Ok(());
                 }
             }
-            withdrawer.etcd_call(&LeaderCall::Change(Change::Txn(txn))).await.map(drop)
+            self.call(&mut withdrawer, &LeaderCall::Change(Change::Txn(txn))).await.map(drop)
         })
     }
 
-    /// A caller of the same user and connection, with its present rights, whatever has become of its password or
-    /// token.
-    fn without_proof(&self) -> Result<Self, ErrorReply> {
-        let mut client = self.gateway.same_client(&self.client);
-        if self.gateway.requires_login() {
-            let own = self.logged_in()?;
-            let present = self.gateway.policy()?.identify(own.user());
-            client.set_identity(present.filter(|present| present.is_same_user(own)));
-        }
-        Ok(Self::new(self.gateway.clone(), client, self.request_id))
-    }
-
     /// The ids of the user's leases, the oldest first; for an administrator those of all users.
-    pub fn etcd_leases(&mut self) -> BoxFuture<'_, Outcome<Vec<u64>>> {
+    pub fn leases<'a>(&'a self, caller: &'a mut Caller) -> BoxFuture<'a, Outcome<Vec<u64>>> {
         Box::pin(async move {
-            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdLeases)).await?;
+            let context = self.begin(caller, &Operation::new(OperationKind::EtcdLeases)).await?;
             let outcome = async {
-                let (root, identity) = (self.gateway.etcd_view(false).await?, self.logged_in()?.clone());
+                let (root, identity) = (self.view(false).await?, caller.logged_in()?.clone());
                 let list = move || {
-                    let mut ids: Vec<_> = match identity.rights().allow_everywhere(Permission::Admin.into()) {
+                    let mut ids: Vec<_> = match identity.is_admin() {
                         true => root.leases_from(0).map(|(id, _)| id).collect(),
                         false => root.leases_of(identity.user()).collect(),
                     };
@@ -275,37 +296,31 @@ impl Caller {
                     ids.sort_by_cached_key(|id| root.lease(*id).map(|lease| lease.granted));
                     (ids, root.revision())
                 };
-                Ok(self.gateway.0.work.long_reads.run(list).await?)
+                Ok(self.gateway.long_reads.run(list).await?)
             };
             conclude(context, outcome.await)
         })
     }
 
     /// Authorizes a call of this node, once that can serve etcd's data model.
-    pub(crate) async fn begin_etcd(&mut self, operation: &Operation) -> Result<RequestContext, Error> {
-        self.gateway.await_etcd_level().await?;
-        Ok(self.authorize_operation(operation).await?)
-    }
-}
-
-impl Gateway {
-    /// The memory of one user's large messages, on a listener and in one direction. It also bounds the answer to
-    /// a Txn of etcd's API.
-    #[must_use]
-    pub fn room_bytes(&self) -> u32 {
-        let share = self.0.memory.limit_bytes().unwrap_or(u64::MAX) / MEMORY_PART;
-        u32::try_from(share).unwrap_or(u32::MAX).clamp(ANSWER_BYTES.0, ANSWER_BYTES.1)
+    pub(crate) async fn begin(
+        &self,
+        caller: &mut Caller,
+        operation: &Operation,
+    ) -> Result<RequestContext, Error> {
+        self.await_level().await?;
+        Ok(caller.authorize_operation(operation).await?)
     }
 
     /// Waits until the state has the feature level of etcd's data model.
     ///
     /// # Errors
     /// `SRV-104` if the cluster has a lower one, `SRV-037` while this node cannot tell.
-    async fn await_etcd_level(&self) -> Result<(), ErrorReply> {
-        let has_level = || self.0.reader.feature_level() >= FeatureLevel::ETCD;
+    async fn await_level(&self) -> Result<(), ErrorReply> {
+        let has_level = || self.gateway.feature_level() >= FeatureLevel::ETCD;
         let mut deadline = None;
         while !has_level() {
-            if self.view(true).await.is_ok() && !self.0.reader.is_new() && !has_level() {
+            if self.gateway.view(true).await.is_ok() && !self.gateway.reader.is_new() && !has_level() {
                 return Err(errors::without_etcd());
             }
             if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + LEADER_WAIT_MAX) {
@@ -317,10 +332,10 @@ impl Gateway {
     }
 
     /// Gives a node that is starting some time to catch up, and so to learn its users.
-    pub fn etcd_start(&self) -> BoxFuture<'_, ()> {
+    pub fn await_start(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let deadline = Instant::now() + LEADER_WAIT_MAX;
-            while !self.0.node.is_caught_up() && Instant::now() < deadline {
+            while !self.gateway.node.is_caught_up() && Instant::now() < deadline {
                 sleep(PAUSE).await;
             }
         })
@@ -330,9 +345,9 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-037`.
-    pub fn etcd_require_leader(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
+    pub fn require_leader(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
         Box::pin(async move {
-            let node = &self.0.node;
+            let node = &self.gateway.node;
             let has_leader = || async {
                 match node.doubts_leadership() {
                     // A write would enter its log, and end with an unknown outcome.
@@ -341,7 +356,7 @@ impl Gateway {
                 }
             };
             while !has_leader().await {
-                if self.0.watches.obstacle().is_some() {
+                if self.gateway.watches.obstacle().is_some() {
                     return Err(errors::not_leader(None));
                 }
                 sleep(PAUSE).await;
@@ -354,16 +369,15 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-037` if none does.
-    pub fn etcd_require_majority(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
-        Box::pin(async move { self.etcd_view(false).await.map(drop) })
+    pub fn require_majority(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
+        Box::pin(async move { self.view(false).await.map(drop) })
     }
 
     /// Refuses a key that is not UTF-8 below its feature level. The leader may be unable to decode it.
     async fn check_binary_keys(&self) -> Result<(), Error> {
         let has_level = |level| level >= FeatureLevel::BINARY_KEYS;
         // This node may not have applied the upgrade yet.
-        if has_level(self.0.reader.feature_level()) || has_level(self.etcd_view(false).await?.feature_level())
-        {
+        if has_level(self.gateway.feature_level()) || has_level(self.view(false).await?.feature_level()) {
             Ok(())
         } else {
             Err(Refusal::BinaryKeyTooEarly.into())
@@ -371,11 +385,11 @@ impl Gateway {
     }
 
     /// The state for a read that begins now.
-    pub(crate) async fn etcd_view(&self, is_local: bool) -> Result<StateView, ErrorReply> {
+    pub(crate) async fn view(&self, is_local: bool) -> Result<StateView, ErrorReply> {
         let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
-        if self.0.node.try_read(consistency).is_none() {
+        if self.gateway.node.try_read(consistency).is_none() {
             let deadline = Instant::now() + LEADER_WAIT_MAX;
-            while let Err(error) = self.0.node.read(consistency).await {
+            while let Err(error) = self.gateway.node.read(consistency).await {
                 let refusal = read_error(error);
                 if refusal.known_code() == Some(Code::EngineWorkerClosed) {
                     return Err(refusal);
@@ -386,7 +400,7 @@ impl Gateway {
                 sleep(PAUSE).await;
             }
         }
-        self.root().await
+        self.gateway.root().await
     }
 
     /// Reads on this thread if that examines few keys, and otherwise on another one.
@@ -397,7 +411,7 @@ impl Gateway {
         txn: Txn,
         turn: BoxFuture<'_, ()>,
     ) -> Outcome<T> {
-        let (revision, reader) = (root.revision(), self.0.reader.clone());
+        let (revision, reader) = (root.revision(), self.gateway.reader.clone());
         let is_old =
             |step: &Step| matches!(step, Step::Range(range) if (1..revision).contains(&range.revision));
         let has_old = txn.steps().any(is_old);
@@ -415,7 +429,7 @@ impl Gateway {
         let answer = match (!has_old).then(|| read(KEYS_INLINE_MAX)) {
             None | Some(Err(state::EtcdError::Exceeded(Exceeded::KeysExamined))) => {
                 turn.await;
-                self.0.work.long_reads.run(move || read(keys_max)).await?
+                self.gateway.long_reads.run(move || read(keys_max)).await?
             }
             Some(answer) => answer,
         };
@@ -431,6 +445,18 @@ impl Gateway {
         };
         Err(refusal.into())
     }
+}
+
+/// A caller of the same user and connection, with its present rights, whatever has become of its password or
+/// token.
+fn without_proof(caller: &Caller) -> Result<Caller, ErrorReply> {
+    let mut client = caller.gateway.same_client(&caller.client);
+    if caller.gateway.requires_login() {
+        let own = caller.logged_in()?;
+        let present = caller.gateway.policy()?.identify(own.user());
+        client.set_identity(present.filter(|present| present.is_same_user(own)));
+    }
+    Ok(Caller::new(caller.gateway.clone(), client, caller.request_id))
 }
 
 /// Audits the outcome of a call, and counts it.

@@ -6,11 +6,8 @@ use vaylix_engine::FeatureLevel;
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::range_parts::refusal;
-use super::{Error, LEADER_WAIT_MAX, Outcome, conclude};
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::Caller;
+use super::{Error, Etcd, LEADER_WAIT_MAX, Outcome, conclude};
+use crate::core::{Caller, Operation, errors};
 use crate::status::node_status::NodeReport;
 
 /// Writes the metrics that have etcd's names.
@@ -45,37 +42,39 @@ pub enum NoRead {
     NotFinalized,
 }
 
-impl Caller {
+impl Etcd {
     /// A hash of the keys and leases of this node.
-    pub fn etcd_hash(&mut self) -> BoxFuture<'_, Outcome<u32>> {
+    pub fn hash<'a>(&'a self, caller: &'a mut Caller) -> BoxFuture<'a, Outcome<u32>> {
         Box::pin(async move {
-            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdHash)).await?;
+            let context = self.begin(caller, &Operation::new(OperationKind::EtcdHash)).await?;
             let root = self.gateway.root().await.map_err(Error::from);
             conclude(context, root.map(|root| (root.hash_of_keys_and_leases(), root.revision())))
         })
     }
 
     /// A hash of the keys of this node at a revision, or 0 for the present one.
-    pub fn etcd_hash_keys(&mut self, revision: u64) -> BoxFuture<'_, Outcome<KeysHash>> {
+    pub fn hash_keys<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        revision: u64,
+    ) -> BoxFuture<'a, Outcome<KeysHash>> {
         Box::pin(async move {
-            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdHash)).await?;
-            let reader = self.gateway.0.reader.clone();
+            let context = self.begin(caller, &Operation::new(OperationKind::EtcdHash)).await?;
+            let reader = self.gateway.reader.clone();
             let hash = move || {
                 let root = reader.root();
                 let hash = root.hash_of_keys(revision, reader.history());
                 Ok((KeysHash { hash: hash.map_err(refusal)?, compacted: root.compacted() }, root.revision()))
             };
-            let outcome = self.gateway.0.work.long_reads.run(hash).await;
+            let outcome = self.gateway.long_reads.run(hash).await;
             conclude(context, outcome.unwrap_or_else(|failure| Err(failure.into())))
         })
     }
-}
 
-impl Gateway {
     /// Whether a read of etcd's API would get an answer now. Needs no login, and reads no key.
-    pub fn probe_etcd_read(&self, is_serializable: bool) -> BoxFuture<'_, Result<(), NoRead>> {
+    pub fn probe_read(&self, is_serializable: bool) -> BoxFuture<'_, Result<(), NoRead>> {
         Box::pin(async move {
-            let node = &self.0.node;
+            let node = &self.gateway.node;
             if !is_serializable {
                 let read = timeout(LEADER_WAIT_MAX, node.read(Consistency::Linearizable)).await;
                 if !read.is_ok_and(|view| view.is_ok()) {
@@ -85,9 +84,9 @@ impl Gateway {
             if !node.is_caught_up() {
                 return Err(NoRead::NotCaughtUp);
             }
-            match self.0.reader.feature_level() {
+            match self.gateway.feature_level() {
                 level if level >= FeatureLevel::ETCD => Ok(()),
-                _ if self.0.reader.is_new() => Err(NoRead::NotCaughtUp),
+                _ if self.gateway.reader.is_new() => Err(NoRead::NotCaughtUp),
                 _ => Err(NoRead::NotFinalized),
             }
         })
@@ -96,24 +95,24 @@ impl Gateway {
     /// Whether the state of this node is known to differ from that of its cluster.
     #[must_use]
     pub fn is_quarantined(&self) -> bool {
-        self.0.node.is_quarantined()
+        self.gateway.node.is_quarantined()
     }
 
     /// Sets what writes the metrics with etcd's names. The first one stays: a node has one listener for them.
-    pub fn set_etcd_metrics(&self, write: impl Fn(&Figures) -> String + Send + Sync + 'static) {
-        self.0.etcd_metrics.get_or_init(|| Box::new(write));
+    pub fn set_metrics(&self, write: impl Fn(&Figures) -> String + Send + Sync + 'static) {
+        self.metrics.get_or_init(|| Box::new(write));
     }
 
     /// The metrics with etcd's names. They name no key and no user. The listener decides who may see them.
     ///
     /// # Errors
     /// `SRV-016` without a listener for etcd's API.
-    pub fn etcd_metrics(&self) -> BoxFuture<'_, Result<String, ErrorReply>> {
+    pub fn metrics(&self) -> BoxFuture<'_, Result<String, ErrorReply>> {
         Box::pin(async move {
-            let write = self.0.etcd_metrics.get().ok_or_else(errors::unsupported)?;
-            let root = self.root().await?;
+            let write = self.metrics.get().ok_or_else(errors::unsupported)?;
+            let root = self.gateway.root().await?;
             Ok(write(&Figures {
-                report: self.node_report()?,
+                report: self.reports.node_report()?,
                 key_count: root.len() as u64,
                 compacted: root.compacted(),
             }))

@@ -7,8 +7,8 @@ use vaylix_consensus::BoxFuture;
 use vaylix_engine::state::EtcdError;
 use vaylix_proto::OperationKind;
 
-use super::{Content, Error, KeyValue, Listing, Range, Refusal, Step, Txn, rights};
-use crate::request::caller::Caller;
+use super::{Content, Error, Etcd, KeyValue, Listing, Range, Refusal, Step, Txn, rights};
+use crate::core::Caller;
 
 /// The keys and values of one part, unless one key has more.
 const PART_BYTES_MAX: usize = 1 << 20;
@@ -33,17 +33,19 @@ impl RangeParts {
     }
 }
 
-impl Caller {
+impl Etcd {
     /// Begins a range in the order of its keys, without filters. The rest is as for [`etcd_list`](Self::etcd_list).
-    pub fn etcd_begin_range<'a>(
-        &'a mut self,
+    pub fn begin_range<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         range: Range,
         is_serializable: bool,
         turn: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Result<RangeParts, Error>> {
         Box::pin(async move {
             let counting = Range { content: Content::Count, ..range.clone() };
-            let (Listing { count, .. }, revision) = self.etcd_list(counting, is_serializable, turn).await?;
+            let (Listing { count, .. }, revision) =
+                self.list(caller, counting, is_serializable, turn).await?;
             let (limit, has_more) = match (range.content, range.limit) {
                 (Content::Count, _) => (0, false),
                 (_, 0) => (count, false),
@@ -55,20 +57,21 @@ impl Caller {
     }
 
     /// The next keys of a range, if the user may still read them.
-    pub fn etcd_next_part<'a>(
-        &'a mut self,
+    pub fn next_part<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         parts: &'a mut RangeParts,
     ) -> BoxFuture<'a, Result<Vec<KeyValue>, Error>> {
         Box::pin(async move {
             if parts.has_ended() {
                 return Ok(Vec::new());
             }
-            self.check_permission(OperationKind::EtcdRead)?;
-            rights::check_txn(self.logged_in()?, &Txn::of(Step::Range(parts.rest.clone())))?;
+            caller.check_permission(OperationKind::EtcdRead)?;
+            rights::check_txn(caller.logged_in()?, &Txn::of(Step::Range(parts.rest.clone())))?;
             let rest = parts.rest.clone();
-            let reader = self.gateway.0.reader.clone();
+            let reader = self.gateway.reader.clone();
             let read = move || reader.root().first_of_range(&rest, reader.history(), PART_BYTES_MAX);
-            let keys = self.gateway.0.work.long_reads.run(read).await?.map_err(refusal)?;
+            let keys = self.gateway.long_reads.run(read).await?.map_err(refusal)?;
             // The keys that were counted are missing only in a state that has replaced that of this node.
             let last = keys.last().ok_or(Refusal::Compacted)?;
             parts.rest.span.key = [&last.key[..], &[0]].concat().into();

@@ -3,13 +3,7 @@
 use vaylix_engine::etcd::{Refusal, Span, Step, Txn};
 use vaylix_proto::{ErrorReply, Permission};
 
-use crate::audit::named_keys::Keys;
-use crate::auth::identity::Identity;
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::rbac::policy::Policy;
-use crate::request::RequestContext;
-use crate::request::caller::Caller;
+use crate::core::{Caller, Gateway, Identity, Keys, Policy, RequestContext, errors};
 
 /// Whether the user has the permission on all keys of a span. For a range, one grant must cover it.
 pub(crate) fn allows(identity: &Identity, permission: Permission, span: &Span) -> bool {
@@ -53,56 +47,51 @@ pub(super) fn read_keys(txn: &Txn) -> impl Iterator<Item = Keys<'_>> {
     txn.all_compares().map(|compare| Keys::Span(&compare.span)).chain(returned)
 }
 
-impl Caller {
-    pub(crate) fn logged_in(&self) -> Result<&Identity, ErrorReply> {
-        self.client.identity().ok_or_else(errors::login_required)
-    }
-
-    /// Checks the rights for a transaction. The audit event of a denial names the keys.
-    pub(super) fn authorize_txn(&self, txn: &Txn, context: &mut RequestContext) -> Result<(), ErrorReply> {
-        let identity = self.logged_in()?;
-        let checked = check_txn(identity, txn);
-        context.name_denial(checked.as_ref().err(), || denied_keys(identity, txn));
-        checked
-    }
-
-    /// Refuses reads of revisions from before the user's right to read these keys.
-    pub(super) fn check_revisions(&self, txn: &Txn, present: u64) -> Result<(), super::Error> {
-        let is_old = |revision: &u64| (1..present).contains(revision);
-        let old = txn.steps().filter_map(|step| match step {
-            Step::Range(range) if is_old(&range.revision) => Some((range.revision, &range.span)),
-            _ => None,
-        });
-        let old: Vec<_> = old.collect();
-        let Some(oldest) = old.iter().map(|(revision, _)| *revision).min() else { return Ok(()) };
-        let spans: Vec<_> = old.into_iter().map(|(_, span)| span).collect();
-        if oldest < self.gateway.hidden_until(self.logged_in()?, &spans, oldest) {
-            return Err(Refusal::Compacted.into());
-        }
-        Ok(())
-    }
+/// Checks the rights for a transaction. The audit event of a denial names the keys.
+pub(super) fn authorize_txn(
+    caller: &Caller,
+    txn: &Txn,
+    context: &mut RequestContext,
+) -> Result<(), ErrorReply> {
+    let identity = caller.logged_in()?;
+    let checked = check_txn(identity, txn);
+    context.name_denial(checked.as_ref().err(), || denied_keys(identity, txn));
+    checked
 }
 
-impl Gateway {
-    /// The last revision that was made while the user could not read these keys, if that is after `since`.
-    /// Revisions are easy to guess, and must not show what was deleted before a grant.
-    pub(crate) fn hidden_until(&self, identity: &Identity, spans: &[&Span], since: u64) -> u64 {
-        if identity.rights().allow_everywhere(Permission::Admin.into()) {
-            return 0;
-        }
-        let (forgotten, past) = self.0.reader.history().past_records();
-        let could_read = |records| {
-            let then =
-                Policy::identity_in(records, identity.user()).filter(|then| then.is_same_user(identity));
-            then.is_some_and(|then| spans.iter().all(|span| allows(&then, Permission::Read, span)))
-        };
-        let mut later = past.iter().rev().take_while(|(until, _)| *until > since);
-        match later.find(|(_, records)| !could_read(records)) {
-            Some((until, _)) => *until,
-            None if forgotten <= since => forgotten,
-            None => {
-                self.0.reader.stamped_until(identity.user()).map_or(forgotten, |gained| gained.min(forgotten))
-            }
+/// Refuses reads of revisions from before the user's right to read these keys.
+pub(super) fn check_revisions(caller: &Caller, txn: &Txn, present: u64) -> Result<(), super::Error> {
+    let is_old = |revision: &u64| (1..present).contains(revision);
+    let old = txn.steps().filter_map(|step| match step {
+        Step::Range(range) if is_old(&range.revision) => Some((range.revision, &range.span)),
+        _ => None,
+    });
+    let old: Vec<_> = old.collect();
+    let Some(oldest) = old.iter().map(|(revision, _)| *revision).min() else { return Ok(()) };
+    let spans: Vec<_> = old.into_iter().map(|(_, span)| span).collect();
+    if oldest < hidden_until(&caller.gateway, caller.logged_in()?, &spans, oldest) {
+        return Err(Refusal::Compacted.into());
+    }
+    Ok(())
+}
+
+/// The last revision that was made while the user could not read these keys, if that is after `since`.
+/// Revisions are easy to guess, and must not show what was deleted before a grant.
+pub(crate) fn hidden_until(gateway: &Gateway, identity: &Identity, spans: &[&Span], since: u64) -> u64 {
+    if identity.is_admin() {
+        return 0;
+    }
+    let (forgotten, past) = gateway.reader.history().past_records();
+    let could_read = |records| {
+        let then = Policy::identity_in(records, identity.user()).filter(|then| then.is_same_user(identity));
+        then.is_some_and(|then| spans.iter().all(|span| allows(&then, Permission::Read, span)))
+    };
+    let mut later = past.iter().rev().take_while(|(until, _)| *until > since);
+    match later.find(|(_, records)| !could_read(records)) {
+        Some((until, _)) => *until,
+        None if forgotten <= since => forgotten,
+        None => {
+            gateway.reader.stamped_until(identity.user()).map_or(forgotten, |gained| gained.min(forgotten))
         }
     }
 }

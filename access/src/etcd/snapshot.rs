@@ -12,11 +12,8 @@ use vaylix_consensus::throttle::Throttle;
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, OperationKind};
 
-use super::{Error, KeyValue, conclude};
-use crate::audit::named_keys::Keys;
-use crate::gateway::Gateway;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::Caller;
+use super::{Error, Etcd, KeyValue, conclude};
+use crate::core::{Caller, Gateway, Keys, Operation};
 
 /// The ids of stand-ins are the first free ones from here on. `vaylixctl import etcd` knows them by that.
 const STAND_IN_ID_BASE: u64 = 1 << 61;
@@ -43,15 +40,15 @@ pub struct SnapshotContents<'a> {
     throttle: &'a Throttle,
 }
 
-impl Caller {
+impl Etcd {
     /// Authorizes and audits a snapshot. It has every write that was acknowledged before the call.
-    pub fn etcd_snapshot(&mut self) -> BoxFuture<'_, Result<Snapshot, Error>> {
+    pub fn snapshot<'a>(&'a self, caller: &'a mut Caller) -> BoxFuture<'a, Result<Snapshot, Error>> {
         Box::pin(async move {
             let operation =
-                Operation::new(OperationKind::EtcdSnapshot).event("backup_save", &[("format", "etcd")]);
-            self.gateway.await_etcd_level().await?;
-            let context = self.authorize_read(&operation, Keys::Under("")).await?;
-            let root = conclude(context, self.gateway.etcd_view(false).await.map_err(Error::from))?;
+                Operation::audited(OperationKind::EtcdSnapshot, "backup_save", &[("format", "etcd")]);
+            self.await_level().await?;
+            let context = caller.authorize_read(&operation, Keys::Under("")).await?;
+            let root = conclude(context, self.view(false).await.map_err(Error::from))?;
             Ok(Snapshot { gateway: self.gateway.clone(), root })
         })
     }
@@ -73,12 +70,12 @@ impl Snapshot {
         write: impl FnOnce(&SnapshotContents<'_>) -> T + Send + 'static,
     ) -> Result<T, ErrorReply> {
         let Self { gateway, root } = self;
-        let view = gateway.0.node.local();
+        let view = gateway.node.local();
         let job = move |throttle: &Throttle| {
             let deleted = root.last_deleted(view.reader.history());
             write(&SnapshotContents::new(root, view.now_ms, deleted, throttle))
         };
-        gateway.0.work.transfers.spawn("etcd-snapshot", job).await
+        gateway.transfers.spawn("etcd-snapshot", job).await
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use tempfile::TempDir;
 use vaylix_consensus::{Config, Node};
 
 use super::*;
-use crate::request::tests::{connection, settings};
+use crate::core::request::tests::{connection, settings};
 
 thread_local! {
     static STEPS: Cell<usize> = const { Cell::new(0) };
@@ -19,7 +20,7 @@ pub(crate) fn count_steps(steps: usize) {
 }
 
 struct Fixture {
-    gateway: Gateway,
+    access: Arc<crate::Access>,
     _dir: TempDir,
 }
 
@@ -29,22 +30,22 @@ impl Fixture {
         let mut config = Config::new(dir.path());
         config.wal.sync = vaylix_engine::wal::SyncPolicy::Flush;
         let node = Node::start(config).await.unwrap();
-        let gateway = Gateway::open(node.clone(), settings(&node, dir.path())).await.unwrap();
-        let fixture = Self { gateway, _dir: dir };
+        let access = crate::Access::open(node.clone(), settings(&node, dir.path())).await.unwrap();
+        let fixture = Self { access, _dir: dir };
         // The first write gives the state its feature level.
-        let mut client = fixture.gateway.new_client(connection(1));
+        let mut client = fixture.access.gateway.new_client(connection(1));
         let first = vaylix_proto::Command::Incr { key: "first".into() };
-        crate::request::tests::call(&fixture.gateway, &mut client, first).await.unwrap();
+        crate::core::request::tests::call(&fixture.access.gateway, &mut client, first).await.unwrap();
         fixture
     }
 
     fn caller(&self) -> Caller {
-        Caller::new(self.gateway.clone(), self.gateway.new_client(connection(1)), [1; 16])
+        Caller::new(self.access.gateway.clone(), self.access.gateway.new_client(connection(1)), [1; 16])
     }
 
     /// Returns the revision.
     async fn change(&self, change: Change) -> u64 {
-        self.caller().etcd_call(&LeaderCall::Change(change)).await.unwrap().1
+        self.access.etcd.call(&mut self.caller(), &LeaderCall::Change(change)).await.unwrap().1
     }
 
     async fn put(&self, key: &str, lease: u64) -> u64 {
@@ -61,12 +62,12 @@ impl Fixture {
     async fn contend(&self, number: u64) -> Contender {
         self.change(Change::Grant { id: LEASES + number, ttl_ms: 3_600_000 }).await;
         let created = self.put(&key_of(number), LEASES + number).await;
-        self.caller().etcd_contender(key_of(number).into(), created)
+        self.access.etcd.contender(key_of(number).into(), created)
     }
 
     /// The key that a contender waits for.
     async fn awaited(&self, contender: &Contender) -> Option<String> {
-        match self.caller().etcd_turn(contender).await.unwrap().0 {
+        match self.access.etcd.turn(&mut self.caller(), contender).await.unwrap().0 {
             Turn::Holds(_) => None,
             Turn::Behind(key) => Some(key.to_string()),
             Turn::Gone => panic!("the key is gone"),
@@ -100,7 +101,7 @@ async fn next_notice(watches: &mut SpanWatches) -> Notice {
 async fn neither_a_new_watch_nor_an_event_looks_at_the_other_watches_of_a_stream() {
     const WATCHES: i64 = 1000;
     let fixture = Fixture::open().await;
-    let mut watches = fixture.caller().span_watches(false);
+    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
     for id in 0..WATCHES {
         watches.create(id, Subject { span: one(&format!("k/{id}")), ..Subject::default() }).await.unwrap();
         assert!(watches.next().unwrap().is_none());
@@ -115,7 +116,7 @@ async fn neither_a_new_watch_nor_an_event_looks_at_the_other_watches_of_a_stream
     watches.request_progress();
     assert!(matches!(next_notice(&mut watches).await, Notice::Events { id: 7, .. }));
     assert!(matches!(next_notice(&mut watches).await, Notice::Progress(at) if at == revision));
-    fixture.gateway.close().await;
+    fixture.access.gateway.close().await;
 }
 
 #[tokio::test]
@@ -131,10 +132,10 @@ async fn the_waiters_for_a_lock_get_it_in_order_after_two_scans() {
     for (number, contender) in (0..).zip(contenders) {
         assert_eq!(fixture.awaited(&contender).await, None);
         fixture.delete(&key_of(number)).await;
-        assert_eq!(fixture.caller().etcd_turn(&contender).await.unwrap().0, Turn::Gone);
+        assert_eq!(fixture.access.etcd.turn(&mut fixture.caller(), &contender).await.unwrap().0, Turn::Gone);
     }
     assert!((50..60).contains(&STEPS.get()), "{}", STEPS.get());
-    fixture.gateway.close().await;
+    fixture.access.gateway.close().await;
 }
 
 #[tokio::test]
@@ -154,5 +155,5 @@ async fn any_older_key_below_the_name_holds_a_lock_up_also_a_contender_that_has_
     assert_eq!(fixture.awaited(&second).await, None);
     fixture.delete(&key_of(1)).await;
     assert_eq!(fixture.awaited(&third).await.as_deref(), Some("lock/new"));
-    fixture.gateway.close().await;
+    fixture.access.gateway.close().await;
 }

@@ -14,15 +14,10 @@ use vaylix_consensus::BoxFuture;
 use vaylix_flags::Change;
 use vaylix_proto::{ErrorReply, OperationKind, Permission, RequestId};
 
-use super::{FlagStream, Snapshot};
-use crate::auth::api_token::digest;
-use crate::convert::hex;
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::request::ClientContext;
-use crate::request::caller::{CallFuture, Caller};
-use crate::request::listener::Connection;
-use crate::status::counters::Metric;
+use super::{FlagStream, Flags, Snapshot};
+use crate::core::auth::api_token::digest;
+use crate::core::convert::hex;
+use crate::core::{CallFuture, Caller, ClientContext, Connection, Metric, errors};
 
 /// How long an evaluation waits for a change that another node has announced, and how often it looks.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
@@ -41,29 +36,27 @@ pub struct FlagEvent {
     earlier: Option<Arc<Snapshot>>,
 }
 
-impl Caller {
+impl Flags {
     /// Follows a set without its rules; an empty `set` means the only one that the user may evaluate.
     #[must_use]
-    pub fn flag_events(self, set: &str) -> CallFuture<'_, FlagEvents> {
+    pub fn events<'a>(&'a self, caller: Caller, set: &'a str) -> CallFuture<'a, FlagEvents> {
         Box::pin(async move {
-            let stream = self.follow(OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
+            let stream = self.follow(caller, OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
             Ok(FlagEvents { stream, known: None })
         })
     }
 
     /// The ticket of the caller's API token; none without one.
     #[must_use]
-    pub fn flag_ticket(&self) -> Option<String> {
-        self.gateway.flag_ticket(self.client().identity()?.token_id()?)
+    pub fn ticket(&self, caller: &Caller) -> Option<String> {
+        self.ticket_of(caller.client().identity()?.token_id()?)
     }
-}
 
-impl Gateway {
     /// [`Caller::flag_events`] for the holder of a ticket.
     ///
     /// # Errors
     /// Also `SRV-007` when the ticket is not valid, and `SRV-005` when this node cannot tell.
-    pub fn flag_events_by_ticket<'a>(
+    pub fn events_by_ticket<'a>(
         &'a self,
         connection: Connection,
         request: RequestId,
@@ -71,38 +64,38 @@ impl Gateway {
         set: &'a str,
     ) -> BoxFuture<'a, Result<FlagEvents, ErrorReply>> {
         Box::pin(async move {
-            let mut client = self.new_client(connection);
-            if self.requires_login() {
-                if !self.0.node.has_current_access_rules() {
+            let mut client = self.gateway.new_client(connection);
+            if self.gateway.requires_login() {
+                if !self.gateway.node.has_current_access_rules() {
                     return Err(errors::users_unknown());
                 }
                 let id = ticket.split('.').next().unwrap_or_default();
                 // Digests are compared, so that the time tells nothing about the ticket.
-                let is_right = self.flag_ticket(id).is_some_and(|right| digest(&right) == digest(ticket));
-                let identity = self.policy()?.identify_by_token(id, self.0.node.local().now_ms);
+                let is_right = self.ticket_of(id).is_some_and(|right| digest(&right) == digest(ticket));
+                let identity = self.gateway.policy()?.identify_by_token(id, self.gateway.now_ms());
                 if !is_right || identity.is_none() {
-                    self.counters().increment(Metric::LoginsFailed);
+                    self.gateway.counters().increment(Metric::LoginsFailed);
                     return Err(errors::api_token_invalid());
                 }
                 client.set_identity(identity);
             }
-            Ok(Caller::new(self.clone(), client, request).flag_events(set).await?)
+            Ok(self.events(Caller::new(self.gateway.clone(), client, request), set).await?)
         })
     }
 
     /// Waits a short time until this node has the [revision](FlagEvent::revision) of an event. A load balancer may send
     /// the evaluation after an event to a node that is a moment behind.
-    pub fn await_flag_revision(&self, revision: u64) -> BoxFuture<'_, ()> {
+    pub fn await_revision(&self, revision: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let begun = Instant::now();
-            while self.0.reader.revision() < revision && begun.elapsed() < CATCH_UP_MAX {
+            while self.gateway.revision() < revision && begun.elapsed() < CATCH_UP_MAX {
                 tokio::time::sleep(CATCH_UP_POLL).await;
             }
         })
     }
 
-    fn flag_ticket(&self, token_id: &str) -> Option<String> {
-        let policy = self.policy().ok()?;
+    fn ticket_of(&self, token_id: &str) -> Option<String> {
+        let policy = self.gateway.policy().ok()?;
         let mut mac = Hmac::<Sha256>::new_from_slice(policy.tokens.get(token_id)?.sha256.as_bytes()).ok()?;
         mac.update(b"flag events");
         Some(format!("{token_id}.{}", hex(&mac.finalize().into_bytes()[..16])))

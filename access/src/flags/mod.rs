@@ -15,7 +15,7 @@ mod compiled;
 mod cost;
 mod events;
 mod outage;
-pub(crate) mod sets;
+mod sets;
 mod stream;
 pub(crate) mod validation;
 mod ways;
@@ -27,20 +27,16 @@ use vaylix_engine::prefixes::ManagedPrefix;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Text};
 
+use self::sets::FlagSets;
+use crate::core::convert::now_ms;
+use crate::core::entries::comma_list;
+use crate::core::errors::{self, invalid};
+use crate::core::request::events::StreamAudit;
+use crate::core::{CallFuture, Caller, ConcurrencyLimit, Gateway, Identity, Keys, Metric, Operation, Policy};
+
 pub use self::events::{FlagEvent, FlagEvents};
 pub use self::sets::Snapshot;
 pub use self::stream::FlagStream;
-use crate::audit::named_keys::Keys;
-use crate::auth::identity::Identity;
-use crate::convert::now_ms;
-use crate::errors::{self, invalid};
-use crate::limits::concurrency_limit::ConcurrencyLimit;
-use crate::rbac::policy::Policy;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallFuture, Caller};
-use crate::request::events::StreamAudit;
-use crate::status::counters::Metric;
-use crate::status::entries::comma_list;
 
 /// The name of a flag set, and its prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -110,13 +106,25 @@ fn now_seconds() -> i64 {
     (now_ms() / 1000).cast_signed()
 }
 
+/// Serves the flag sets of a node, and checks writes to them.
+#[derive(Clone)]
+pub struct Flags {
+    gateway: Gateway,
+    sets: Arc<FlagSets>,
+    compilations: ConcurrencyLimit,
+}
+
 /// In each method, an empty `set` means the only one to which the user has the right.
-impl Caller {
+impl Flags {
+    pub(crate) fn new(gateway: Gateway) -> Self {
+        Self { gateway, sets: Arc::default(), compilations: ConcurrencyLimit::shared(2, 2) }
+    }
+
     /// The sets that the user may read, by name.
-    pub fn flag_sets(&mut self) -> CallFuture<'_, Vec<SetName>> {
+    pub fn sets<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, Vec<SetName>> {
         Box::pin(async move {
-            let context = self.authorize_operation(&Operation::new(OperationKind::ReadFlags)).await?;
-            let sets = |policy: &Policy| Ok(permitted(policy, self.logged_in()?, Permission::Read));
+            let context = caller.authorize_operation(&Operation::new(OperationKind::ReadFlags)).await?;
+            let sets = |policy: &Policy| Ok(permitted(policy, caller.logged_in()?, Permission::Read));
             context.conclude(self.gateway.policy().and_then(|policy| sets(&policy)))
         })
     }
@@ -125,9 +133,9 @@ impl Caller {
     ///
     /// # Errors
     /// `SRV-030` when there is no such set, or the key belongs to a longer prefix.
-    pub fn set_of_flag(&self, set: &str, flag: &str) -> Result<SetName, ErrorReply> {
+    pub fn set_of_flag(&self, caller: &Caller, set: &str, flag: &str) -> Result<SetName, ErrorReply> {
         let policy = self.gateway.policy()?;
-        let set = choose(&policy, self.logged_in()?, set, Permission::Read)?;
+        let set = choose(&policy, caller.logged_in()?, set, Permission::Read)?;
         match policy.prefixes.deciding(format!("{}{flag}", set.prefix)) {
             Some(deciding) if deciding.prefix == set.prefix => Ok(set),
             _ => Err(invalid("the key of this flag would be under another managed prefix")),
@@ -135,32 +143,37 @@ impl Caller {
     }
 
     /// A set with its rules.
-    pub fn read_flags<'a>(&'a mut self, set: &'a str) -> CallFuture<'a, Arc<Snapshot>> {
-        Box::pin(async move { Ok(self.flags(OperationKind::ReadFlags, set, Permission::Read).await?.0) })
-    }
-
-    /// A set without its rules.
-    pub fn evaluate_flags<'a>(&'a mut self, set: &'a str) -> CallFuture<'a, Evaluator> {
+    pub fn read<'a>(&'a self, caller: &'a mut Caller, set: &'a str) -> CallFuture<'a, Arc<Snapshot>> {
         Box::pin(async move {
-            let (snapshot, _) = self.flags(OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
-            self.gateway.counters().increment(Metric::FlagEvaluations);
-            Ok(Evaluator { snapshot, long_work: self.gateway.0.work.long_reads.clone() })
+            Ok(self.authorized_snapshot(caller, OperationKind::ReadFlags, set, Permission::Read).await?.0)
         })
     }
 
-    fn flags<'a>(
-        &'a mut self,
+    /// A set without its rules.
+    pub fn evaluator<'a>(&'a self, caller: &'a mut Caller, set: &'a str) -> CallFuture<'a, Evaluator> {
+        Box::pin(async move {
+            let (snapshot, _) = self
+                .authorized_snapshot(caller, OperationKind::EvaluateFlags, set, Permission::Evaluate)
+                .await?;
+            self.gateway.counters().increment(Metric::FlagEvaluations);
+            Ok(Evaluator { snapshot, long_work: self.gateway.long_reads.clone() })
+        })
+    }
+
+    fn authorized_snapshot<'a>(
+        &'a self,
+        caller: &'a mut Caller,
         kind: OperationKind,
         set: &'a str,
         needed: Permission,
     ) -> CallFuture<'a, (Arc<Snapshot>, StreamAudit)> {
         Box::pin(async move {
-            let mut context = self.authorize_operation(&Operation::new(kind)).await?;
+            let mut context = caller.authorize_operation(&Operation::new(kind)).await?;
             let found = async {
-                self.gateway.check_flags_current()?;
-                let set = choose(&*self.gateway.policy()?, self.logged_in()?, set, needed)?;
+                self.check_current()?;
+                let set = choose(&*self.gateway.policy()?, caller.logged_in()?, set, needed)?;
                 let keys = Keys::Under(&set.prefix);
-                let allowed = self.check_flags(&set, needed);
+                let allowed = check_permission(caller, &set, needed);
                 context.name_denial(allowed.as_ref().err(), || Some(keys));
                 allowed?;
                 // An evaluation shows no key, so it is no read.
@@ -168,24 +181,24 @@ impl Caller {
                     context.name_reads(&self.gateway.audited_prefixes(), [keys]);
                     context.reserve_for_reads().await?;
                 }
-                let snapshot = self.gateway.flag_snapshot(&set).await?;
+                let snapshot = self.snapshot(&set).await?;
                 // The state that it shows may have revoked the permission.
-                self.check_flags(&set, needed).map(|()| (snapshot, context.stream_audit()))
+                check_permission(caller, &set, needed).map(|()| (snapshot, context.stream_audit()))
             };
             let found = found.await;
             context.conclude(found)
         })
     }
+}
 
-    fn check_flags(&mut self, set: &SetName, needed: Permission) -> Result<(), ErrorReply> {
-        self.check_permission(OperationKind::ReadFlags)?;
-        if allows(self.logged_in()?, set, needed) {
-            return Ok(());
-        }
-        let message =
-            format!("permission denied: this needs the permission {needed} on the prefix of the flag set");
-        Err(ErrorReply::new(Code::PermissionDenied, message))
+fn check_permission(caller: &mut Caller, set: &SetName, needed: Permission) -> Result<(), ErrorReply> {
+    caller.check_permission(OperationKind::ReadFlags)?;
+    if allows(caller.logged_in()?, set, needed) {
+        return Ok(());
     }
+    let message =
+        format!("permission denied: this needs the permission {needed} on the prefix of the flag set");
+    Err(ErrorReply::new(Code::PermissionDenied, message))
 }
 
 fn allows(identity: &Identity, set: &SetName, needed: Permission) -> bool {

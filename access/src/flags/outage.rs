@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::{Code, ErrorReply};
 
-use crate::gateway::Gateway;
+use super::Flags;
 
 /// A node that crashes starts with flags that are at most this much older.
 const NOTE_EVERY: Duration = Duration::from_millis(250);
@@ -18,22 +18,22 @@ const NOTE_EVERY: Duration = Duration::from_millis(250);
 /// So long a node looks for a leader before it serves what it has.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
-impl Gateway {
+impl Flags {
     /// Whether this node has flags for applications.
     #[must_use]
-    pub fn serves_flags(&self) -> bool {
-        let node = &self.0.node;
-        node.is_caught_up() || self.0.flags.is_alone.load(Ordering::Relaxed) && node.has_remembered_state()
+    pub fn is_serving(&self) -> bool {
+        let node = &self.gateway.node;
+        node.is_caught_up() || self.sets.is_alone.load(Ordering::Relaxed) && node.has_remembered_state()
     }
 
     /// Refuses while this node's flags may be much older than those that clients have seen.
-    pub(super) fn check_flags_current(&self) -> Result<(), ErrorReply> {
+    pub(super) fn check_current(&self) -> Result<(), ErrorReply> {
         const MESSAGE: &str = "engine worker is unavailable: this node is catching up, being repaired, or removed; ask another node";
-        if self.serves_flags() { Ok(()) } else { Err(ErrorReply::new(Code::EngineWorkerClosed, MESSAGE)) }
+        if self.is_serving() { Ok(()) } else { Err(ErrorReply::new(Code::EngineWorkerClosed, MESSAGE)) }
     }
 
     /// Notes the present flags for the next start. A failure is logged.
-    pub fn remember_flags(&self) -> BoxFuture<'_, ()> {
+    pub fn remember(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Err(problem) = self.remember_commit().await {
                 warn(&problem);
@@ -43,13 +43,13 @@ impl Gateway {
 
     /// Never returns.
     pub(super) async fn prepare_for_outages(&self) {
-        let node = &self.0.node;
+        let node = &self.gateway.node;
         let mut leader_seen_at = Instant::now();
         let mut noted_index = None;
         let mut has_failed = false;
         loop {
             if node.is_caught_up() {
-                self.0.flags.is_alone.store(false, Ordering::Relaxed);
+                self.sets.is_alone.store(false, Ordering::Relaxed);
                 leader_seen_at = Instant::now();
                 let index = Some(node.applied_index());
                 if std::mem::replace(&mut noted_index, index) != index {
@@ -65,7 +65,7 @@ impl Gateway {
                 leader_seen_at = Instant::now();
             } else if leader_seen_at.elapsed() >= LEADERLESS_MAX
                 && node.has_remembered_state()
-                && !self.0.flags.is_alone.swap(true, Ordering::Relaxed)
+                && !self.sets.is_alone.swap(true, Ordering::Relaxed)
             {
                 tracing::warn!("no leader found; serving the flags that this node had when it stopped");
             }
@@ -74,7 +74,7 @@ impl Gateway {
     }
 
     async fn remember_commit(&self) -> Result<(), String> {
-        let node = self.0.node.clone();
+        let node = self.gateway.node.clone();
         let stored = tokio::task::spawn_blocking(move || node.remember_commit()).await;
         stored.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }

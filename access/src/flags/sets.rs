@@ -13,12 +13,10 @@ use vaylix_consensus::BoxFuture;
 use vaylix_flags::FlagSet;
 use vaylix_proto::ErrorReply;
 
-use super::SetName;
 use super::compiled::{Compiled, Source, bucketing_of};
 use super::cost::Cost;
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::status::counters::Metric;
+use super::{Flags, SetName};
+use crate::core::{Metric, errors};
 
 /// How often the sets are compared with the state: those with streams, and all.
 const STREAMED_EVERY: Duration = Duration::from_millis(20);
@@ -104,13 +102,13 @@ struct Known {
 /// The revision, the access revision and the checks of watches. A repair of the state changes only the last.
 type Stamp = (u64, u64, u64);
 
-impl Gateway {
-    pub(super) fn flag_slot(&self, set: &SetName) -> Arc<Slot> {
-        let mut slots = self.0.flags.slots.lock();
+impl Flags {
+    pub(super) fn slot(&self, set: &SetName) -> Arc<Slot> {
+        let mut slots = self.sets.slots.lock();
         if let Some(slot) = slots.get(set) {
             return Arc::clone(slot);
         }
-        if let Ok(policy) = self.policy() {
+        if let Ok(policy) = self.gateway.policy() {
             slots.retain(|set, _| bucketing_of(set, &policy.prefixes).is_some());
         }
         Arc::clone(slots.entry(set.clone()).or_default())
@@ -120,16 +118,17 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-030` when it is no flag set any more.
-    pub(super) async fn flag_snapshot(&self, set: &SetName) -> Result<Arc<Snapshot>, ErrorReply> {
-        let slot = self.flag_slot(set);
+    pub(super) async fn snapshot(&self, set: &SetName) -> Result<Arc<Snapshot>, ErrorReply> {
+        let slot = self.slot(set);
         let mut known = slot.known.lock().await;
-        let stamp = (self.0.reader.revision(), self.0.reader.access_revision(), self.0.watches.checks());
+        let stamp =
+            (self.gateway.revision(), self.gateway.reader.access_revision(), self.gateway.watches.checks());
         if let Some(known) =
             known.as_ref().filter(|known| known.stamp == stamp || Instant::now() < known.paused_until)
         {
             return Ok(Arc::clone(&known.snapshot));
         }
-        let root = self.root().await?;
+        let root = self.gateway.root().await?;
         let source = Source::new(set, &root);
         source.bucketing().ok_or_else(|| errors::invalid("the flag set has ended"))?;
         let revision = root.revision();
@@ -138,7 +137,7 @@ impl Gateway {
             _ => {
                 let set = set.clone();
                 let slot = Arc::clone(&slot);
-                self.0.work.flag_sets.run(move || slot.compile(Source::new(&set, &root))).await?
+                self.compilations.run(move || slot.compile(Source::new(&set, &root))).await?
             }
         };
         let is_unchanged = |known: &Known| {
@@ -149,7 +148,7 @@ impl Gateway {
             _ => Arc::new(Snapshot {
                 set: set.clone(),
                 flags: compiled.flags.clone(),
-                serial: self.0.flags.serial.fetch_add(1, Ordering::Relaxed),
+                serial: self.sets.serial.fetch_add(1, Ordering::Relaxed),
                 cost: Arc::clone(&slot.cost),
                 revision,
                 messages: Mutex::default(),
@@ -170,22 +169,22 @@ impl Gateway {
 
     /// Brings changes to the streams of flags, counts the flags that are left out, and prepares the node for a start
     /// without a leader. Never returns.
-    pub fn follow_flags(&self) -> BoxFuture<'_, ()> {
+    pub fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            tokio::join!(self.wake_flag_streams(), self.count_left_out_flags(), self.prepare_for_outages());
+            tokio::join!(self.wake_streams(), self.count_left_out(), self.prepare_for_outages());
         })
     }
 
-    async fn wake_flag_streams(&self) {
+    async fn wake_streams(&self) {
         let (mut checks, mut in_touch_at, mut refreshes) = (0, Some(Instant::now()), JoinSet::new());
         loop {
             tokio::time::sleep(STREAMED_EVERY).await;
-            let now = self.0.watches.checks();
+            let now = self.gateway.watches.checks();
             let mut must_check = std::mem::replace(&mut checks, now) != now;
-            if self.0.watches.obstacle().is_none() {
+            if self.gateway.watches.obstacle().is_none() {
                 in_touch_at = Some(Instant::now());
             } else if in_touch_at.take_if(|at| at.elapsed() >= OUTAGE_MAX).is_some() {
-                self.0.flags.outages.fetch_add(1, Ordering::AcqRel);
+                self.sets.outages.fetch_add(1, Ordering::AcqRel);
                 must_check = true;
             }
             while let Some(ended) = refreshes.try_join_next() {
@@ -193,14 +192,14 @@ impl Gateway {
                     tracing::error!(%error, "failed to refresh a flag set");
                 }
             }
-            let slots = self.0.flags.slots.lock().clone();
+            let slots = self.sets.slots.lock().clone();
             for (set, slot) in slots.into_iter().filter(|(_, slot)| slot.news.receiver_count() > 0) {
                 slot.news.send_if_modified(|_| must_check);
                 // Each set has a task, so that a large one delays no other.
                 if slot.known.try_lock().is_ok() {
-                    let gateway = self.clone();
+                    let flags = self.clone();
                     refreshes.spawn(async move {
-                        if gateway.flag_snapshot(&set).await.is_err() {
+                        if flags.snapshot(&set).await.is_err() {
                             // Each stream gets the error for itself.
                             slot.news.send_replace(None);
                         }
@@ -210,14 +209,14 @@ impl Gateway {
         }
     }
 
-    async fn count_left_out_flags(&self) {
+    async fn count_left_out(&self) {
         let mut known = HashSet::new();
         loop {
-            let prefixes = self.managed_prefixes().unwrap_or_default();
+            let prefixes = self.gateway.managed_prefixes().unwrap_or_default();
             let mut left_out = HashSet::new();
             for set in prefixes.iter().filter_map(SetName::of) {
                 // A set that has ended meanwhile leaves nothing out.
-                let Ok(snapshot) = self.flag_snapshot(&set).await else { continue };
+                let Ok(snapshot) = self.snapshot(&set).await else { continue };
                 let key_of = |name: &str| format!("{}{name}", set.prefix);
                 let flags = Vec::from_iter(snapshot.flags.left_out());
                 if let Some((name, problem)) = flags.iter().find(|(name, _)| !known.contains(&key_of(name))) {
@@ -226,7 +225,7 @@ impl Gateway {
                 }
                 left_out.extend(flags.iter().map(|(name, _)| key_of(name)));
             }
-            self.counters().set(Metric::FlagsLeftOut, left_out.len() as u64);
+            self.gateway.counters().set(Metric::FlagsLeftOut, left_out.len() as u64);
             known = left_out;
             tokio::time::sleep(ALL_EVERY).await;
         }

@@ -7,15 +7,14 @@ use tokio::sync::watch;
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use super::{SetName, Snapshot};
-use crate::audit::named_keys::Keys;
-use crate::errors;
-use crate::request::caller::{CallFuture, Caller};
-use crate::request::events::StreamAudit;
-use crate::status::counters::Metric;
+use super::{Flags, SetName, Snapshot, check_permission};
+use crate::core::request::events::StreamAudit;
+use crate::core::{CallFuture, Caller, Keys, Metric, errors};
+use crate::flags;
 
 /// The versions of a flag set. It needs [`follow_flags`](crate::Gateway::follow_flags) to run.
 pub struct FlagStream {
+    flags: Flags,
     pub(super) caller: Caller,
     set: SetName,
     /// What the caller needs on the prefix.
@@ -28,28 +27,29 @@ pub struct FlagStream {
     audit: StreamAudit,
 }
 
-impl Caller {
+impl Flags {
     /// Follows a set with its rules; an empty `set` means the only one that the user may read.
     #[must_use]
-    pub fn stream_flags(self, set: &str) -> CallFuture<'_, FlagStream> {
-        self.follow(OperationKind::ReadFlags, set, Permission::Read)
+    pub fn stream<'a>(&'a self, caller: Caller, set: &'a str) -> CallFuture<'a, FlagStream> {
+        self.follow(caller, OperationKind::ReadFlags, set, Permission::Read)
     }
 
-    pub(super) fn follow(
-        mut self,
+    pub(super) fn follow<'a>(
+        &'a self,
+        mut caller: Caller,
         kind: OperationKind,
-        set: &str,
+        set: &'a str,
         needed: Permission,
-    ) -> CallFuture<'_, FlagStream> {
+    ) -> CallFuture<'a, FlagStream> {
         Box::pin(async move {
-            let (snapshot, audit) = self.flags(kind, set, needed).await?;
+            let (snapshot, audit) = self.authorized_snapshot(&mut caller, kind, set, needed).await?;
             let set = snapshot.set.clone();
-            self.begin_stream();
-            let mut news = self.gateway.flag_slot(&set).news.subscribe();
+            caller.begin_stream();
+            let mut news = self.slot(&set).news.subscribe();
             news.mark_changed();
-            let outages = self.gateway.0.flags.outages.load(Ordering::Acquire);
+            let outages = self.sets.outages.load(Ordering::Acquire);
             self.gateway.counters().increment(Metric::FlagStreams);
-            Ok(FlagStream { caller: self, set, needed, news, sent: None, outages, audit })
+            Ok(FlagStream { flags: self.clone(), caller, set, needed, news, sent: None, outages, audit })
         })
     }
 }
@@ -63,22 +63,21 @@ impl FlagStream {
         Box::pin(async move {
             loop {
                 self.news.changed().await.map_err(|_| errors::invalid("the flag set has ended"))?;
-                let gateway = &self.caller.gateway;
-                if gateway.0.flags.outages.load(Ordering::Acquire) != self.outages {
+                if self.flags.sets.outages.load(Ordering::Acquire) != self.outages {
                     return Err(errors::leaderless());
                 }
-                gateway.check_flags_current()?;
+                self.flags.check_current()?;
                 let latest = self.news.borrow_and_update().clone();
                 let snapshot = match latest {
                     Some(snapshot) => snapshot,
                     None => {
                         // If this is cancelled, the next call must not wait for a change.
                         self.news.mark_changed();
-                        Box::pin(gateway.flag_snapshot(&self.set)).await?
+                        Box::pin(self.flags.snapshot(&self.set)).await?
                     }
                 };
                 // After the snapshot, so that no change is sent that came after the right had ended.
-                self.caller.check_flags(&self.set, self.needed)?;
+                check_permission(&mut self.caller, &self.set, self.needed)?;
                 if self.needed == Permission::Read {
                     let audited = self.caller.gateway.audited_prefixes();
                     self.audit.update(self.caller.client.info(), &audited, Keys::Under(&self.set.prefix));

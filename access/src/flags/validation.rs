@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use tokio::sync::OwnedMutexGuard;
-use vaylix_consensus::Payload;
+use vaylix_consensus::{BoxFuture, Payload};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::Shown;
@@ -22,11 +22,10 @@ use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply, WriteId};
 
 use super::compiled::{Compiled, Source};
-use super::{SetName, ways};
-use crate::errors;
-use crate::gateway::Gateway;
-use crate::request::listener::Listener;
-use crate::write::effects::{Effect, Effects, Reach, Value};
+use super::{Flags, SetName, ways};
+use crate::core::hooks::WriteRule;
+use crate::core::write::effects::{Effect, Reach, Value};
+use crate::core::{Effects, Listener, errors};
 
 /// Checks the values that a write puts into flag sets.
 ///
@@ -72,45 +71,57 @@ pub(crate) fn changed_sets(prefixes: &ManagedPrefixes, effects: &Effects<'_>) ->
     sets
 }
 
-impl Gateway {
+impl WriteRule for Flags {
+    fn check_values(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> Result<bool, ErrorReply> {
+        check_values(prefixes, effects, self.gateway.feature_level())?;
+        Ok(!changed_sets(prefixes, effects).is_empty())
+    }
+
+    fn lock_and_check<'a>(
+        &'a self,
+        payload: &'a Payload,
+        write: Option<WriteId>,
+        listener: Listener,
+    ) -> BoxFuture<'a, Result<Vec<OwnedMutexGuard<()>>, ErrorReply>> {
+        Box::pin(async move {
+            let prefixes = self.gateway.managed_prefixes()?;
+            let sets = payload.op().map(|op| changed_sets(&prefixes, &Effects::of(&op))).unwrap_or_default();
+            let mut locks = Vec::new();
+            // In the order of their names, so that two writes cannot wait for each other.
+            for set in &sets {
+                locks.push(self.slot(set).write_lock.clone().lock_owned().await);
+            }
+            let now_ms = self.gateway.view(true).await?.now_ms;
+            let root = self.gateway.root().await?;
+            // A repeated write changes nothing, and gets its first answer.
+            if write.is_some_and(|write| root.has_answer_to(&write)) {
+                return Ok(locks);
+            }
+            let flags = self.clone();
+            let payload = payload.clone();
+            let check =
+                move || payload.op().map_or(Ok(()), |op| flags.check_sets(&root, &op, listener, now_ms));
+            self.gateway.long_reads.run(check).await??;
+            Ok(locks)
+        })
+    }
+
+    fn is_urgent(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> bool {
+        self.is_switch(effects, prefixes)
+    }
+}
+
+impl Flags {
     /// Whether a write only replaces one flag by one that is at most [`SWITCH_BYTES_MAX`] longer. The limits on
     /// memory let such a write pass.
-    pub(crate) fn only_switches_flag(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> bool {
+    fn is_switch(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> bool {
         let mut adding = effects.iter().filter(|effect| effect.adds_data());
         let (Some(Effect::Put(key, Value::Given(value))), None) = (adding.next(), adding.next()) else {
             return false;
         };
         let is_as_long = |old: KeyRecord| value.len() <= old.entry.value().len() + SWITCH_BYTES_MAX;
         prefixes.deciding(key).is_some_and(|managed| managed.rules.flags.is_some())
-            && self.0.reader.record(key, self.0.node.local().now_ms).is_some_and(is_as_long)
-    }
-
-    /// [`check_sets`](Self::check_sets) for the next write of these sets. No other write of them is checked while
-    /// the caller holds the locks.
-    pub(crate) async fn check_flag_sets(
-        &self,
-        payload: &Payload,
-        write: Option<WriteId>,
-        listener: Listener,
-    ) -> Result<Vec<OwnedMutexGuard<()>>, ErrorReply> {
-        let prefixes = self.managed_prefixes()?;
-        let sets = payload.op().map(|op| changed_sets(&prefixes, &Effects::of(&op))).unwrap_or_default();
-        let mut locks = Vec::new();
-        // In the order of their names, so that two writes cannot wait for each other.
-        for set in &sets {
-            locks.push(self.flag_slot(set).write_lock.clone().lock_owned().await);
-        }
-        let now_ms = self.view(true).await?.now_ms;
-        let root = self.root().await?;
-        // A repeated write changes nothing, and gets its first answer.
-        if write.is_some_and(|write| root.has_answer_to(&write)) {
-            return Ok(locks);
-        }
-        let (gateway, payload) = (self.clone(), payload.clone());
-        let check =
-            move || payload.op().map_or(Ok(()), |op| gateway.check_sets(&root, &op, listener, now_ms));
-        self.0.work.long_reads.run(check).await??;
-        Ok(locks)
+            && self.gateway.reader.record(key, self.gateway.now_ms()).is_some_and(is_as_long)
     }
 
     /// Refuses a write after which a flag is left out that is served now. The control plane also refuses a new flag
@@ -149,7 +160,7 @@ impl Gateway {
     ) -> Result<(), ErrorReply> {
         let old = Source::new(set, root);
         let new = Source { root: next, ..old };
-        let before = self.flag_slot(set).compile(old);
+        let before = self.slot(set).compile(old);
         let after = before.changed_to(new);
         // No check precedes the end of an expiry or a lease, so the write that sets one counts as the deletion.
         let will_end = old.entry(EVALUATORS).is_some_and(lasts)
@@ -171,7 +182,7 @@ impl Gateway {
         let is_written = |name: &str| old.entry(name).map(Entry::value) != new.entry(name).map(Entry::value);
         let serves_new = listener == Listener::ControlPlane;
         let effects = Effects::of(op);
-        let is_switch = self.only_switches_flag(&effects, old.prefixes);
+        let is_switch = self.is_switch(&effects, old.prefixes);
         let returns_under = match op {
             Op::Apply { guard: Guard::Recorded { prefix, .. }, .. } => Some(prefix),
             _ => None,
@@ -200,8 +211,8 @@ impl Gateway {
         for (name, problem) in after.left_out() {
             let key = format!("{}{name}", set.prefix);
             // No limit of the set bounds the growth of a flag that is left out.
-            if is_switch && self.0.memory.is_full() && is_written(name) {
-                return Err(self.memory_full());
+            if is_switch && self.gateway.memory.is_full() && is_written(name) {
+                return Err(self.gateway.memory_full());
             }
             let was_served = before.flags.serves(name);
             let must_be_served = match returns_under {
@@ -242,7 +253,7 @@ impl Gateway {
             return Ok(());
         };
         let source = Source::new(&set, root);
-        let served = self.flag_slot(&set).compile(source);
+        let served = self.slot(&set).compile(source);
         let still_served = served.changed_to(Source { prefixes: after, ..source }).flags;
         let lost = served.flags.served_names().filter(|name| !still_served.serves(name));
         let has_moved = |key: &str| after.deciding(key).and_then(SetName::of).is_some_and(|own| own != set);

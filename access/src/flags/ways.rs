@@ -13,7 +13,7 @@ use vaylix_proto::{Code, ErrorReply};
 
 use super::SetName;
 use super::validation::changed_sets;
-use crate::write::effects::Effects;
+use crate::core::Effects;
 
 /// Nested transactions of one write that change flags under a condition on other keys. Each doubles the ways.
 const OPEN_CONDITIONS_MAX: usize = 4;

@@ -5,11 +5,11 @@ use vaylix_engine::histogram::DurationHistogram;
 use vaylix_engine::layout::Space;
 use vaylix_proto::ErrorReply;
 
-use crate::convert::now_ms;
-use crate::gateway::Gateway;
-use crate::limits::memory::resident_bytes;
-use crate::status::counters::Metric;
-use crate::status::latency::RequestClass;
+use super::Reports;
+use crate::core::Metric;
+use crate::core::convert::now_ms;
+use crate::core::latency::RequestClass;
+use crate::core::limits::memory::resident_bytes;
 
 /// Counts since the start, and the current resource use of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct LeaderInfo {
     pub leader: Option<String>,
 }
 
-impl Gateway {
+impl Reports {
     /// Takes a sample. This queries the file system, one sample at a time: if the file system hangs, only one thread is
     /// blocked.
     ///
@@ -47,29 +47,29 @@ impl Gateway {
     /// `SRV-005` when the runtime is shutting down.
     pub fn sample_metrics(&self) -> BoxFuture<'_, Result<MetricsSample, ErrorReply>> {
         Box::pin(async move {
-            let gateway = self.clone();
-            self.0.work.samples.run(move || gateway.sample_now()).await
+            let reports = self.clone();
+            self.samples.run(move || reports.sample_now()).await
         })
     }
 
     fn sample_now(&self) -> MetricsSample {
-        let done = |class| self.0.recorder.latencies.done(class);
-        let space = self.0.node.data_dir().space().ok();
+        let done = |class| self.gateway.recorder.latencies.done(class);
+        let space = self.gateway.node.data_dir().space().ok();
         MetricsSample {
             at_ms: now_ms(),
             reads: done(RequestClass::Read),
             writes: done(RequestClass::Write),
-            wal_syncs: self.0.node.status().wal.syncs,
+            wal_syncs: self.gateway.node.status().wal.syncs,
             memory_bytes: resident_bytes(),
             disk_bytes: space.map(|Space { free_bytes, total_bytes }| (free_bytes, total_bytes)),
-            connections: self.0.recorder.counters.get(Metric::ConnectionsActive),
+            connections: self.gateway.counters().get(Metric::ConnectionsActive),
         }
     }
 
     /// The leader as far as this node knows. Does not wait.
     #[must_use]
     pub fn leader_info(&self) -> LeaderInfo {
-        let status = self.0.node.status();
+        let status = self.gateway.node.status();
         LeaderInfo { term: status.term, leader: status.leader.map(|node| self.member_name(&status, node)) }
     }
 }

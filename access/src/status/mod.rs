@@ -1,17 +1,14 @@
 //! The answers about the node: HEALTH, SHOW CLUSTER, SHOW REPLICATION, MAINTENANCE STATUS, INFO, METRICS.
 
-pub(crate) mod counters;
-pub(crate) mod entries;
-pub(crate) mod latency;
 pub(crate) mod metrics_page;
 pub(crate) mod metrics_sample;
 pub(crate) mod node_health;
 pub(crate) mod node_status;
-pub(crate) mod server_info;
 pub(crate) mod tls;
 pub(crate) mod usage;
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vaylix_consensus::{ClusterStatus, NodeId, Obstacle, Phase, Role, Status};
@@ -20,12 +17,14 @@ use vaylix_engine::state::StateView;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{ErrorReply, Reply};
 
-use crate::auth::identity::Identity;
-use crate::convert::millis;
-use crate::gateway::Gateway;
-use crate::limits::memory::MemoryLevel;
-use crate::status::counters::{Counters, Metric};
-use crate::status::entries::Entries;
+use self::tls::Tls;
+use crate::backup::Backups;
+use crate::core::convert::millis;
+use crate::core::counters::Counters;
+use crate::core::entries::Entries;
+use crate::core::limits::memory::MemoryLevel;
+use crate::core::{ConcurrencyLimit, Gateway, Identity, Metric};
+use crate::maintenance::Maintenance;
 
 /// The version that INFO gives for the storage engine: the one that logical backups carry.
 const ENGINE_VERSION: u32 = 3;
@@ -99,11 +98,26 @@ impl Health {
     }
 }
 
-impl Gateway {
+/// Reports the health, the status and the metrics of the node.
+#[derive(Clone)]
+pub struct Reports {
+    gateway: Gateway,
+    backups: Backups,
+    maintenance: Maintenance,
+    tls: Arc<Tls>,
+    /// One sample at a time, so that a file system that hangs blocks only one thread.
+    samples: ConcurrencyLimit,
+}
+
+impl Reports {
+    pub(crate) fn new(gateway: Gateway, backups: Backups, maintenance: Maintenance) -> Self {
+        Self { gateway, backups, maintenance, tls: Arc::default(), samples: ConcurrencyLimit::new(1) }
+    }
+
     /// METRICS, after the gauges of the node have been updated.
-    pub(crate) fn metrics(&self) -> &Counters {
-        let status = self.0.node.status();
-        let counters = &self.0.recorder.counters;
+    pub(crate) fn counters(&self) -> &Counters {
+        let status = self.gateway.node.status();
+        let counters = self.gateway.counters();
         counters.set(Metric::Snapshots, status.snapshots.taken);
         counters.set(Metric::Sweeps, status.sweeps.sweeps);
         counters.set(Metric::SweptKeys, status.sweeps.keys);
@@ -119,7 +133,7 @@ impl Gateway {
         counters.set(Metric::StateChecksUndecided, agreement.undecided);
         counters.set(Metric::StateRepaired, agreement.repaired);
         counters.set(Metric::StateQuarantined, u64::from(is_quarantined));
-        let usage = self.0.reader.usage();
+        let usage = self.gateway.reader.usage();
         counters.set(Metric::Leases, usage.leases as u64);
         counters.set(Metric::LockWaiters, usage.waiters as u64);
         counters.set(Metric::Writers, usage.writers as u64);
@@ -130,7 +144,7 @@ impl Gateway {
 
     /// HEALTH.
     pub(crate) fn health(&self) -> Result<Reply, ErrorReply> {
-        let status = self.0.node.status();
+        let status = self.gateway.node.status();
         let health = Health::of(&status);
         let mut entries = Entries::default();
         entries
@@ -138,7 +152,7 @@ impl Gateway {
             .add("ready", health.is_ready())
             .add("reason", health.reason)
             .add("role", health.role)
-            .add("maintenance_mode", self.policy()?.in_maintenance());
+            .add("maintenance_mode", self.gateway.policy()?.in_maintenance());
         if let Some(phase) = follower_phase(&status) {
             entries.add("follower_phase", phase);
         }
@@ -151,7 +165,7 @@ impl Gateway {
                 .add("members", members.join(","));
         }
         // Not a reason to be unready: all nodes have the same keys, and clients must be able to delete some.
-        let memory = self.memory_level();
+        let memory = self.gateway.memory_level();
         if memory != MemoryLevel::Normal {
             entries.add("memory", memory.name());
         }
@@ -175,22 +189,22 @@ impl Gateway {
     /// MAINTENANCE STATUS. The mode is part of the replicated state. `path` exists because clients expect a file there;
     /// only administrators may see paths of the server.
     pub(crate) fn maintenance_status(&self, identity: &Identity) -> Result<Reply, ErrorReply> {
-        let path = self.0.server_info.data_dir.join("maintenance.mode");
-        let path = identity.rights().allow_everywhere(Permission::Admin.into()).then(|| path.display());
+        let path = self.gateway.server_info.data_dir.join("maintenance.mode");
+        let path = identity.is_admin().then(|| path.display());
         Ok(Entries::default()
-            .add("enabled", self.policy()?.in_maintenance())
+            .add("enabled", self.gateway.policy()?.in_maintenance())
             .add_or_none("path", path)
             .reply())
     }
 
     /// SHOW CLUSTER.
     pub(crate) fn show_cluster(&self) -> Reply {
-        let status = self.0.node.status();
+        let status = self.gateway.node.status();
         let health = Health::of(&status);
         let mut entries = Entries::default();
         entries
-            .add("node_id", self.node_name(&status))
-            .add("group_id", &self.0.server_info.group_id)
+            .add("node_id", self.gateway.node_name(&status))
+            .add("group_id", &self.gateway.server_info.group_id)
             .add("role", health.role)
             .add("current_term", status.term)
             .add_or_none("leader_node_id", self.leader_name(&status))
@@ -199,14 +213,14 @@ impl Gateway {
             .add("last_applied_index", status.applied_index)
             .add("quorum_size", quorum_size(&status))
             .add("member_count", status.voters)
-            .add("sync_policy", &self.0.server_info.write_ack_mode)
+            .add("sync_policy", &self.gateway.server_info.write_ack_mode)
             .add("health", health.name());
         self.add_members(&mut entries, &status).reply()
     }
 
     /// SHOW REPLICATION.
     pub(crate) fn show_replication(&self) -> Reply {
-        let status = self.0.node.status();
+        let status = self.gateway.node.status();
         let health = Health::of(&status);
         let in_cluster = status.cluster.is_some();
         let follows = in_cluster && health.role != "leader";
@@ -215,14 +229,14 @@ impl Gateway {
         followers.retain(|member| status.role == Role::Leader && member.node != status.identity.node);
         let mut entries = Entries::default();
         entries
-            .add("node_id", self.node_name(&status))
-            .add("group_id", &self.0.server_info.group_id)
+            .add("node_id", self.gateway.node_name(&status))
+            .add("group_id", &self.gateway.server_info.group_id)
             .add("role", health.role)
-            .add("advertise_addr", &self.0.server_info.advertise_addr)
+            .add("advertise_addr", &self.gateway.server_info.advertise_addr)
             .add_or_none("leader_node_id", self.leader_name(&status))
             .add_or_none("leader_advertise_addr", self.leader_advertise_addr(&status))
             .add_or_none("upstream", self.leader_advertise_addr(&status).filter(|_| health.role != "leader"))
-            .add("write_ack_mode", &self.0.server_info.write_ack_mode)
+            .add("write_ack_mode", &self.gateway.server_info.write_ack_mode)
             .add("current_term", status.term)
             .add_or_none(
                 "voted_for",
@@ -247,7 +261,7 @@ impl Gateway {
         }
         for follower in followers {
             let (name, silence) = (&follower.name, follower.since_last_contact);
-            let is_stale = silence.is_none_or(|elapsed| elapsed > self.0.server_info.stale_after);
+            let is_stale = silence.is_none_or(|elapsed| elapsed > self.gateway.server_info.stale_after);
             // A new leader does not know what a member has that does not answer.
             let matched = follower.matched_index;
             let lag = matched.map(|matched| status.last_index.saturating_sub(matched));
@@ -262,16 +276,16 @@ impl Gateway {
 
     /// INFO: everything, sorted by name.
     pub(crate) fn info(&self, root: &StateView) -> Result<Reply, ErrorReply> {
-        let status = self.0.node.status();
+        let status = self.gateway.node.status();
         let mut entries = Entries::default();
         entries.add("health.status", Health::of(&status).name());
-        let counters = self.metrics();
+        let counters = self.counters();
         for metric in Metric::ALL {
             entries.add(format!("metrics.{}", metric.name()), counters.get(*metric));
         }
         self.add_persistence(&mut entries, &status);
         self.add_replication(&mut entries, &status);
-        self.add_runtime(&mut entries, self.policy()?.in_maintenance());
+        self.add_runtime(&mut entries, self.gateway.policy()?.in_maintenance());
         self.add_audit(&mut entries);
         self.add_security(&mut entries, &status);
         self.add_tls(&mut entries);
@@ -290,7 +304,7 @@ impl Gateway {
             .add_or_none("persistence.oldest_retained_sequence", status.wal.oldest_index)
             .add("persistence.wal_segment_count", status.wal.segment_count)
             .add("persistence.wal_size_bytes", status.wal.size_bytes)
-            .add("persistence.wal_sync_policy", &self.0.server_info.wal_sync_policy);
+            .add("persistence.wal_sync_policy", &self.gateway.server_info.wal_sync_policy);
     }
 
     fn add_replication(&self, entries: &mut Entries, status: &Status) {
@@ -303,10 +317,10 @@ impl Gateway {
             .add("replication.client.heartbeat.failure.count", calls.heartbeats_failed)
             .add("replication.client.reconnect.count", calls.connections.reopened)
             .add("replication.commit_sequence", status.commit_index)
-            .add("replication.group_id", &self.0.server_info.group_id)
+            .add("replication.group_id", &self.gateway.server_info.group_id)
             .add("replication.health", health.name())
             .add_or_none("replication.leader_node_id", self.leader_name(status))
-            .add("replication.node_id", self.node_name(status))
+            .add("replication.node_id", self.gateway.node_name(status))
             .add("replication.paused", is_paused(status))
             .add("replication.reason", health.reason)
             .add_or_none("replication.retention_floor_sequence", status.wal.oldest_index)
@@ -315,12 +329,12 @@ impl Gateway {
                 "replication.upstream",
                 self.leader_advertise_addr(status).filter(|_| health.role != "leader"),
             )
-            .add("replication.write_ack_mode", &self.0.server_info.write_ack_mode);
+            .add("replication.write_ack_mode", &self.gateway.server_info.write_ack_mode);
     }
 
     /// The status of the audit log. These names are specific to this server.
     fn add_audit(&self, entries: &mut Entries) {
-        let audit = &self.0.recorder.audit;
+        let audit = &self.gateway.recorder.audit;
         entries
             .add("audit.commands", audit.settings().commands)
             .add("audit.failures", audit.failures())
@@ -330,14 +344,14 @@ impl Gateway {
     }
 
     fn add_runtime(&self, entries: &mut Entries, in_maintenance: bool) {
-        let (limits, server_info) = (self.limits(), &self.0.server_info);
-        let slow = self.0.recorder.audit.settings().slow_command_threshold;
-        let lockout = self.0.auth.failures.settings();
+        let (limits, server_info) = (self.gateway.limits(), &self.gateway.server_info);
+        let slow = self.gateway.recorder.audit.settings().slow_command_threshold;
+        let lockout = self.gateway.auth.failures.settings();
         entries
             .add("runtime.auth_failure_limit", lockout.failures_max)
             .add("runtime.auth_failure_window_seconds", lockout.window.as_secs())
             .add("runtime.auth_lockout_seconds", lockout.duration.as_secs())
-            .add("runtime.locked_auth_records", self.0.auth.failures.locked_count(Instant::now()))
+            .add("runtime.locked_auth_records", self.gateway.auth.failures.locked_count(Instant::now()))
             .add("runtime.backup_dir", server_info.backup_dir.display())
             .add("runtime.expiration_sweep_interval_seconds", seconds(server_info.expiration_sweep_interval))
             .add("runtime.idle_timeout_seconds", seconds(server_info.idle_timeout))
@@ -350,8 +364,8 @@ impl Gateway {
             .add("runtime.max_request_payload_bytes", limits.request_payload_bytes_max)
             .add("runtime.max_transaction_queue_len", limits.transaction_commands_max)
             .add("runtime.max_value_bytes", limits.value_bytes_max)
-            .add("runtime.memory_level", self.memory_level().name())
-            .add("runtime.memory_limit_bytes", or_disabled(self.0.memory.limit_bytes()))
+            .add("runtime.memory_level", self.gateway.memory_level().name())
+            .add("runtime.memory_limit_bytes", or_disabled(self.gateway.memory.limit_bytes()))
             .add("runtime.request_burst", limits.request_rate.burst)
             .add("runtime.requests_per_second", limits.request_rate.per_second)
             .add("runtime.slow_command_threshold_ms", or_disabled(slow.map(millis)))
@@ -364,13 +378,13 @@ impl Gateway {
 
     fn add_security(&self, entries: &mut Entries, status: &Status) {
         let keys = &status.keys;
-        let key_age_ms = self.0.node.local().now_ms.saturating_sub(keys.active_created_ms);
-        let is_required = self.0.auth.requires_login;
+        let key_age_ms = self.gateway.now_ms().saturating_sub(keys.active_created_ms);
+        let is_required = self.gateway.auth.requires_login;
         entries
             .add("security.auth_mode", if is_required { "password" } else { "disabled" })
             .add("security.auth_required", is_required)
             .add("security.insecure_auth_disabled", !is_required)
-            .add("security.insecure_default_credentials", self.0.auth.has_default_credentials)
+            .add("security.insecure_default_credentials", self.gateway.auth.has_default_credentials)
             .add("security.rbac_enabled", is_required)
             .add("security.storage_encryption", "enabled")
             .add("security.storage_key_age_seconds", key_age_ms / 1000)
@@ -380,8 +394,8 @@ impl Gateway {
     }
 
     fn add_server(&self, entries: &mut Entries, status: &Status, root: &StateView) {
-        let server_info = &self.0.server_info;
-        let now_ms = self.0.node.local().now_ms;
+        let server_info = &self.gateway.server_info;
+        let now_ms = self.gateway.now_ms();
         let compression = if server_info.compression { "zstd" } else { "none" };
         let threshold = if server_info.compression { server_info.compression_threshold_bytes } else { 0 };
         entries
@@ -411,18 +425,13 @@ impl Gateway {
         entries
     }
 
-    /// The configured name of this node, or else its id.
-    pub(crate) fn node_name(&self, status: &Status) -> String {
-        self.0.server_info.node_id.clone().unwrap_or_else(|| status.identity.node.to_string())
-    }
-
     /// The name of a member.
     pub(crate) fn member_name(&self, status: &Status, node: NodeId) -> String {
         let member =
             status.cluster.iter().flat_map(|cluster| &cluster.members).find(|member| member.node == node);
         match member {
             Some(member) => member.name.clone(),
-            None if node == status.identity.node => self.node_name(status),
+            None if node == status.identity.node => self.gateway.node_name(status),
             None => node.to_string(),
         }
     }

@@ -4,9 +4,8 @@ use std::sync::atomic::Ordering;
 
 use vaylix_consensus::{BoxFuture, LeaderReport, Obstacle, Phase, Role, Status};
 
-use crate::gateway::Gateway;
-use crate::limits::memory::MemoryLevel;
-use crate::status::{Health, disk};
+use super::{Health, Reports, disk};
+use crate::core::limits::memory::MemoryLevel;
 
 /// The health of a node, for probes and for the header of every response of the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,45 +62,40 @@ impl NodeHealth {
     }
 }
 
-impl Gateway {
+impl Reports {
     /// The health of the node. Needs no login, does not wait, and does not access the disk.
     #[must_use]
     pub fn node_health(&self) -> NodeHealth {
-        self.health_of(&self.0.node.status())
+        self.health_of(&self.gateway.node.status())
     }
 
     pub(crate) fn health_of(&self, status: &Status) -> NodeHealth {
         let mut health = Health::of(status);
-        if health.is_ready() && self.0.tls.has_expired() {
+        if health.is_ready() && self.tls.has_expired() {
             health.reason = "certificate_expired";
         }
         let cluster = status.cluster.as_ref();
-        let knows_users =
-            !self.0.auth.requires_login || self.policy().is_ok_and(|policy| !policy.users.is_empty());
+        let knows_users = !self.gateway.auth.requires_login
+            || self.gateway.policy().is_ok_and(|policy| !policy.users.is_empty());
         NodeHealth {
             cluster_id: status.identity.cluster.to_string(),
             node_id: status.identity.node.to_string(),
-            node_name: self.node_name(status),
+            node_name: self.gateway.node_name(status),
             term: status.term,
             applied_index: status.applied_index,
             role: status.role,
             clustered: cluster.is_some(),
             ready: health.is_ready(),
             reason: health.reason,
-            is_leader: self.0.node.is_leader() && cluster.is_none_or(|cluster| cluster.has_quorum),
+            is_leader: self.gateway.node.is_leader() && cluster.is_none_or(|cluster| cluster.has_quorum),
             disk: disk(status),
-            memory: self.memory_level(),
-            in_maintenance: self.policy().ok().map(|policy| policy.in_maintenance()),
-            audit_works: !self.0.recorder.audit.is_failing(),
+            memory: self.gateway.memory_level(),
+            in_maintenance: self.gateway.policy().ok().map(|policy| policy.in_maintenance()),
+            audit_works: !self.gateway.recorder.audit.is_failing(),
             lag_entries: status.lag_entries(),
-            draining: self.0.draining.load(Ordering::Acquire),
+            draining: self.maintenance.draining.load(Ordering::Acquire),
             informed: knows_users
                 && cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap),
         }
-    }
-
-    /// What the leader reports of its control plane and of the members, if it answers in time.
-    pub fn query_leader(&self) -> BoxFuture<'_, Option<LeaderReport>> {
-        Box::pin(async move { self.0.node.query_leader().await })
     }
 }

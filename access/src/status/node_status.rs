@@ -6,19 +6,13 @@ use vaylix_consensus::{MemberStatus, NodeId, Status};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, Text};
 
-use crate::auth::identity::Identity;
-use crate::errors;
-use crate::execute::scrub::ScrubSummary;
-use crate::gateway::Gateway;
-use crate::rbac::grant::{EVERYWHERE, Grant};
-use crate::rbac::policy::{Policy, role_record};
-use crate::rbac::record::User;
-use crate::rbac::show::grants_by_role;
-use crate::request::caller::{CallFuture, Caller};
-use crate::status::latency::RequestTimes;
-use crate::status::node_health::NodeHealth;
-use crate::status::server_info::ServerInfo;
-use crate::status::tls::Certificate;
+use super::Reports;
+use super::node_health::NodeHealth;
+use super::tls::Certificate;
+use crate::core::latency::RequestTimes;
+use crate::core::server_info::ServerInfo;
+use crate::core::{CallFuture, Caller, errors};
+use crate::maintenance::scrub::ScrubSummary;
 
 /// The data of SHOW CLUSTER and SHOW REPLICATION.
 #[derive(Clone, Debug)]
@@ -68,153 +62,37 @@ pub struct MetricsReport {
     pub overview: NodeReport,
 }
 
-/// A user, as in SHOW USERS.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UserView {
-    /// The name.
-    pub name: String,
-    /// Whether the user may log in.
-    pub enabled: bool,
-    /// Whether the user has a password.
-    pub has_password: bool,
-    /// The roles, by name.
-    pub roles: Vec<String>,
-}
-
-/// A role, as in SHOW ROLES.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RoleView {
-    /// The name.
-    pub name: String,
-    /// Permissions, each with the pattern of keys it holds on.
-    pub grants: Vec<(String, String)>,
-}
-
-/// The current user, as in WHOAMI.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WhoAmI {
-    /// The name; `anonymous` on a server without authentication.
-    pub user: String,
-    /// The roles, by name.
-    pub roles: Vec<String>,
-    /// Permissions held on every key.
-    pub permissions: Vec<String>,
-    /// What the roles grant; without authentication everything.
-    pub rights: Vec<RightView>,
-}
-
-/// A permission on some keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RightView {
-    /// The permission.
-    pub permission: String,
-    /// The pattern of keys it holds on.
-    pub pattern: String,
-    /// The roles that grant it, by name.
-    pub roles: Vec<String>,
-}
-
-/// The permissions of a user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RightsView {
-    /// What the roles of the user grant.
-    pub rights: Vec<RightView>,
-    /// Whether they allow the requested permission; none if none was requested.
-    pub allowed: Option<bool>,
-}
-
-impl Caller {
+impl Reports {
     /// Executes SHOW CLUSTER.
-    pub fn overview(&mut self) -> CallFuture<'_, NodeReport> {
-        self.query(Command::ShowCluster, |gateway, _| gateway.node_report())
+    pub fn overview<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, NodeReport> {
+        caller.query(Command::ShowCluster, |_, _| self.node_report())
     }
 
     /// The same for the plan of a change of the cluster, which needs `admin` as the change does.
-    pub fn overview_for_change(&mut self) -> CallFuture<'_, NodeReport> {
-        self.query(Command::ShowCluster, |gateway, identity| {
-            let is_allowed = identity.rights().allow_everywhere(Permission::Admin.into());
-            if is_allowed { gateway.node_report() } else { Err(errors::denied()) }
+    pub fn overview_for_change<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, NodeReport> {
+        caller.query(Command::ShowCluster, |_, identity| {
+            let is_allowed = identity.is_admin();
+            if is_allowed { self.node_report() } else { Err(errors::denied()) }
         })
     }
 
     /// Executes METRICS PROM.
-    pub fn metrics(&mut self) -> CallFuture<'_, MetricsReport> {
-        self.query(Command::MetricsProm, |gateway, _| gateway.unauthenticated_metrics())
+    pub fn metrics<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, MetricsReport> {
+        caller.query(Command::MetricsProm, |_, _| self.unauthenticated_metrics())
     }
 
     /// Executes MAINTENANCE STATUS: whether the mode is on.
-    pub fn in_maintenance(&mut self) -> CallFuture<'_, bool> {
-        self.query(Command::MaintenanceStatus, |gateway, _| Ok(gateway.policy()?.in_maintenance()))
+    pub fn in_maintenance<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, bool> {
+        caller.query(Command::MaintenanceStatus, |gateway, _| Ok(gateway.policy()?.in_maintenance()))
     }
 
-    /// Executes SHOW USERS: the users, by name.
-    pub fn users(&mut self) -> CallFuture<'_, Vec<UserView>> {
-        let view = |(name, user): (&Text, &User)| UserView {
-            name: name.to_string(),
-            enabled: !user.disabled,
-            has_password: !user.password_hash.is_empty(),
-            roles: user.roles.iter().map(ToString::to_string).collect(),
-        };
-        self.query(Command::ShowUsers, move |gateway, _| {
-            Ok(gateway.policy_with_users()?.users.iter().map(view).collect())
-        })
-    }
-
-    /// Executes SHOW ROLES: the roles, by name.
-    pub fn roles(&mut self) -> CallFuture<'_, Vec<RoleView>> {
-        self.query(Command::ShowRoles, |gateway, _| {
-            let policy = gateway.policy_with_users()?;
-            let roles = policy.roles.iter().map(|(name, grants)| (name.to_string(), role_record(grants)));
-            Ok(roles.map(|(name, role)| RoleView { name, grants: role.grants }).collect())
-        })
-    }
-
-    /// Executes WHOAMI.
-    pub fn whoami(&mut self) -> CallFuture<'_, WhoAmI> {
-        self.query(Command::WhoAmI, |gateway, identity| {
-            let policy = gateway.policy()?;
-            let user = policy.users.get(identity.user()).filter(|_| identity.created_revision().is_some());
-            Ok(WhoAmI {
-                user: identity.user().to_string(),
-                roles: user.iter().flat_map(|user| &user.roles).map(ToString::to_string).collect(),
-                permissions: identity.rights().held().iter().map(|held| held.name().to_owned()).collect(),
-                rights: user.map_or_else(|| everything(&identity), |user| rights(&policy, user)),
-            })
-        })
-    }
-
-    /// Executes SHOW GRANTS FOR USER: the permissions of the user, and whether they allow `requested` on `key`. For an empty
-    /// key, or a permission that is not about keys, it must hold everywhere. A disabled user has none.
-    pub fn rights(
-        &mut self,
-        name: Text,
-        requested: Option<Permission>,
-        key: String,
-    ) -> CallFuture<'_, RightsView> {
-        self.query(Command::ShowGrantsForUser { user: name.clone() }, move |gateway, _| {
-            let policy = gateway.policy_with_users()?;
-            let user = policy.users.get(&name).ok_or_else(|| errors::no_such_user(&name))?;
-            let is_allowed = |permission: Permission| match policy.identify(&name) {
-                Some(identity) if permission.is_about_keys() && !key.is_empty() => {
-                    let has = |permission: Permission| identity.rights().allow_key(permission.into(), &key);
-                    has(permission) || permission == Permission::Evaluate && has(Permission::Read)
-                }
-                Some(identity) => identity.rights().allow_everywhere(permission.into()),
-                None => false,
-            };
-            Ok(RightsView { rights: rights(&policy, user), allowed: requested.map(is_allowed) })
-        })
-    }
-}
-
-impl Gateway {
     /// The metrics without login, for a listener that the operator opened for metrics collectors.
     ///
     /// # Errors
     /// `SRV-026` when the access records are unreadable.
     pub fn unauthenticated_metrics(&self) -> Result<MetricsReport, ErrorReply> {
-        let requests = self.0.recorder.latencies.get();
-        Ok(MetricsReport { contract: self.metrics().prometheus(), requests, overview: self.node_report()? })
+        let requests = self.gateway.recorder.latencies.get();
+        Ok(MetricsReport { contract: self.counters().prometheus(), requests, overview: self.node_report()? })
     }
 
     /// The members by name; a node that was started alone lists itself.
@@ -223,14 +101,13 @@ impl Gateway {
             return vec![MemberStatus {
                 has_bad_disk: status.obstacle.is_some_and(|obstacle| obstacle.is_of_disk()),
                 secret_count: self
-                    .0
                     .tls
                     .certificate()
                     .map(|own| own.authority_names.len())
                     .filter(|count| *count > 0),
                 node: status.identity.node,
-                name: self.node_name(status),
-                address: self.0.server_info.advertise_addr.clone(),
+                name: self.gateway.node_name(status),
+                address: self.gateway.server_info.advertise_addr.clone(),
                 voter: status.voters > 0,
                 matched_index: None,
                 since_last_contact: None,
@@ -244,7 +121,7 @@ impl Gateway {
     /// The number of keys on this node.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        let view = self.0.node.local();
+        let view = self.gateway.node.local();
         view.reader.root().live_count(view.now_ms)
     }
 
@@ -253,44 +130,27 @@ impl Gateway {
     /// # Errors
     /// `SRV-026` when the access records are unreadable.
     pub fn node_report(&self) -> Result<NodeReport, ErrorReply> {
-        let status = self.0.node.status();
-        let last_verification = *self.0.last_verified.lock();
+        let status = self.gateway.node.status();
+        let last_verification = *self.maintenance.last_verified.lock();
         Ok(NodeReport {
             health: self.health_of(&status),
             members: self.members(&status),
-            in_maintenance: self.policy()?.in_maintenance(),
-            last_backup_ms: self.0.last_backup_ms.load(std::sync::atomic::Ordering::Relaxed),
-            memory_limit_bytes: self.0.memory.limit_bytes(),
-            fill: self.0.memory.fills.of_cluster(&status),
+            in_maintenance: self.gateway.policy()?.in_maintenance(),
+            last_backup_ms: self.backups.last_backup_ms.load(std::sync::atomic::Ordering::Relaxed),
+            memory_limit_bytes: self.gateway.memory.limit_bytes(),
+            fill: self.gateway.memory.fills.of_cluster(&status),
             last_verification,
-            certificate: self.0.tls.certificate(),
-            report: self.0.server_info.clone(),
-            now_ms: self.0.node.local().now_ms,
+            certificate: self.tls.certificate(),
+            report: self.gateway.server_info.clone(),
+            now_ms: self.gateway.now_ms(),
             status,
         })
     }
-}
 
-/// The permissions that the roles of a user grant, without duplicates.
-fn rights(policy: &Policy, user: &User) -> Vec<RightView> {
-    let mut rights: BTreeMap<&Grant, Vec<String>> = BTreeMap::new();
-    for (role, grant) in grants_by_role(policy, user) {
-        rights.entry(grant).or_default().push(role.to_string());
+    /// The addresses of the data planes of all members, and whether this node's has TLS.
+    #[must_use]
+    pub fn data_plane(&self) -> (Vec<String>, bool) {
+        let members = self.members(&self.gateway.node.status());
+        (members.into_iter().map(|member| member.address).collect(), self.gateway.server_info.tls)
     }
-    let view = |(grant, roles): (&Grant, Vec<String>)| RightView {
-        permission: grant.permission().name().to_owned(),
-        pattern: grant.pattern().to_string(),
-        roles,
-    };
-    rights.into_iter().map(view).collect()
-}
-
-/// The permissions of an identity without roles.
-fn everything(identity: &Identity) -> Vec<RightView> {
-    let view = |held: Permission| RightView {
-        permission: held.name().to_owned(),
-        pattern: EVERYWHERE.to_owned(),
-        roles: Vec::new(),
-    };
-    identity.rights().held().iter().map(view).collect()
 }

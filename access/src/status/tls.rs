@@ -5,10 +5,10 @@
 use parking_lot::Mutex;
 use vaylix_proto::Code;
 
-use crate::convert::now_ms;
-use crate::gateway::Gateway;
-use crate::status::counters::Metric;
-use crate::status::entries::Entries;
+use super::Reports;
+use crate::core::Metric;
+use crate::core::convert::now_ms;
+use crate::core::entries::Entries;
 
 const DAY_MS: i128 = 24 * 60 * 60 * 1000;
 
@@ -63,52 +63,52 @@ impl Tls {
     }
 }
 
-impl Gateway {
+impl Reports {
     /// Reports the certificate that the listener uses from the start.
     pub fn tls_started(&self, certificate: Certificate) {
-        self.0.tls.0.lock().certificate = Some(certificate);
+        self.tls.0.lock().certificate = Some(certificate);
     }
 
     /// The certificate of the authority of automatic TLS, in DER.
     #[must_use]
     pub fn automatic_authority(&self) -> Option<Vec<u8>> {
-        self.0.tls.certificate()?.automatic_authority
+        self.tls.certificate()?.automatic_authority
     }
 
     /// Reports that the certificate was replaced, or why that failed: for INFO, METRICS and the audit log.
     pub fn tls_reloaded(&self, result: Result<Certificate, Code>) {
         let now_ms = now_ms();
         let details: &[(&str, &str)] = {
-            let mut state = self.0.tls.0.lock();
+            let mut state = self.tls.0.lock();
             match &result {
                 Ok(certificate) => {
                     state.certificate = Some(certificate.clone());
                     state.succeeded_at_ms = Some(now_ms);
-                    self.0.recorder.counters.increment(Metric::TlsReloads);
+                    self.gateway.counters().increment(Metric::TlsReloads);
                     &[("result", "ok")]
                 }
                 Err(code) => {
                     state.failed_at_ms = Some(now_ms);
-                    self.0.recorder.counters.increment(Metric::TlsReloadFailures);
+                    self.gateway.counters().increment(Metric::TlsReloadFailures);
                     &[("error_code", code.code()), ("result", "error")]
                 }
             }
         };
         // Rare, and no client causes it: it is only counted if the audit queue is full.
-        self.0.recorder.audit.record("tls_reload", details);
+        self.gateway.recorder.audit.record("tls_reload", details);
     }
 
     /// Updates the metrics of the certificate.
     pub(crate) fn update_certificate_metrics(&self) {
-        let not_after_ms = self.0.tls.0.lock().certificate.as_ref().map_or(0, |cert| cert.all_valid_until_ms);
-        let counters = &self.0.recorder.counters;
+        let not_after_ms = self.tls.0.lock().certificate.as_ref().map_or(0, |cert| cert.all_valid_until_ms);
+        let counters = self.gateway.counters();
         counters.set(Metric::CertificateNotAfter, not_after_ms / 1000);
         counters.set(Metric::CertificateRemaining, not_after_ms.saturating_sub(now_ms()) / 1000);
     }
 
     /// The lines of INFO.
     pub(crate) fn add_tls(&self, entries: &mut Entries) {
-        let (server_info, state) = (&self.0.server_info, self.0.tls.0.lock());
+        let (server_info, state) = (&self.gateway.server_info, self.tls.0.lock());
         let certificate = state.certificate.as_ref();
         entries
             .add_or_none(

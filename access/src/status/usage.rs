@@ -11,26 +11,15 @@ use vaylix_engine::quotas::Quota;
 use vaylix_engine::state::{PrefixUsage, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use crate::auth::identity::Identity;
+use super::Reports;
 use crate::configuration::check_reads_prefix;
-use crate::gateway::Gateway;
-use crate::limits::{USAGE_PREFIXES_MAX, USAGE_USERS_MAX, size_limits};
-use crate::rbac::policy::Policy;
-use crate::request::admin_operation::Operation;
-use crate::request::caller::{CallFuture, Caller};
+use crate::configuration::quotas::{PrefixUse, sees_usage};
+use crate::core::auth::session;
+use crate::core::{CallFuture, Caller, Identity, Operation, Policy, size_limits};
 
-/// What the keys with a prefix take. Nested prefixes count the same keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PrefixUse {
-    /// Literal text; empty for all keys.
-    pub prefix: String,
-    /// The keys.
-    pub key_count: u64,
-    /// What a quota counts.
-    pub bytes: u64,
-    /// The quota of exactly this prefix.
-    pub quota_bytes: Option<u64>,
-}
+/// Prefixes and users in a report of usage. Each has three series in the metrics.
+const USAGE_PREFIXES_MAX: usize = 2048;
+const USAGE_USERS_MAX: usize = 2048;
 
 /// What a user has. Sessions and watches are those of one node, and leases those of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,21 +43,18 @@ pub struct UsageReport {
     pub is_truncated: bool,
 }
 
-impl PrefixUse {
-    pub(crate) fn of(root: &StateView, prefix: &str) -> Self {
-        let PrefixUsage { key_count, bytes } = root.usage_under(prefix);
-        Self { prefix: prefix.to_owned(), key_count, bytes, quota_bytes: root.quotas().get(prefix) }
-    }
-}
-
-impl Caller {
+impl Reports {
     /// The usage of a prefix, and of the users. Without a prefix, it has all keys together, and each prefix
     /// that has a quota, is managed, or is the subject of a `write` grant.
-    pub fn usage_report(&mut self, prefix: Option<String>) -> CallFuture<'_, UsageReport> {
+    pub fn usage_report<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        prefix: Option<String>,
+    ) -> CallFuture<'a, UsageReport> {
         Box::pin(async move {
-            let context = self.authorize_operation(&Operation::new(OperationKind::ShowUsage)).await?;
+            let context = caller.authorize_operation(&Operation::new(OperationKind::ShowUsage)).await?;
             let report = async {
-                let identity = self.logged_in()?.clone();
+                let identity = caller.logged_in()?.clone();
                 if let Some(prefix) = &prefix {
                     size_limits::check_entry(prefix, &[], self.gateway.limits())?;
                     // With `inspect` alone, a user could find the names of keys and the lengths of their
@@ -76,12 +62,10 @@ impl Caller {
                     check_reads_prefix(&identity, prefix)?;
                 }
                 drop(self.gateway.view(false).await?);
-                let gateway = self.gateway.clone();
+                let reports = self.clone();
                 self.gateway
-                    .0
-                    .work
                     .long_reads
-                    .run(move || gateway.usage_seen_by(&identity, prefix.as_deref()))
+                    .run(move || reports.usage_seen_by(&identity, prefix.as_deref()))
                     .await?
             };
             context.conclude(report.await)
@@ -90,23 +74,21 @@ impl Caller {
 
     /// The same for the metrics, after [`metrics`](Self::metrics) has authorized the request. It needs no
     /// leader.
-    pub fn usage_metrics(&self) -> CallFuture<'_, UsageReport> {
+    pub fn usage_metrics<'a>(&'a self, caller: &'a Caller) -> CallFuture<'a, UsageReport> {
         Box::pin(async move {
-            let identity = self.logged_in()?.clone();
-            let gateway = self.gateway.clone();
-            Ok(self.gateway.0.work.samples.run(move || gateway.usage_seen_by(&identity, None)).await??)
+            let identity = caller.logged_in()?.clone();
+            let reports = self.clone();
+            Ok(self.samples.run(move || reports.usage_seen_by(&identity, None)).await??)
         })
     }
-}
 
-impl Gateway {
     /// How much of the fullest quota is used: 1 is all of it, and 0 without a quota. It names no prefix.
     ///
     /// # Errors
     /// `SRV-005` while the server stops.
     pub fn fullest_quota(&self) -> BoxFuture<'_, Result<f64, ErrorReply>> {
         Box::pin(async move {
-            let root = self.root().await?;
+            let root = self.gateway.root().await?;
             #[allow(clippy::cast_precision_loss, reason = "a ratio needs few digits")]
             let ratio =
                 |quota: &Quota| root.usage_under(&quota.prefix).bytes as f64 / quota.bytes.max(1) as f64;
@@ -116,8 +98,8 @@ impl Gateway {
 
     /// Blocks.
     fn usage_seen_by(&self, identity: &Identity, wanted: Option<&str>) -> Result<UsageReport, ErrorReply> {
-        let policy = self.policy()?;
-        let root = self.0.reader.root();
+        let policy = self.gateway.policy()?;
+        let root = self.gateway.reader.root();
         let names = match wanted {
             None => known_prefixes(&root, &policy),
             Some(prefix) => BTreeSet::from([prefix]),
@@ -140,10 +122,10 @@ impl Gateway {
 
     fn use_by_user(&self, root: &StateView) -> BTreeMap<String, UserUse> {
         let mut users = BTreeMap::<String, UserUse>::new();
-        for user in self.sessions().into_iter().filter_map(|session| session.user) {
+        for user in session::list(&self.gateway).into_iter().filter_map(|session| session.user) {
             users.entry(user).or_default().session_count += 1;
         }
-        for (user, count) in self.0.watches.open_by_user() {
+        for (user, count) in self.gateway.watches.open_by_user() {
             users.entry(user.into()).or_default().watch_count = count as u64;
         }
         for (user, held) in root.usage_by_owner().into_iter().filter(|(_, held)| held.leases > 0) {
@@ -151,13 +133,6 @@ impl Gateway {
         }
         users
     }
-}
-
-/// Whether a user sees what a prefix takes.
-pub(crate) fn sees_usage(identity: &Identity, prefix: &str) -> bool {
-    let rights = identity.rights();
-    rights.allow_everywhere(Permission::Inspect.into())
-        || rights.allow_prefix(Permission::Read, prefix.as_bytes())
 }
 
 fn known_prefixes<'a>(root: &'a StateView, policy: &'a Policy) -> BTreeSet<&'a str> {

@@ -356,7 +356,7 @@ fn a_tampered_log_prevents_opening_the_gateway() {
         fs::write(&path, text.replace("\"root\"", "\"toor\"")).unwrap();
         let node = start_node(&dir).await;
         let settings = settings(&node, &dir, required(root(true)));
-        let refused = vaylix_access::Gateway::open(node.clone(), settings).await.err().unwrap();
+        let refused = vaylix_access::Access::open(node.clone(), settings).await.err().unwrap();
         assert_eq!(
             refused.to_string(),
             "audit log hash chain verification failed: line 1: event hash mismatch"

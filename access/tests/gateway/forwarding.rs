@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use vaylix_access::peers::{Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler, Unreachable};
-use vaylix_access::{CallError, Caller, Execution, Gateway, audit};
+use vaylix_access::{Access, CallError, Caller, Execution, Gateway, audit};
 use vaylix_consensus::{Acknowledge, ClusterConfig, Config, Node, Seed, Timing};
 use vaylix_proto::{Command, Reply, WriteId};
 
@@ -65,7 +65,7 @@ impl PeerTransport for Transport {
 }
 
 /// Starts a node. Its election timeouts are long, so that the first leader stays.
-async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, Gateway) {
+async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, Arc<Access>) {
     let dir = dir.join(own.to_string());
     let election_min = if own == 0 { Duration::from_secs(2) } else { PATIENCE };
     let config = Config {
@@ -87,15 +87,15 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
     let mut settings = settings(&node, &dir, required(root(true)));
     settings.audit.commands = true;
     settings.report.node_id = Some(format!("n{own}"));
-    let gateway = Gateway::open(node.clone(), settings).await.unwrap();
-    gateway.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
-    (node, gateway)
+    let access = Access::open(node.clone(), settings).await.unwrap();
+    access.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
+    (node, access)
 }
 
-async fn await_leader(members: &[(Node, Gateway); 2]) -> usize {
+async fn await_leader(members: &[(Node, Arc<Access>); 2]) -> usize {
     let ready = async {
         loop {
-            let health = members.each_ref().map(|(_, gateway)| gateway.node_health());
+            let health = members.each_ref().map(|(_, access)| access.reports.node_health());
             let all_ready = health.iter().all(|health| health.ready && health.informed);
             match health.iter().position(|health| health.is_leader) {
                 Some(leader) if all_ready => break leader,
@@ -121,7 +121,7 @@ fn a_leader_without_a_majority_gives_no_final_answer_from_its_own_state() {
     run(async |dir| {
         let network = Arc::new(Network::default());
         let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
-        let leader = &members[await_leader(&members).await].1;
+        let leader = &members[await_leader(&members).await].1.gateway;
         let mut root = log_in(leader, "root", "rootpw").await;
         for line in ["create user bob password abcdefghijk1", "create role readers"] {
             root.run(parse(line)).await.unwrap();
@@ -160,7 +160,7 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         let network = Arc::new(Network::default());
         let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
         let leader = await_leader(&members).await;
-        let follower = &members[1 - leader].1;
+        let follower = &members[1 - leader].1.gateway;
         let mut caller = Caller::new(
             follower.clone(),
             follower.new_client(vaylix_access::Listener::DataPlane.connection(7, PEER)),
@@ -205,8 +205,8 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         assert_eq!(caller.execute(incr(), numbered).await.unwrap().0, Reply::Integer(4), "the first answer");
         assert_eq!(caller.run(incr()).await.unwrap(), Reply::Integer(5));
 
-        for (node, gateway) in members {
-            gateway.close().await;
+        for (node, access) in members {
+            access.gateway.close().await;
             node.shutdown().await.unwrap();
         }
         let log = std::fs::read_to_string(dir.join(leader.to_string()).join("audit.log")).unwrap();

@@ -241,7 +241,10 @@ fn every_command_with_every_kind_of_grants() {
         // One user with one set of grants after the other: a login costs more than all the rest.
         let by_password = server.user_with(&mut main, "u", &[]).await;
         let mut caller = Caller::new(server.gateway.clone(), server.login("root", "rootpw").await.client, ID);
-        let token = caller.create_token(TokenRequest { user: "u".into(), name: String::new(), ttl_ms: None });
+        let token = server
+            .access
+            .users
+            .create_token(&mut caller, TokenRequest { user: "u".into(), name: String::new(), ttl_ms: None });
         let mut sessions = [by_password, server.login("u", token.await.unwrap().text.expose()).await];
         let mut checked = 0;
         for grants in grant_sets() {

@@ -3,12 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vaylix_access::{
-    Administrator, Admission, AuditedResponse, Authentication, ClientContext, Gateway, Limits, Listener,
-    Lockout, Queued, RequestContext, ServerInfo, SessionState, Settings, Transaction, audit,
+    Access, Administrator, Admission, AuditedResponse, Authentication, ClientContext, Gateway, Limits,
+    Listener, Lockout, Queued, RequestContext, ServerInfo, SessionState, Settings, Transaction, audit,
 };
 use vaylix_consensus::{Config, Node};
 use vaylix_engine::BackupDir;
@@ -84,6 +85,7 @@ pub(crate) async fn start_node(dir: &Path) -> Node {
 
 /// A server without a network.
 pub(crate) struct Server {
+    pub(crate) access: Arc<Access>,
     pub(crate) gateway: Gateway,
     pub(crate) node: Node,
     dir: PathBuf,
@@ -106,7 +108,8 @@ impl Server {
         let node = start_node(dir).await;
         let mut settings = settings(&node, dir, authentication);
         adjust(&mut settings);
-        Self { gateway: Gateway::open(node.clone(), settings).await.unwrap(), node, dir: dir.into() }
+        let access = Access::open(node.clone(), settings).await.unwrap();
+        Self { gateway: access.gateway.clone(), access, node, dir: dir.into() }
     }
 
     /// Stops cleanly. The audit log is complete.

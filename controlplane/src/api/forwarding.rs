@@ -11,7 +11,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use uuid::Uuid;
-use vaylix_access::{BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway};
+use vaylix_access::{Access, BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway};
 
 use super::operation::{EncodedRequest, Mark, Operation};
 use super::table;
@@ -86,10 +86,10 @@ impl Forwarding {
 }
 
 /// Has this node execute what its followers forward, also if it has no listener of the control plane.
-pub fn accept_forwarded(lifecycle: &Lifecycle, gateway: &Gateway) {
+pub fn accept_forwarded(lifecycle: &Lifecycle, access: &Arc<Access>) {
     // The node keeps the handler, and must not be kept by it.
     let lifecycle = lifecycle.downgrade();
-    gateway.accept_forwarded(Arc::new(move |request| answer(lifecycle(), request)));
+    access.accept_forwarded(Arc::new(move |request| answer(lifecycle(), request)));
 }
 
 /// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.
@@ -138,7 +138,7 @@ mod tests {
 
     /// A message that release 0.12.0 wrote has this format, and is written as it was read.
     fn check<T: Serialize + DeserializeOwned>(name: &str, format: Format) {
-        let recorded = include_str!("../../../access/src/forwarding/recorded.txt");
+        let recorded = include_str!("../../../access/src/tests/forwarded.txt");
         let digits = recorded.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap();
         let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
         let bytes: Vec<u8> = (0..digits.len()).step_by(2).map(byte).collect();

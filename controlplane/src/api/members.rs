@@ -40,7 +40,7 @@ pub(crate) async fn ask_all<Q: Unary>(
     let gateway = caller.gateway();
     let login =
         gateway.forwarded_login(caller.client())?.ok_or_else(vaylix_access::errors::login_required)?;
-    let report = gateway.node_report()?;
+    let report = auth.access()?.reports.node_report()?;
     let own = report.status.identity.node;
     let mut own_answer = None;
     let mut calls = JoinSet::new();

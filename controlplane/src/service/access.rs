@@ -27,7 +27,7 @@ pub(crate) async fn login(auth: RequestAuth, request: LoginRequest) -> Result<Lo
 
 pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Result<GetSessionResponse> {
     let mut caller = auth.identify().await?;
-    let who = caller.whoami().await?;
+    let who = auth.access()?.users.whoami(&mut caller).await?;
     let token = auth.token();
     Ok(GetSessionResponse {
         header: header(&caller),
@@ -42,7 +42,7 @@ pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Resu
 
 pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> Result<RenewSessionResponse> {
     let mut caller = auth.identify().await?;
-    caller.whoami().await?;
+    auth.access()?.users.whoami(&mut caller).await?;
     let Some(token) = auth.token() else {
         return Err(ApiError::field("authorization", "the request came with no token to renew"));
     };
@@ -67,7 +67,8 @@ pub(crate) async fn get_rights(auth: RequestAuth, request: GetRightsRequest) -> 
     };
 
     let mut caller = auth.identify().await?;
-    let found = caller.rights(required("name", name)?, checked_permission, key).await?;
+    let found =
+        auth.access()?.users.rights(&mut caller, required("name", name)?, checked_permission, key).await?;
     Ok(GetRightsResponse {
         header: header(&caller),
         rights: found.rights.into_iter().map(right).collect(),
@@ -95,13 +96,14 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
 
 pub(crate) async fn who_am_i(auth: RequestAuth, _: WhoAmIRequest) -> Result<WhoAmIResponse> {
     let mut caller = auth.identify().await?;
-    let WhoAmI { user, roles, permissions, .. } = caller.whoami().await?;
+    let WhoAmI { user, roles, permissions, .. } = auth.access()?.users.whoami(&mut caller).await?;
     Ok(WhoAmIResponse { header: header(&caller), user, roles, permissions })
 }
 
 pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> Result<ListUsersResponse> {
     let mut caller = auth.identify().await?;
-    let (items, next_token) = page(caller.users().await?, |user| &user.name, request.page);
+    let (items, next_token) =
+        page(auth.access()?.users.list(&mut caller).await?, |user| &user.name, request.page);
     let users = items.into_iter().map(|user| User {
         name: user.name,
         enabled: user.enabled,
@@ -126,7 +128,7 @@ pub(crate) async fn plan_revocation(
         _ => return Err(ApiError::field("user", "give a user or a grant, not both")),
     };
     let mut caller = auth.identify().await?;
-    let LostKeys { writable, forbidden } = caller.keys_lost_by(command).await?;
+    let LostKeys { writable, forbidden } = auth.access()?.users.keys_lost_by(&mut caller, command).await?;
     let keys = writable.iter().chain(&forbidden).take(PAGE_DEFAULT);
     Ok(PlanRevocationResponse {
         header: header(&caller),
@@ -138,7 +140,8 @@ pub(crate) async fn plan_revocation(
 
 pub(crate) async fn list_roles(auth: RequestAuth, request: ListRolesRequest) -> Result<ListRolesResponse> {
     let mut caller = auth.identify().await?;
-    let (items, next_token) = page(caller.roles().await?, |role| &role.name, request.page);
+    let (items, next_token) =
+        page(auth.access()?.users.roles(&mut caller).await?, |role| &role.name, request.page);
     let roles = items.into_iter().map(|role| AccessRole {
         name: role.name,
         grants: role.grants.into_iter().map(|(permission, pattern)| Grant { permission, pattern }).collect(),
@@ -151,7 +154,7 @@ pub(crate) async fn create_user(auth: RequestAuth, request: CreateUserRequest) -
     let user = required("name", request.name)?;
     match password(request.password, request.no_password)? {
         Some(password) => drop(caller.run(Command::CreateUser { user, password }).await?),
-        None => caller.create_user_without_password(user).await?,
+        None => auth.access()?.users.create_without_password(&mut caller, user).await?,
     }
     Ok(CreateUserResponse { header: header(&caller) })
 }
@@ -164,7 +167,7 @@ pub(crate) async fn set_password(
     let user = required("name", request.name)?;
     match password(request.password, request.no_password)? {
         Some(password) => drop(caller.run(Command::AlterUserPassword { user, password }).await?),
-        None => caller.remove_password(user).await?,
+        None => auth.access()?.users.remove_password(&mut caller, user).await?,
     }
     Ok(SetPasswordResponse { header: header(&caller) })
 }

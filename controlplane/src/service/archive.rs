@@ -14,7 +14,7 @@ const LEADER_WITHOUT_ARCHIVE: &str =
 
 pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetArchiveResponse> {
     let mut caller = auth.identify().await?;
-    let report = caller.archive().await?;
+    let report = auth.access()?.archive.show(&mut caller).await?;
     let header = header(&caller);
     let Some(ArchiveReport { location, schedule, status }) = report else {
         return Ok(GetArchiveResponse { header, state: ArchiveState::Off.into(), ..Default::default() });
@@ -66,13 +66,13 @@ fn drill(drill: archive::Drill) -> Drill {
 
 pub(crate) async fn flush(auth: RequestAuth, _: FlushArchiveRequest) -> Result<FlushArchiveResponse> {
     let mut caller = auth.identify().await?;
-    let archived_index = caller.flush_archive().await?;
+    let archived_index = auth.access()?.archive.flush(&mut caller).await?;
     Ok(FlushArchiveResponse { header: header(&caller), archived_index })
 }
 
 pub(crate) async fn start_drill(auth: RequestAuth, _: StartDrillRequest) -> Result<StartDrillResponse> {
     let mut caller = auth.identify().await?;
-    let after_ms = caller.start_drill().await?;
+    let after_ms = auth.access()?.archive.start_drill(&mut caller).await?;
     Ok(StartDrillResponse { header: header(&caller), after_ms })
 }
 
@@ -90,7 +90,7 @@ pub(crate) async fn restore_prefix(
     }
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let entries = caller.read_archive(prefix.clone(), time_ms).await?;
+    let entries = auth.access()?.archive.read(&mut caller, prefix.clone(), time_ms).await?;
     let request = PlanRequest {
         prefix,
         source: PlanSource::Archived { entries, prunes: prune },
@@ -98,7 +98,11 @@ pub(crate) async fn restore_prefix(
         with_binary_keys: true,
         expected: (!expected_plan.is_empty()).then_some(expected_plan),
     };
-    let plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
+    let plan = if validate_only {
+        auth.access()?.configuration.plan(&mut caller, request).await?
+    } else {
+        auth.access()?.configuration.apply(&mut caller, request).await?
+    };
     let plan = configuration::describe(&mut caller, plan, false, keys_only).await?;
     Ok(RestorePrefixResponse {
         header: header(&caller),

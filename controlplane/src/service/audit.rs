@@ -26,7 +26,8 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
         return read_backwards(auth, request).await;
     }
     let mut caller = auth.identify().await?;
-    let (cursor, newest) = caller.open_audit(request.after_sequence).await?;
+    let access = auth.access()?;
+    let (cursor, newest) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
     let mut cursor = if request.with_kept { cursor.with_kept() } else { cursor };
     let size = page_size(request.size);
     let mut events = Vec::new();
@@ -34,7 +35,7 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
     let mut more = false;
     for _ in 0..AUDIT_READ_TURNS_MAX {
         let wanted = wanted(request.filter.clone());
-        let (moved, page) = caller.gateway().read_audit(cursor, size - events.len(), wanted).await?;
+        let (moved, page) = access.maintenance.read_audit(cursor, size - events.len(), wanted).await?;
         cursor = moved;
         events.extend(page.events);
         bytes += page.bytes;
@@ -58,7 +59,8 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
 /// The log can only be read forwards. So this reads a stretch before the position, and keeps its last events.
 async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
     let mut caller = auth.identify().await?;
-    let (cursor, newest) = caller.open_audit(0).await?;
+    let access = auth.access()?;
+    let (cursor, newest) = access.maintenance.open_audit(&mut caller, 0).await?;
     let last = request.after_sequence.checked_sub(1).map_or(newest, |last| last.min(newest));
     let before_first = last.saturating_sub(AUDIT_STRETCH_EVENTS_MAX);
     let (filter, size) = (request.filter.unwrap_or_default(), page_size(request.size));
@@ -66,7 +68,7 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
     // The number and the time of the event after which the next page would begin; none if no earlier event can match.
     let mut next = None;
     while cursor.sequence() < last {
-        let (moved, page) = caller.gateway().read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
+        let (moved, page) = access.maintenance.read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
         cursor = moved;
         for event in page.events.into_iter().filter(|event| event.sequence <= last) {
             if before_first > 0 && event.sequence == before_first + 1 && event.timestamp_ms >= filter.since_ms
@@ -98,7 +100,7 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
 
 pub(crate) async fn verify(auth: RequestAuth, _: VerifyAuditRequest) -> Result<VerifyAuditResponse> {
     let mut caller = auth.identify().await?;
-    let chain = caller.verify_audit().await?;
+    let chain = auth.access()?.maintenance.verify_audit(&mut caller).await?;
     Ok(VerifyAuditResponse {
         header: header(&caller),
         file_count: chain.files as u64,
@@ -116,7 +118,8 @@ pub(crate) async fn tail(
 ) -> Result<Messages<TailEventsResponse>> {
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
-    let (mut cursor, sequence) = caller.open_audit(request.after_sequence).await?;
+    let access = auth.access()?;
+    let (mut cursor, sequence) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
     if request.after_sequence > sequence {
         // The stream would leave out new events until the log has reached that number.
         return Err(ApiError::field("after_sequence", "the audit log of this node has no such event"));
@@ -130,7 +133,7 @@ pub(crate) async fn tail(
     Ok(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
         loop {
             let wanted = wanted(request.filter.clone());
-            let (next, page) = caller.gateway().read_audit(cursor, PAGE_MAX, wanted).await?;
+            let (next, page) = access.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
             cursor = next;
             for event in page.events {
                 // Of the existing events only the last few are returned.

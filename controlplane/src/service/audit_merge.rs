@@ -39,9 +39,9 @@ pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Resul
     let mut caller = auth.identify().await?;
     if caller.check_permission(OperationKind::ReadAudit).is_err() {
         // This node alone refuses and audits the request.
-        caller.open_audit(0).await?;
+        auth.access()?.maintenance.open_audit(&mut caller, 0).await?;
     }
-    let members = caller.gateway().node_report()?.members;
+    let members = auth.access()?.reports.node_report()?.members;
     let is_member = |node: &String| members.iter().any(|member| member.node.to_string() == *node);
     if !positions.is_empty() && !positions.keys().any(is_member) {
         return Err(invalid_page_token());

@@ -8,7 +8,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 use vaylix_access::{
     AccessChanges, BackupContent, BackupScope, CallError, Caller, Download, NameChanges, PrefixPlan,
-    RestoreMode, SavedPart, Saving, Upload,
+    RestoreMode, SavedPart, Saving, Upload, locks,
 };
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
@@ -20,10 +20,13 @@ use crate::pagination::page;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Result<ListBackupsResponse> {
     let mut caller = auth.identify().await?;
-    let backups = caller.backups().await?;
+    let backups = auth.access()?.backups.list(&mut caller).await?;
     let (items, next_token) = page(backups, |backup| &backup.path, request.page);
     let times = if request.details {
-        caller.backup_times(items.iter().map(|backup| backup.path.clone()).collect()).await?
+        auth.access()?
+            .backups
+            .times(&mut caller, items.iter().map(|backup| backup.path.clone()).collect())
+            .await?
     } else {
         vec![None; items.len()]
     };
@@ -40,11 +43,15 @@ pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Resu
 pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> Result<CreateBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    let summary = caller.create_backup(path, scope(request.with_users, request.with_prefixes)).await?;
+    let summary = auth
+        .access()?
+        .backups
+        .create(&mut caller, path, scope(request.with_users, request.with_prefixes))
+        .await?;
     Ok(CreateBackupResponse {
         header: header(&caller),
         backup: Some(to_proto(&summary, summary.entry_count)),
-        leased_key_count: caller.gateway().leased_key_count(),
+        leased_key_count: locks::leased_key_count(caller.gateway()),
     })
 }
 
@@ -54,8 +61,9 @@ pub(crate) async fn save(
 ) -> Result<impl Stream<Item = Result<SaveBackupResponse>>> {
     let SaveBackupRequest { with_users, with_prefixes, stale } = request;
     let mut caller = auth.identify().await?;
-    let Saving { operation, parts } = caller.save_backup(scope(with_users, with_prefixes), stale).await?;
-    let leased_key_count = caller.gateway().leased_key_count();
+    let Saving { operation, parts } =
+        auth.access()?.backups.save(&mut caller, scope(with_users, with_prefixes), stale).await?;
+    let leased_key_count = locks::leased_key_count(caller.gateway());
     let first = SaveBackupResponse { header: header(&caller), leased_key_count, ..Default::default() };
     let parts = while_permitted(caller, operation, parts).map(|part| {
         Ok(match part? {
@@ -77,7 +85,7 @@ pub(crate) async fn confirm(
         return Err(ApiError::field("created_at_ms", "a backup has one"));
     }
     let mut caller = auth.identify().await?;
-    caller.confirm_backup(request.created_at_ms).await?;
+    auth.access()?.backups.confirm(&mut caller, request.created_at_ms).await?;
     Ok(ConfirmBackupResponse { header: header(&caller) })
 }
 
@@ -92,7 +100,7 @@ fn scope(with_users: bool, with_prefixes: bool) -> BackupScope {
 pub(crate) async fn verify(auth: RequestAuth, request: VerifyBackupRequest) -> Result<VerifyBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    let checked = caller.verify_backup(path).await?;
+    let checked = auth.access()?.backups.verify(&mut caller, path).await?;
     let backup = to_proto(&checked.summary, checked.live_count);
     Ok(VerifyBackupResponse { header: header(&caller), backup: Some(backup) })
 }
@@ -110,14 +118,15 @@ pub(crate) async fn restore(
     let scope = scope(with_users, with_prefixes);
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let health = caller.gateway().node_health();
+    let health = auth.access()?.reports.node_health();
     if validate_only && health.clustered && !health.is_leader {
         // A check that only reads the file would find nothing in the way.
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
-    let leased_key_count = caller.gateway().leased_key_count();
-    let restored = caller.restore_backup(path, mode, scope).await.map_err(of_follower)?;
+    let leased_key_count = locks::leased_key_count(caller.gateway());
+    let restored =
+        auth.access()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
     let AccessChanges { users, roles, tokens, configured_administrator } =
         restored.changes.unwrap_or_default();
@@ -178,7 +187,7 @@ fn of_follower(error: CallError) -> ApiError {
 pub(crate) async fn delete(auth: RequestAuth, request: DeleteBackupRequest) -> Result<DeleteBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    caller.delete_backup(path).await?;
+    auth.access()?.backups.delete(&mut caller, path).await?;
     Ok(DeleteBackupResponse { header: header(&caller) })
 }
 
@@ -186,7 +195,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteBackupRequest) -> R
 pub(crate) async fn begin_download(auth: RequestAuth, name: String) -> Result<(Caller, Download)> {
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let download = caller.download_backup(path).await?;
+    let download = auth.access()?.backups.download(&mut caller, path).await?;
     Ok((caller, download))
 }
 
@@ -207,7 +216,7 @@ pub(crate) fn while_permitted<T>(
 pub(crate) async fn begin_upload(auth: RequestAuth, name: String) -> Result<(Caller, Upload)> {
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let upload = caller.upload_backup(path).await?;
+    let upload = auth.access()?.backups.upload(&mut caller, path).await?;
     Ok((caller, upload))
 }
 
@@ -220,7 +229,7 @@ pub(crate) async fn receive_upload<E: From<ApiError>>(
     let pass_on = async {
         let mut chunks = pin!(chunks);
         while let Some(chunk) = chunks.try_next().await? {
-            // The receiver ends after an error, which `finish_upload` returns.
+            // The receiver ends after an error, which `finish` returns.
             if !chunk.is_empty() && upload.chunks.send(chunk).await.is_err() {
                 break;
             }
@@ -231,7 +240,7 @@ pub(crate) async fn receive_upload<E: From<ApiError>>(
         passed = pass_on => passed?,
         () = caller.permission_ended(OperationKind::WriteBackup) => {}
     }
-    let checked = caller.finish_upload(upload).await.map_err(ApiError::from)?;
+    let checked = upload.finish(&mut caller).await.map_err(ApiError::from)?;
     let backup = to_proto(&checked.summary, checked.live_count);
     Ok(UploadBackupResponse { header: header(&caller), backup: Some(backup) })
 }
@@ -253,11 +262,12 @@ pub(crate) async fn upload(
 ) -> Result<UploadBackupResponse, Status> {
     let mut caller = auth.identify().await?;
     // Callers without the permission are refused at once: the message with the name might never come.
-    caller.check_upload().await.map_err(ApiError::from)?;
+    auth.access()?.backups.check_upload(&mut caller).await.map_err(ApiError::from)?;
     let first =
         timeout(BODY_TIME_MAX, messages.next()).await.map_err(|_elapsed| ApiError::body_timed_out())?;
     let first = first.transpose()?.unwrap_or_default();
-    let upload = caller.upload_backup(path(first.name)?).await.map_err(ApiError::from)?;
+    let upload =
+        auth.access()?.backups.upload(&mut caller, path(first.name)?).await.map_err(ApiError::from)?;
     let later = messages.map(|message| message.map(|message| message.chunk));
     receive_upload(caller, upload, tokio_stream::once(Ok(first.chunk)).chain(later)).await
 }

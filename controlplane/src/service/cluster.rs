@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use vaylix_access::convert::millis;
 use vaylix_access::{
     Caller, FeatureLevel, LeaderReport, MemberRelease, MemberReport, MemberStatus, NodeReport,
-    Role as NodeRole,
+    Role as NodeRole, cluster,
 };
 use vaylix_admin_proto::v1::{self, *};
 use vaylix_proto::Command;
@@ -20,7 +20,7 @@ use crate::stream_limits::StreamKind;
 
 pub(crate) async fn get_status(auth: RequestAuth, request: GetStatusRequest) -> Result<GetStatusResponse> {
     let mut caller = auth.identify().await?;
-    let overview = caller.overview().await?;
+    let overview = auth.access()?.reports.overview(&mut caller).await?;
     let (mut status, report) = status_with_leader_report(&caller, &overview).await;
     if request.with_secret_counts {
         add_secret_counts(&mut status, &overview, &report);
@@ -33,14 +33,14 @@ pub(crate) async fn get_status(auth: RequestAuth, request: GetStatusRequest) -> 
 pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStatusResponse>> {
     let mut caller = auth.identify().await?;
     // Only users with the permission take a permit. For others the refusal is the end of the stream.
-    if let Err(refusal) = caller.overview().await {
+    if let Err(refusal) = auth.access()?.reports.overview(&mut caller).await {
         return Ok(stream::spawn(1, |_| async { Err(refusal.into()) }));
     }
     auth.begin_stream(&caller, StreamKind::Monitor)?;
-    Ok(stream::poll(auth.lifecycle.changes(), caller, |caller| {
+    Ok(stream::poll(auth.lifecycle.changes(), (auth.access()?, caller), |(access, caller)| {
         Box::pin(async {
             caller.check_login()?;
-            let status = status(&caller.overview().await?);
+            let status = status(&access.reports.overview(caller).await?);
             let key = essentials(status.clone());
             Ok((key, WatchStatusResponse { header: header(caller), status: Some(status) }))
         })
@@ -59,7 +59,7 @@ pub(crate) async fn list_members(
     request: ListMembersRequest,
 ) -> Result<ListMembersResponse> {
     let mut caller = auth.identify().await?;
-    let overview = caller.overview().await?;
+    let overview = auth.access()?.reports.overview(&mut caller).await?;
     let members = status_with_leader_report(&caller, &overview).await.0.members;
     let (items, next_token) = page(members, |member| &member.name, request.page);
     Ok(ListMembersResponse {
@@ -73,13 +73,11 @@ pub(crate) async fn list_members(
 pub(crate) async fn add_member(auth: RequestAuth, request: AddMemberRequest) -> Result<AddMemberResponse> {
     let AddMemberRequest { name, address, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = caller.overview_for_change().await?;
+    let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
     // An operator would approve a plan that cannot be executed.
-    vaylix_access::cluster::check_name(&name)
-        .map_err(|refusal| ApiError::from(refusal).with_field("name"))?;
-    vaylix_access::cluster::check_address(&address)
-        .map_err(|refusal| ApiError::from(refusal).with_field("address"))?;
+    cluster::check_name(&name).map_err(|refusal| ApiError::from(refusal).with_field("name"))?;
+    cluster::check_address(&address).map_err(|refusal| ApiError::from(refusal).with_field("address"))?;
     let known = overview.members.iter().find(|member| member.name == name);
     let voters_after = overview.status.voters + usize::from(!known.is_some_and(|member| member.voter));
     let mut plan = plan(&overview, voters_after);
@@ -88,7 +86,7 @@ pub(crate) async fn add_member(auth: RequestAuth, request: AddMemberRequest) -> 
     }
     let command = Command::ClusterJoin { node: name.as_str().into(), address: address.as_str().into() };
     let done = run_or_validate(&mut caller, command, validate_only).await?;
-    if validate_only && let Err(refusal) = caller.gateway().check_candidate(&name, &address).await {
+    if validate_only && let Err(refusal) = cluster::check_candidate(caller.gateway(), &name, &address).await {
         plan.warnings.push(format!("would be rejected now: {}", refusal.message));
     }
     Ok(AddMemberResponse { header: header(&caller), plan: Some(plan), done })
@@ -100,7 +98,7 @@ pub(crate) async fn remove_member(
 ) -> Result<RemoveMemberResponse> {
     let RemoveMemberRequest { name, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = caller.overview_for_change().await?;
+    let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
     let Some(member) = overview.members.iter().find(|member| member.name == name) else {
         return Err(ApiError::missing("name", &format!("there is no member called {name}")));
@@ -121,18 +119,18 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<TransferLeadershipResponse> {
     let TransferLeadershipRequest { to, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = caller.overview_for_change().await?;
+    let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
     if !to.is_empty() && !overview.members.iter().any(|member| member.name == to && member.voter) {
         return Err(ApiError::field("to", format!("there is no voter called {to}")));
     }
-    let leader = caller.transfer_leadership(to, validate_only).await?;
+    let leader = cluster::transfer_leadership(&mut caller, to, validate_only).await?;
     Ok(TransferLeadershipResponse { header: header(&caller), done: !validate_only, leader })
 }
 
 pub(crate) async fn get_upgrade(auth: RequestAuth, _: GetUpgradeRequest) -> Result<GetUpgradeResponse> {
     let mut caller = auth.identify().await?;
-    let upgrade = upgrade_status(&mut caller).await?;
+    let upgrade = upgrade_status(&auth, &mut caller).await?;
     Ok(GetUpgradeResponse { header: header(&caller), upgrade: Some(upgrade) })
 }
 
@@ -141,14 +139,14 @@ pub(crate) async fn finalize_upgrade(
     request: FinalizeUpgradeRequest,
 ) -> Result<FinalizeUpgradeResponse> {
     let mut caller = auth.identify().await?;
-    caller.finalize_upgrade(request.validate_only).await?;
-    let upgrade = Some(upgrade_status(&mut caller).await?);
+    cluster::finalize_upgrade(&mut caller, request.validate_only).await?;
+    let upgrade = Some(upgrade_status(&auth, &mut caller).await?);
     Ok(FinalizeUpgradeResponse { header: header(&caller), done: !request.validate_only, upgrade })
 }
 
-async fn upgrade_status(caller: &mut Caller) -> Result<UpgradeStatus> {
-    let current = caller.overview().await?.status.feature_level;
-    let members = caller.gateway().releases().await;
+async fn upgrade_status(auth: &RequestAuth, caller: &mut Caller) -> Result<UpgradeStatus> {
+    let current = auth.access()?.reports.overview(caller).await?.status.feature_level;
+    let members = cluster::releases(caller.gateway()).await;
     let next = FeatureLevel::LATEST.max(current);
     let obstacle = members.iter().find(|member| member.supported.is_none_or(|supported| supported < next));
     let obstacle = obstacle.filter(|_| next > current).map(|member| match &member.release {

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use vaylix_access::{
-    At, Caller, HistoryChoice, Key, KeyWrite, Plan, PlanRequest, PlanSource, Record, Shown, text_len_max,
+    At, Caller, HistoryChoice, Key, KeyWrite, Plan, PlanRequest, PlanSource, Record, Shown, keys,
+    text_len_max,
 };
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
@@ -24,7 +25,11 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
     let mut caller = auth.identify().await?;
     caller.set_message(&request.message)?;
     let request = plan_request(request)?;
-    let mut plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
+    let mut plan = if validate_only {
+        auth.access()?.configuration.plan(&mut caller, request).await?
+    } else {
+        auth.access()?.configuration.apply(&mut caller, request).await?
+    };
     let mut kept = std::mem::take(&mut plan.kept_secrets).into_iter().peekable();
     let mut response = describe(&mut caller, plan, reveal, keys_only).await?;
     if details {
@@ -188,7 +193,7 @@ pub(crate) async fn list_history(
         count_max: page_size(size) + 1,
     };
     let mut caller = auth.identify().await?;
-    let found = caller.history(choice).await?;
+    let found = auth.access()?.configuration.history(&mut caller, choice).await?;
 
     let mut values = Values::new(Secrets::new(&caller, reveal && !keys_only)?, keys_only);
     let (mut changes, mut next_token, mut bytes) = (Vec::new(), String::new(), 0);
@@ -251,7 +256,8 @@ pub(crate) async fn forget(auth: RequestAuth, request: ForgetKeyRequest) -> Resu
         return Err(ApiError::field("key", "it is missing"));
     }
     let mut caller = auth.identify().await?;
-    let forgotten = caller.forget(key_of(key, escaped)?, validate_only).await?;
+    let forgotten =
+        keys::forget(&mut caller, &auth.access()?.backups, key_of(key, escaped)?, validate_only).await?;
     Ok(ForgetKeyResponse {
         header: header(&caller),
         done: !validate_only,

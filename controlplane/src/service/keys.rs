@@ -4,7 +4,7 @@ use std::any::Any;
 
 use bytes::Bytes;
 use vaylix_access::etcd::Operand;
-use vaylix_access::{CallError, Caller, Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord};
+use vaylix_access::{CallError, Caller, Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
@@ -55,7 +55,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         grouping,
     };
     let mut caller = auth.identify().await?;
-    let page = caller.keys(choice).await?;
+    let page = keys::list(&mut caller, choice).await?;
     let next_token = page.next_after.as_deref().map(token_of_key).unwrap_or_default();
     let folder = |(prefix, key_count): (Text, u64)| Folder { prefix: prefix.to_string(), key_count };
     let mut secrets = Secrets::new(&caller, reveal)?;
@@ -178,8 +178,8 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
 pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<GetKeyResponse> {
     let mut caller = auth.identify().await?;
     let found = match request.escaped {
-        true => caller.binary_key(key_of(request.key, true)?).await?,
-        false => caller.key(request.key.into()).await?,
+        true => keys::get_binary(&mut caller, key_of(request.key, true)?).await?,
+        false => keys::get(&mut caller, request.key.into()).await?,
     };
     let found = found.ok_or_else(no_such_key)?;
     let mut secrets = Secrets::new(&caller, request.reveal == Some(true))?;
@@ -338,7 +338,7 @@ async fn delete_binary(
     };
     let mut caller = auth.identify().await?;
     caller.set_message(message)?;
-    match caller.delete_binary_key(key, operand).await? {
+    match auth.access()?.etcd.delete_binary_key(&mut caller, key, operand).await? {
         Some(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
         Some(false) => Err(no_such_key()),
         None => Err(expected.conflict()),
@@ -374,8 +374,12 @@ pub(crate) async fn delete_matching(
     let mut response = DeleteKeysResponse { done: !validate_only, ..DeleteKeysResponse::default() };
     if validate_only {
         caller.dry_run(delete).await?;
-        response.warning =
-            caller.deletion_warning(pattern.clone(), binary_keys, keys_max).await?.unwrap_or_default();
+        response.warning = auth
+            .access()?
+            .configuration
+            .deletion_warning(&mut caller, pattern.clone(), binary_keys, keys_max)
+            .await?
+            .unwrap_or_default();
         response.count = if binary_keys {
             let choice = KeyChoice {
                 prefix: prefix.into(),
@@ -383,13 +387,14 @@ pub(crate) async fn delete_matching(
                 output: KeyOutput::Count,
                 ..KeyChoice::default()
             };
-            caller.keys(choice).await?.count
+            keys::list(&mut caller, choice).await?.count
         } else {
             let counting = Command::Range { pattern, output: RangeOutput::Count, after: None, limit: 0 };
             Some(count_of(&caller.run(counting).await?)?)
         };
     } else if binary_keys
-        && let Some((count, more)) = caller.delete_with_binary_keys(prefix.into(), keys_max).await?
+        && let Some((count, more)) =
+            auth.access()?.etcd.delete_with_binary_keys(&mut caller, prefix.into(), keys_max).await?
     {
         response.count = Some(count);
         response.more = more;

@@ -1,7 +1,7 @@
 //! Locks and leases: who holds them, who waits, and how an operator ends them.
 
 use prost::Message;
-use vaylix_access::{BrokenLock, LeaseView, LockView, ManagedPrefixes, Usage};
+use vaylix_access::{BrokenLock, LeaseView, LockView, ManagedPrefixes, Usage, locks};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Text;
 
@@ -16,7 +16,7 @@ pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> 
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.locks(after, request.binary_keys, page_size(size) + 1).await?;
+    let rest = locks::list(&mut caller, after, request.binary_keys, page_size(size) + 1).await?;
     let prefixes = caller.gateway().managed_prefixes()?;
     let token = |last: &Lock| token_of_fields(&last.key, last.escaped);
     let (locks, next_token) = page(rest.into_iter(), size, |view| lock(view, &prefixes), token);
@@ -27,7 +27,7 @@ pub(crate) async fn list_leases(auth: RequestAuth, request: ListLeasesRequest) -
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = number_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.leases(after, page_size(size) + 1).await?.into_iter();
+    let rest = locks::leases(&mut caller, after, page_size(size) + 1).await?.into_iter();
     let (leases, next_token) = page(rest, size, lease, |last| last.id.to_string());
     Ok(ListLeasesResponse { header: header(&caller), leases, next_token })
 }
@@ -39,7 +39,7 @@ pub(crate) async fn list_waiters(
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = number_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.queue(request.key.into(), after, page_size(size) + 1).await?.into_iter();
+    let rest = locks::queue(&mut caller, request.key.into(), after, page_size(size) + 1).await?.into_iter();
     let waiter = |(since_revision, view)| Waiter { lease: Some(lease(view)), since_revision };
     let (waiters, next_token) = page(rest, size, waiter, |last| last.since_revision.to_string());
     Ok(ListWaitersResponse { header: header(&caller), waiters, next_token })
@@ -49,7 +49,10 @@ pub(crate) async fn list_usage(auth: RequestAuth, request: ListUsageRequest) -> 
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.usage().await?.into_iter().filter(|(user, _)| after.as_deref() < Some(user.as_bytes()));
+    let rest = locks::usage(&mut caller)
+        .await?
+        .into_iter()
+        .filter(|(user, _)| after.as_deref() < Some(user.as_bytes()));
     let (users, next_token) = page(rest, size, user_usage, |last| token_of_key(&last.user));
     Ok(ListUsageResponse { header: header(&caller), users, next_token })
 }
@@ -57,7 +60,7 @@ pub(crate) async fn list_usage(auth: RequestAuth, request: ListUsageRequest) -> 
 pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> Result<BreakLockResponse> {
     let BreakLockRequest { key, expected_token, validate_only, escaped } = request;
     let mut caller = auth.identify().await?;
-    match caller.break_lock(key_of(key, escaped)?, expected_token, validate_only).await? {
+    match locks::break_lock(&mut caller, key_of(key, escaped)?, expected_token, validate_only).await? {
         BrokenLock::Lock(found) => {
             let lock = Some(lock(found, &caller.gateway().managed_prefixes()?));
             Ok(BreakLockResponse { header: header(&caller), done: !validate_only, lock })
@@ -72,7 +75,7 @@ pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> 
 pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Result<EndLeaseResponse> {
     let EndLeaseRequest { id, validate_only } = request;
     let mut caller = auth.identify().await?;
-    let ended = caller.end_lease(id, validate_only).await?;
+    let ended = locks::end_lease(&mut caller, id, validate_only).await?;
     let ended = ended.ok_or_else(|| ApiError::missing("id", "there is no such lease, or it has ended"))?;
     Ok(EndLeaseResponse { header: header(&caller), done: !validate_only, lease: Some(lease(ended)) })
 }

@@ -14,7 +14,7 @@ pub(crate) async fn get_mode(
     _: GetMaintenanceModeRequest,
 ) -> Result<GetMaintenanceModeResponse> {
     let mut caller = auth.identify().await?;
-    let enabled = caller.in_maintenance().await?;
+    let enabled = auth.access()?.reports.in_maintenance(&mut caller).await?;
     Ok(GetMaintenanceModeResponse { header: header(&caller), enabled })
 }
 
@@ -39,20 +39,20 @@ pub(crate) async fn rotate_storage_key(
     _: RotateStorageKeyRequest,
 ) -> Result<RotateStorageKeyResponse> {
     let mut caller = auth.identify().await?;
-    let key_id = caller.rotate_storage_key().await?;
+    let key_id = auth.access()?.maintenance.rotate_storage_key(&mut caller).await?;
     Ok(RotateStorageKeyResponse { header: header(&caller), key_id })
 }
 
 pub(crate) async fn drain(auth: RequestAuth, request: DrainRequest) -> Result<DrainResponse> {
     let mut caller = auth.identify().await?;
     let draining = request.draining.ok_or_else(|| ApiError::field("draining", "it is missing"))?;
-    caller.drain(draining).await?;
+    auth.access()?.maintenance.drain(&mut caller, draining).await?;
     Ok(DrainResponse { header: header(&caller), draining })
 }
 
 pub(crate) async fn list_settings(auth: RequestAuth, _: ListSettingsRequest) -> Result<ListSettingsResponse> {
     let mut caller = auth.identify().await?;
-    caller.authorize_settings().await?;
+    auth.access()?.maintenance.authorize_settings(&mut caller).await?;
     let setting_to_proto = |setting: &ServerSetting| Setting {
         name: setting.name.clone(),
         value: setting.value.clone(),
@@ -81,7 +81,7 @@ pub(crate) async fn verify_storage(
 ) -> Result<Messages<VerifyStorageResponse>> {
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
-    let mut events = caller.verify_storage().await?;
+    let mut events = auth.access()?.maintenance.verify_storage(&mut caller).await?;
     caller.begin_stream();
     Ok(stream::spawn(PROGRESS_BUFFER_MAX, |sender| async move {
         loop {

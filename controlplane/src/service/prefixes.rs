@@ -13,7 +13,7 @@ const BUCKETINGS: [(&str, Bucketing); 2] = [("v2", Bucketing::V2), ("v3", Bucket
 
 pub(crate) async fn list(auth: RequestAuth, _: ListPrefixesRequest) -> Result<ListPrefixesResponse> {
     let mut caller = auth.identify().await?;
-    let (managed, quotas) = caller.prefixes().await?;
+    let (managed, quotas) = auth.access()?.configuration.prefixes(&mut caller).await?;
     Ok(ListPrefixesResponse {
         header: header(&caller),
         prefixes: managed.into_iter().map(managed_prefix).collect(),
@@ -43,7 +43,11 @@ pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<
         audit: request.audit,
     };
     let mut caller = auth.identify().await?;
-    let change = caller.change_prefix(request.prefix, Some(update), request.validate_only).await?;
+    let change = auth
+        .access()?
+        .configuration
+        .change_prefix(&mut caller, request.prefix, Some(update), request.validate_only)
+        .await?;
     Ok(SetPrefixResponse {
         header: header(&caller),
         done: !request.validate_only,
@@ -56,7 +60,7 @@ pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<
 pub(crate) async fn delete(auth: RequestAuth, request: DeletePrefixRequest) -> Result<DeletePrefixResponse> {
     let DeletePrefixRequest { prefix, validate_only } = request;
     let mut caller = auth.identify().await?;
-    let change = caller.change_prefix(prefix, None, validate_only).await?;
+    let change = auth.access()?.configuration.change_prefix(&mut caller, prefix, None, validate_only).await?;
     let view = change.view.ok_or_else(|| ApiError::missing("prefix", "this prefix is not managed"))?;
     Ok(DeletePrefixResponse {
         header: header(&caller),

@@ -1,6 +1,6 @@
 //! Masks the values of secrets in a response, or has it audited that the client sees them.
 
-use vaylix_access::{Caller, ManagedPrefixes, Shown};
+use vaylix_access::{Caller, ManagedPrefixes, Shown, keys};
 
 use crate::error::Result;
 
@@ -45,7 +45,7 @@ impl Secrets {
         keys.sort_unstable();
         keys.dedup();
         if !keys.is_empty() {
-            caller.reveal("key", &keys).await?;
+            keys::reveal(caller, "key", &keys).await?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Res
     let mut caller = auth.identify().await?;
     let suffix =
         if auth.is_forwarded() { format!("@{}", caller.executor().node_name) } else { String::new() };
-    let mut sessions = own_sessions(&mut caller, &suffix).await?;
+    let mut sessions = own_sessions(&auth, &mut caller, &suffix).await?;
     let mut has_more = false;
     if !auth.is_forwarded() && !request.local {
         let own = caller.executor().node_id;
@@ -35,8 +35,8 @@ pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Res
     Ok(ListSessionsResponse { header: header(&caller), sessions, next_token })
 }
 
-async fn own_sessions(caller: &mut Caller, suffix: &str) -> Result<Vec<Session>> {
-    let sessions = caller.sessions().await?.into_iter().map(|session| Session {
+async fn own_sessions(auth: &RequestAuth, caller: &mut Caller, suffix: &str) -> Result<Vec<Session>> {
+    let sessions = auth.access()?.users.sessions(caller).await?.into_iter().map(|session| Session {
         id: session.id + suffix,
         user: session.user.unwrap_or_default(),
         peer: session.peer.to_string(),
@@ -57,13 +57,13 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     let id = id.trim_end_matches(&format!("@{}", caller.executor().node_name)).to_owned();
     if auth.is_forwarded() || local || user.is_empty() && !id.contains('@') {
         let choice = if user.is_empty() { SessionChoice::Id(id) } else { SessionChoice::User(user) };
-        let ended_count = caller.end_sessions(choice).await? as u64;
+        let ended_count = auth.access()?.users.end_sessions(&mut caller, choice).await? as u64;
         return Ok(EndSessionsResponse { header: header(&caller), ended_count });
     }
     let (id, node) = id.split_once('@').unzip();
     // This node refuses a user without the permission, even if only another node has the session.
     if node.is_some() {
-        caller.sessions().await?;
+        auth.access()?.users.sessions(&mut caller).await?;
     }
     let question = EndSessionsRequest { id: id.unwrap_or_default().to_owned(), user, local: true };
     let is_asked = |member: &MemberStatus| node.is_none_or(|node| node == member.name);

@@ -12,7 +12,11 @@ pub(crate) async fn set_quota(auth: RequestAuth, request: SetQuotaRequest) -> Re
     let bytes =
         quota_bytes.ok_or_else(|| ApiError::field("quota_bytes", "it is missing; 0 removes the quota"))?;
     let mut caller = auth.identify().await?;
-    let change = caller.set_quota(prefix, (bytes > 0).then_some(bytes), validate_only).await?;
+    let change = auth
+        .access()?
+        .configuration
+        .set_quota(&mut caller, prefix, (bytes > 0).then_some(bytes), validate_only)
+        .await?;
     Ok(SetQuotaResponse {
         header: header(&caller),
         done: !validate_only,
@@ -24,7 +28,7 @@ pub(crate) async fn set_quota(auth: RequestAuth, request: SetQuotaRequest) -> Re
 pub(crate) async fn get(auth: RequestAuth, request: GetTeamUsageRequest) -> Result<GetTeamUsageResponse> {
     let mut caller = auth.identify().await?;
     let prefix = (!request.prefix.is_empty()).then(|| request.prefix.clone());
-    let mut report = caller.usage_report(prefix).await?;
+    let mut report = auth.access()?.reports.usage_report(&mut caller, prefix).await?;
     let mut missing = Vec::new();
     if !auth.is_forwarded() {
         let own = caller.executor().node_id;

@@ -1,7 +1,7 @@
 //! The changes of keys as they happen: the command WATCH of the data plane, as messages.
 
 use tokio::time::sleep;
-use vaylix_access::{Caller, ManagedPrefixes, Watches};
+use vaylix_access::{Caller, ManagedPrefixes, Watches, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
@@ -32,7 +32,7 @@ impl KeyWatch {
         auth.begin_stream(&caller, StreamKind::Watch)?;
         let watches = caller.watch(command).await?;
         if let Some(pattern) = &revealed {
-            caller.reveal("pattern", &[pattern]).await?;
+            keys::reveal(&mut caller, "pattern", &[pattern]).await?;
         }
         Ok(Self { caller, watches, masks: Some(revealed.is_none()) })
     }

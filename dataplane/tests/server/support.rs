@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -9,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use vaylix_access::{Administrator, Authentication, Gateway, Limits, Metric, Rate, ServerInfo};
+use vaylix_access::{Access, Administrator, Authentication, Gateway, Limits, Metric, Rate, ServerInfo};
 use vaylix_client::protocol as client;
 use vaylix_consensus::{Config, Node};
 use vaylix_dataplane::server::{Listener, Settings, ShutdownSummary};
@@ -49,6 +50,7 @@ pub(crate) fn patient() -> Settings {
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
+    pub(crate) access: Arc<Access>,
     pub(crate) gateway: Gateway,
     pub(crate) node: Node,
     stop: Option<oneshot::Sender<()>>,
@@ -95,7 +97,8 @@ impl Server {
             report: server_info,
             memory_limit_bytes: Some(options.memory_limit_bytes),
         };
-        let gateway = Gateway::open(node.clone(), settings).await.unwrap();
+        let access = Access::open(node.clone(), settings).await.unwrap();
+        let gateway = access.gateway.clone();
         let any = "127.0.0.1:0".parse().unwrap();
         let listener = Listener::bind(any, gateway.clone(), options.settings).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -104,7 +107,7 @@ impl Server {
             // A dropped server stops, too.
             let _ = stopped.await;
         }));
-        Self { address, gateway, node, stop: Some(stop), serving: Some(serving), dir: Some(dir) }
+        Self { address, access, gateway, node, stop: Some(stop), serving: Some(serving), dir: Some(dir) }
     }
 
     /// Asks the server to stop, without waiting.

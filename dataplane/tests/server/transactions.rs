@@ -247,7 +247,10 @@ async fn end_sessions_of_root(server: &Server) {
     let connection = vaylix_access::Listener::ControlPlane.connection(0, server.address);
     let admin = gateway.client_from_certificate(connection, id(1), certificate, false).await.unwrap();
     let mut caller = Caller::new(gateway.clone(), admin, id(2));
-    assert!(matches!(caller.end_sessions(SessionChoice::User("root".to_owned())).await, Ok(1..)));
+    assert!(matches!(
+        server.access.users.end_sessions(&mut caller, SessionChoice::User("root".to_owned())).await,
+        Ok(1..)
+    ));
 }
 
 /// The client library takes the new answer for what it is: the end of the transaction.

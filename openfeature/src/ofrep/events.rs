@@ -21,7 +21,7 @@ use crate::streams::forbid_buffering;
 pub(super) const PATH: &str = "/ofrep/v1/events";
 
 /// Tells a provider where the stream is. A proxy that serves the listener under a path names it in `X-Forwarded-Prefix`.
-pub(super) fn description(headers: &HeaderMap, caller: &Caller, set: &str) -> Value {
+pub(super) fn description(headers: &HeaderMap, ticket: Option<String>, set: &str) -> Value {
     // Anything but a path could send the ticket to another host.
     let is_path = |text: &&str| {
         text.starts_with('/')
@@ -30,7 +30,7 @@ pub(super) fn description(headers: &HeaderMap, caller: &Caller, set: &str) -> Va
     };
     let prefix = headers.get("x-forwarded-prefix").and_then(|prefix| prefix.to_str().ok()).filter(is_path);
     let prefix = prefix.unwrap_or_default().trim_end_matches('/');
-    let ticket = caller.flag_ticket().map(|ticket| format!("&ticket={ticket}")).unwrap_or_default();
+    let ticket = ticket.map(|ticket| format!("&ticket={ticket}")).unwrap_or_default();
     let address = format!("{prefix}{PATH}?set={}{ticket}", utf8_percent_encode(set, NON_ALPHANUMERIC));
     json!({ "type": "sse", "endpoint": { "requestUri": address } })
 }
@@ -49,8 +49,7 @@ pub(super) async fn answer(
         percent_decode_str(query::values(query, name).next().unwrap_or_default()).decode_utf8_lossy()
     });
     let request_id = Uuid::now_v7().into_bytes();
-    let events =
-        listener.gateway.flag_events_by_ticket(connection.shared.client, request_id, &ticket, &set).await?;
+    let events = listener.flags.events_by_ticket(connection.shared.client, request_id, &ticket, &set).await?;
     connection.claim(events.client())?;
     let permit = listener.stream_permit(events.client())?;
     let lines = listener.events(events).map(|event| {

@@ -171,7 +171,11 @@ impl Setup {
     }
 
     /// Begins to archive whenever the node leads.
-    pub(crate) fn start(&self, node: &Node, gateway: &Gateway) -> Result<Option<Archiver>, ServerError> {
+    pub(crate) fn start(
+        &self,
+        node: &Node,
+        feature: &vaylix_access::archive::Archive,
+    ) -> Result<Option<Archiver>, ServerError> {
         if self.restore.is_some() && self.restored_from.get().is_none() && node.status().last_index > 0 {
             tracing::info!("--restore-from has no effect: this node has data");
         }
@@ -184,7 +188,7 @@ impl Setup {
         let driller = drill::in_child_process(launcher.clone());
         let archiver = Archiver::start(node.clone(), archive, self.schedule, driller);
         let archiver = archiver.map_err(ServerError::Runtime)?;
-        gateway.set_archiver(archiver.clone(), prefix::in_child_process(launcher));
+        feature.set_archiver(archiver.clone(), prefix::in_child_process(launcher));
         Ok(Some(archiver))
     }
 }

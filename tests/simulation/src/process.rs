@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, Runtime};
 use tokio::time::{Instant, sleep, sleep_until};
-use vaylix_access::{Authentication, Gateway, Limits, Lockout, ServerInfo, Settings, audit};
+use vaylix_access::{Access, Authentication, Limits, Lockout, ServerInfo, Settings, audit};
 use vaylix_consensus::host::simulated::{self, Fault as InjectedFault};
 use vaylix_consensus::limits::STATE_CHECK_ENTRIES_DEFAULT;
 use vaylix_consensus::{
@@ -50,7 +50,7 @@ pub(crate) struct Process {
 #[derive(Default)]
 pub(crate) struct Running {
     pub(crate) handler: Option<RpcHandler>,
-    server: Option<(Node, Gateway)>,
+    server: Option<(Node, Arc<Access>)>,
     /// The status right after the start, until the judge has taken it.
     pub(crate) first_status: Option<Status>,
     /// By the identity of the caller.
@@ -66,7 +66,7 @@ impl Process {
         if self.is_alive() { self.running.lock().handler.clone() } else { None }
     }
 
-    pub(crate) fn server(&self) -> Option<(Node, Gateway)> {
+    pub(crate) fn server(&self) -> Option<(Node, Arc<Access>)> {
         self.running.lock().server.clone()
     }
 
@@ -124,9 +124,9 @@ impl Process {
             report: ServerInfo { node_id: Some(name_of(self.node)), ..ServerInfo::example(&dir) },
             memory_limit_bytes: Some(0),
         };
-        let gateway = Gateway::open(node.clone(), settings).await?;
-        gateway.accept_forwarded(Arc::new(|_| unreachable!("no client uses the control plane")));
-        self.running.lock().server = Some((node, gateway));
+        let access = Access::open(node.clone(), settings).await?;
+        access.accept_forwarded(Arc::new(|_| unreachable!("no client uses the control plane")));
+        self.running.lock().server = Some((node, access));
         Ok(())
     }
 }

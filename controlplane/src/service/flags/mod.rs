@@ -2,8 +2,8 @@
 
 mod rules;
 
-use vaylix_access::Caller;
 use vaylix_access::flags::{Evaluator, SetName};
+use vaylix_access::{Caller, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_flags::{Context, Failure, Flag, Invalid, edit};
 use vaylix_proto::{Code, Command, Reply, SetOptions};
@@ -20,13 +20,13 @@ const LISTED_DESCRIPTION_BYTES_MAX: usize = 256;
 
 pub(crate) async fn list_sets(auth: RequestAuth, _: ListFlagSetsRequest) -> Result<ListFlagSetsResponse> {
     let mut caller = auth.identify().await?;
-    let sets = caller.flag_sets().await?.iter().map(set_summary).collect();
+    let sets = auth.access()?.flags.sets(&mut caller).await?.iter().map(set_summary).collect();
     Ok(ListFlagSetsResponse { header: header(&caller), sets })
 }
 
 pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result<ListFlagsResponse> {
     let mut caller = auth.identify().await?;
-    let snapshot = caller.read_flags(&request.set).await?;
+    let snapshot = auth.access()?.flags.read(&mut caller, &request.set).await?;
     let (items, next_token) = page(Vec::from_iter(snapshot.flags.names()), |(name, _)| name, request.page);
     let flags = items.into_iter().filter_map(|(name, revision)| {
         let flag = snapshot.flags.flag(name)?;
@@ -44,7 +44,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result
 pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<GetFlagResponse> {
     let GetFlagRequest { set, name, with_resumed } = request;
     let mut caller = auth.identify().await?;
-    let set = caller.set_of_flag(&set, &name)?;
+    let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
     let (flag, revision) = read(&mut caller, &set, &name, None).await?;
     let valid = flag.as_ref().ok();
     let mut resumed_json = String::new();
@@ -68,7 +68,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Res
     let CreateFlagRequest { set, name, variants, default_variant, message, description } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let set = caller.set_of_flag(&set, &name)?;
+    let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
     let variants: Vec<_> = variants.iter().map(|variant| (&*variant.name, &*variant.value_json)).collect();
     let default = Some(&*default_variant).filter(|default| !default.is_empty());
     let mut flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
@@ -88,7 +88,7 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
         flag.switch(&variant)?;
         if stays_paused { flag.pause(&variant) } else { Ok(()) }
     };
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(SwitchFlagResponse { header: header(&caller), flag: Some(flag), changed })
 }
 
@@ -108,7 +108,7 @@ pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> 
         Some(percent) => flag.roll_out(variant, percent),
         None => flag.split(&shares),
     };
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(RollOutFlagResponse { header: header(&caller), flag: Some(flag), changed })
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn pause(auth: RequestAuth, request: PauseFlagRequest) -> Resul
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
     let edit = |flag: &mut Flag| flag.pause(if variant.is_empty() { "off" } else { &variant });
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     let unconfirmed_nodes = if confirm { caller.gateway().members_behind().await } else { Vec::new() };
     let confirmed = confirm && unconfirmed_nodes.is_empty();
     Ok(PauseFlagResponse { header: header(&caller), flag: Some(flag), changed, unconfirmed_nodes, confirmed })
@@ -131,7 +131,7 @@ pub(crate) async fn resume(auth: RequestAuth, request: ResumeFlagRequest) -> Res
         flag.resume();
         Ok(())
     };
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(ResumeFlagResponse { header: header(&caller), flag: Some(flag), changed })
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn add_rule(auth: RequestAuth, request: AddFlagRuleRequest) -> 
         }
         flag.add_rule(&condition, variant, position)
     };
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(AddFlagRuleResponse { header: header(&caller), flag: Some(flag), changed })
 }
 
@@ -162,7 +162,7 @@ pub(crate) async fn remove_rule(
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
     let edit = |flag: &mut Flag| flag.remove_rule(position as usize);
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(RemoveFlagRuleResponse { header: header(&caller), flag: Some(flag), changed })
 }
 
@@ -177,7 +177,7 @@ pub(crate) async fn describe(
         flag.describe(&description);
         Ok(())
     };
-    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(DescribeFlagResponse { header: header(&caller), flag: Some(flag), changed })
 }
 
@@ -185,7 +185,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteFlagRequest) -> Res
     let DeleteFlagRequest { set, name, expected_revision, message } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let set = caller.set_of_flag(&set, &name)?;
+    let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
     let key = key(&set, &name);
     for _ in 0..ATTEMPTS_MAX {
         let (_, revision) = read(&mut caller, &set, &name, expected_revision).await?;
@@ -203,7 +203,7 @@ pub(crate) async fn evaluate(
 ) -> Result<EvaluateFlagResponse> {
     let EvaluateFlagRequest { set, name, context_json } = request;
     let mut caller = auth.identify().await?;
-    let evaluator = caller.evaluate_flags(&set).await?;
+    let evaluator = auth.access()?.flags.evaluator(&mut caller, &set).await?;
     let response = evaluator.run(move |evaluator| evaluation(evaluator, &name, &context_json)).await??;
     Ok(EvaluateFlagResponse { header: header(&caller), ..response })
 }
@@ -222,6 +222,7 @@ fn evaluation(evaluator: &Evaluator, name: &str, context_json: &str) -> Result<E
 
 /// Edits a flag. Also returns whether that has changed it.
 async fn change(
+    auth: &RequestAuth,
     caller: &mut Caller,
     set: &str,
     name: &str,
@@ -230,7 +231,7 @@ async fn change(
 ) -> Result<(FlagSummary, bool)> {
     // A node that is cut off would report "unchanged" from its old copy, and the kill switch would do nothing.
     caller.set_linearizable_reads();
-    let set = caller.set_of_flag(set, name)?;
+    let set = auth.access()?.flags.set_of_flag(caller, set, name)?;
     for _ in 0..ATTEMPTS_MAX {
         let (flag, modified) = read(caller, &set, name, expected_revision).await?;
         let mut flag =
@@ -256,7 +257,7 @@ async fn read(
     name: &str,
     expected_revision: Option<u64>,
 ) -> Result<(Result<Flag, Invalid>, u64)> {
-    let found = caller.key(key(set, name).into()).await?.ok_or_else(|| no_such_flag(name))?;
+    let found = keys::get(caller, key(set, name).into()).await?.ok_or_else(|| no_such_flag(name))?;
     if expected_revision.is_some_and(|expected| expected != found.modified) {
         return Err(ApiError::conflict(
             "expected_revision",

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use vaylix_access::{Caller, Execution, Gateway, Listener};
+use vaylix_access::{Access, Caller, Execution, Listener};
 use vaylix_consensus::{BoxFuture, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
 
@@ -118,12 +118,12 @@ fn is_over(world: &World) -> bool {
 async fn on_node<T: Send + 'static>(
     world: &World,
     node: usize,
-    work: impl FnOnce(Node, Gateway) -> BoxFuture<'static, Result<T, ErrorReply>> + Send + 'static,
+    work: impl FnOnce(Node, Arc<Access>) -> BoxFuture<'static, Result<T, ErrorReply>> + Send + 'static,
 ) -> Result<T, Failure> {
     let process = world.process(node).ok_or(Failure::Down)?;
-    let (server, gateway) = process.server().ok_or(Failure::Down)?;
+    let (server, access) = process.server().ok_or(Failure::Down)?;
     let call = process.runtime.clone().spawn(async move {
-        let result = work(server, gateway).await;
+        let result = work(server, access).await;
         process.is_alive().then_some(result)
     });
     world.count("calls");
@@ -134,11 +134,11 @@ async fn on_node<T: Send + 'static>(
 }
 
 /// A client whose reads are linearizable.
-fn caller(gateway: Gateway, listener: Listener) -> Caller {
+fn caller(access: &Access, listener: Listener) -> Caller {
     let mut client =
-        gateway.new_client(listener.connection(1, SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000))));
+        access.gateway.new_client(listener.connection(1, SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000))));
     client.set_linearizable_reads();
-    Caller::new(gateway, client, [1; 16])
+    Caller::new(access.gateway.clone(), client, [1; 16])
 }
 
 /// Has a node execute a command. A follower forwards what only the leader executes. Also returns the revision after
@@ -149,9 +149,9 @@ async fn execute(
     command: Command,
     execution: Execution,
 ) -> Result<(Reply, Option<u64>), Failure> {
-    on_node(world, node, move |_, gateway| {
+    on_node(world, node, move |_, access| {
         Box::pin(async move {
-            let mut caller = caller(gateway, Listener::DataPlane);
+            let mut caller = caller(&access, Listener::DataPlane);
             if command.rules().leader_only {
                 caller = caller.at_leader(PATIENCE);
             }

@@ -57,9 +57,9 @@ pub(crate) fn use_up_space(world: &Arc<World>, node: usize) {
 
 /// Writes a value of `len` bytes. Returns the stamp of the last entry after the write.
 async fn write(world: &World, node: usize, key: &'static str, len: usize) -> Result<u64, Failure> {
-    on_node(world, node, move |server, gateway| {
+    on_node(world, node, move |server, access| {
         Box::pin(async move {
-            caller(gateway, Listener::DataPlane).run(set(key, "x".repeat(len))).await?;
+            caller(&access, Listener::DataPlane).run(set(key, "x".repeat(len))).await?;
             Ok(server.local().reader.now(0))
         })
     })

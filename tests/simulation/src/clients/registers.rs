@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use vaylix_access::etcd::{self, Answer, Change, LeaderCall, Put, Range, Span, Step, Txn};
-use vaylix_access::{Execution, Listener, PrefixUpdate};
+use vaylix_access::{Access, Execution, Listener, PrefixUpdate};
 use vaylix_checker::watch::Written;
 use vaylix_checker::{History, Input, Operation, Outcome, Output};
 use vaylix_consensus::BoxFuture;
@@ -113,10 +113,18 @@ impl Registers {
 
 /// Gives the registers a history of keys, which is part of the state that all nodes must agree on.
 pub(super) async fn keep_history(world: Arc<World>) {
-    let manage = |_, gateway| -> BoxFuture<'static, _> {
+    let manage = |_, access: Arc<Access>| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let update = PrefixUpdate { history_bytes: Some(HISTORY_BYTES), ..PrefixUpdate::default() };
-            caller(gateway, Listener::ControlPlane).change_prefix(PREFIX.into(), Some(update), false).await?;
+            access
+                .configuration
+                .change_prefix(
+                    &mut caller(&access, Listener::ControlPlane),
+                    PREFIX.into(),
+                    Some(update),
+                    false,
+                )
+                .await?;
             Ok(())
         })
     };
@@ -162,16 +170,16 @@ async fn call_etcd(
     input: Input,
 ) -> Result<(Output, Option<u64>), Failure> {
     let key = key.to_owned();
-    on_node(world, node, move |_, gateway| {
+    on_node(world, node, move |_, access| {
         Box::pin(async move {
-            let mut caller = caller(gateway, Listener::Etcd);
+            let mut caller = caller(&access, Listener::Etcd);
             let outcome = if let Input::Write(value) = input {
                 let value = Some(value.to_string().into());
                 let put = Put { key: key.into(), value, lease: Some(0), returns_previous: false };
-                caller.etcd_call(&LeaderCall::Change(Change::Txn(Txn::of(Step::Put(put))))).await
+                access.etcd.call(&mut caller, &LeaderCall::Change(Change::Txn(Txn::of(Step::Put(put))))).await
             } else {
                 let range = Range { span: Span { key: key.into(), end: Bytes::new() }, ..Range::default() };
-                caller.etcd_read(Txn::of(Step::Range(range)), false, Box::pin(async {})).await
+                access.etcd.read(&mut caller, Txn::of(Step::Range(range)), false, Box::pin(async {})).await
             };
             match outcome {
                 Ok((answer, revision)) => Ok((output_of(&answer), Some(revision))),

@@ -1,0 +1,175 @@
+//! Builds the features on the gateway, and gives each its commands and forwarded requests.
+
+use std::sync::Arc;
+
+use vaylix_consensus::{BoxFuture, ForwardHandler, Node, host};
+use vaylix_engine::dump::Purpose;
+use vaylix_proto::{Command, Dump, ErrorReply, Permission, Reply};
+
+use crate::archive::Archive;
+use crate::backup::{Backups, Scope, verification_reply};
+use crate::configuration::Configuration;
+use crate::core::forwarding::commands;
+use crate::core::forwarding::format::Format;
+use crate::core::gateway::OpenError;
+use crate::core::hooks::{Hooks, WriteRule};
+use crate::core::request::admission::AuthorizedCommand;
+use crate::core::settings::{Authentication, Settings};
+use crate::core::{Gateway, audit, errors};
+use crate::etcd::{self, Etcd};
+use crate::flags::Flags;
+use crate::maintenance::Maintenance;
+use crate::status::Reports;
+use crate::users::Users;
+use crate::users::show::show_whoami;
+use crate::{cluster, locks};
+
+/// The access layer of one node. Keep it until [`Gateway::close`]: the gateway does not keep the features alive.
+#[expect(missing_docs, reason = "the type of each field says what it is")]
+pub struct Access {
+    pub gateway: Gateway,
+    pub archive: Archive,
+    pub backups: Backups,
+    pub configuration: Configuration,
+    pub etcd: Etcd,
+    pub flags: Flags,
+    pub maintenance: Maintenance,
+    pub reports: Reports,
+    pub users: Users,
+}
+
+impl Access {
+    /// Opens the access to `node`, and applies the configured administrator.
+    ///
+    /// # Errors
+    /// `SRV-028` when the audit log does not verify, `SRV-004` when it cannot be written, `SRV-026` when access records
+    /// are unreadable, `SRV-009` when hashing fails, or why the administrator could not be stored.
+    pub fn open(node: Node, settings: Settings) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
+        Box::pin(async move {
+            let audit = settings.audit.clone();
+            let audit = host::blocking(move || audit::Log::open(audit));
+            let audit = audit.await.map_err(|_| errors::closed())??;
+            Self::open_with(node, settings, audit).await
+        })
+    }
+
+    pub(crate) async fn open_with(
+        node: Node,
+        settings: Settings,
+        audit: audit::Log,
+    ) -> Result<Arc<Self>, OpenError> {
+        let gateway = Gateway::open(node, &settings, audit).await?;
+        let backups = Backups::open(gateway.clone(), settings.backups);
+        let flags = Flags::new(gateway.clone());
+        let maintenance = Maintenance::new(gateway.clone());
+        let reports = Reports::new(gateway.clone(), backups.clone(), maintenance.clone());
+        let access = Arc::new(Self {
+            archive: Archive::new(),
+            configuration: Configuration::new(gateway.clone(), flags.clone()),
+            etcd: Etcd::new(gateway.clone(), reports.clone()),
+            users: Users::new(gateway.clone()),
+            gateway,
+            backups,
+            flags,
+            maintenance,
+            reports,
+        });
+        access.gateway.hooks.get_or_init(|| Arc::<Self>::downgrade(&access));
+        match settings.authentication {
+            // Storing the administrator also settles the feature level.
+            Authentication::Required { administrator, .. } => {
+                access.users.apply_administrator(administrator).await?
+            }
+            Authentication::Disabled => cluster::settle_feature_level(&access.gateway).await,
+        }
+        Ok(access)
+    }
+
+    /// Begins to execute what other nodes forward. `control_plane` answers operations and figures.
+    pub fn accept_forwarded(self: &Arc<Self>, control_plane: ForwardHandler) {
+        // The node keeps the handler, so the handler must not keep the node.
+        let access = Arc::downgrade(self);
+        self.gateway.node.set_forward_handler(Arc::new(move |request| {
+            let access = access.upgrade();
+            match Format::of(&request) {
+                Format::Etcd => Box::pin(async move {
+                    etcd::forwarding::answer(access.as_ref().map(|access| &access.etcd), request).await
+                }),
+                Format::Commands => {
+                    Box::pin(commands::answer(access.map(|access| access.gateway.clone()), request))
+                }
+                Format::Operation | Format::Figures => control_plane(request),
+            }
+        }));
+    }
+
+    async fn dispatch(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+        let Self { gateway, backups, maintenance, reports, users, .. } = self;
+        let identity = authorized.identity.clone().ok_or_else(errors::login_required)?;
+        match &authorized.command {
+            Command::Info => reports.info(&gateway.root().await?),
+            Command::Metrics => Ok(Reply::Entries(reports.counters().entries())),
+            Command::MetricsProm => Ok(Reply::Value(reports.counters().prometheus().into())),
+            Command::Health => reports.health(),
+            Command::WhoAmI => Ok(show_whoami(&identity)),
+            Command::ShowLeases => locks::show_leases(gateway, authorized.answer_bytes_max).await,
+            Command::ShowLocks => locks::show_locks(gateway, authorized.answer_bytes_max).await,
+            Command::ShowUsers => users.show_users(),
+            Command::ShowRoles => users.show_roles(),
+            Command::ShowGrants => users.show_own_grants(&identity),
+            Command::ShowGrantsForUser { user } => users.show_grants_for_user(user),
+            Command::ShowGrantsForRole { role } => users.show_grants_for_role(role),
+            Command::ShowCluster => Ok(reports.show_cluster()),
+            Command::ShowReplication => Ok(reports.show_replication()),
+            Command::MaintenanceStatus => reports.maintenance_status(&identity),
+            Command::Save | Command::Snapshot => backups.snapshot().await,
+            Command::Backup => {
+                let document = backups.write_inline().await?;
+                gateway.reauthorize(&mut authorized)?;
+                Ok(document)
+            }
+            Command::BackupTo { path } => {
+                let is_admin = identity.is_admin();
+                backups.write_backup(path, Scope::Keys, is_admin).await.map(|_| Reply::Ok)
+            }
+            Command::BackupVerify(Dump::Inline(document)) => backups.verify_inline(document).await,
+            Command::BackupVerify(Dump::File(path)) => {
+                Ok(verification_reply(&backups.open_checked(path, Purpose::Verify).await?.1))
+            }
+            Command::RestoreCheck(Dump::Inline(document)) => backups.check_restore(document).await,
+            Command::Restore(Dump::Inline(document)) => {
+                backups.restore_inline(authorized.clone(), document).await
+            }
+            Command::Restore(Dump::File(path)) | Command::RestoreCheck(Dump::File(path)) => {
+                Ok(backups.restore_from(authorized.clone(), path).await?)
+            }
+            Command::CreateUser { .. }
+            | Command::AlterUserPassword { .. }
+            | Command::DropUser { .. }
+            | Command::CreateRole { .. }
+            | Command::DropRole { .. }
+            | Command::GrantRole { .. }
+            | Command::RevokeRole { .. }
+            | Command::GrantPermission { .. }
+            | Command::RevokePermission { .. } => users.change(authorized).await,
+            Command::ClusterJoin { .. }
+            | Command::ClusterRemove { .. }
+            | Command::PromoteFollower
+            | Command::PauseReplication
+            | Command::ResumeReplication => cluster::change(gateway, &authorized.command).await,
+            Command::MaintenanceOn => maintenance.set_mode(authorized, true).await,
+            Command::MaintenanceOff => maintenance.set_mode(authorized, false).await,
+            _ => Err(errors::unavailable()),
+        }
+    }
+}
+
+impl Hooks for Access {
+    fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>> {
+        Box::pin(self.dispatch(authorized))
+    }
+
+    fn write_rule(&self) -> &dyn WriteRule {
+        &self.flags
+    }
+}

@@ -1,0 +1,362 @@
+//! Logical backups in files of the server.
+//!
+//! The work runs on low-priority threads, a few files at a time, and stops soon after its caller has gone: a server
+//! that stops does not wait for a large backup. Only a few entries of a file are in memory at a time, however large it
+//! is; those of a restore are staged in the node until it has all of them.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::mpsc;
+use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
+use vaylix_consensus::throttle::{self, Throttle};
+use vaylix_consensus::{RestoreSession, View};
+use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
+use vaylix_engine::dump::access::has_access;
+use vaylix_engine::dump::prefixes::Quota;
+use vaylix_engine::dump::{Checked, Purpose, Summary, is_live};
+use vaylix_engine::op::RestoreEntry;
+use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
+use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
+
+use super::{Backups, Scope, document_error, imported_leases};
+use crate::configuration::quotas::RestoredSizes;
+use crate::core::execute::proposal_error;
+use crate::core::limits::concurrency_limit::CancelOnDrop;
+use crate::core::limits::memory;
+use crate::core::request::admission::AuthorizedCommand;
+use crate::core::request::caller::ErrorDetail;
+use crate::core::{Attempt, Authority, CallError, Draft, Policy, errors, leases};
+
+/// The kinds of work on backup files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileWork {
+    /// Writing, verifying, listing or removing.
+    Local,
+    /// A transfer to or from a client, which may be slow. Transfers have a concurrency limit of their own, so that other
+    /// work does not wait for them.
+    Transfer,
+    /// The check before a restore.
+    RestoreCheck,
+    /// Reading the entries of a restore. Other requests wait for it, so it is not throttled.
+    Restore,
+}
+
+/// Parts of a restore that are read before the log has taken the previous ones.
+const PARTS_AHEAD_MAX: usize = 1;
+
+/// Only an administrator replaces or deletes a backup with users. A file that cannot be read has none.
+pub(super) fn check_replacement(
+    dir: &BackupDir,
+    path: &str,
+    is_admin: bool,
+    should_continue: ContinueCheck<'_>,
+) -> Result<(), BackupError> {
+    let has_users =
+        || dir.open(path).is_ok_and(|old| has_access(old.content(should_continue)).unwrap_or(false));
+    if !is_admin && has_users() { Err(BackupError::HasAccess) } else { Ok(()) }
+}
+
+impl Backups {
+    /// Finds out when the last backup was made, in the background: the directory may be on a slow network file system.
+    pub(crate) fn find_last_backup(&self) {
+        let backups = self.dir.clone();
+        let known_ms = Arc::clone(&self.last_backup_ms);
+        let scan = move || match backups.last_ms() {
+            Ok(last_ms) => _ = known_ms.fetch_max(last_ms.unwrap_or(0), Ordering::Relaxed),
+            Err(error) => tracing::warn!(%error, "cannot read the time of the last backup"),
+        };
+        if let Err(error) = throttle::spawn_nicest("vaylix-backups", Box::new(scan)) {
+            tracing::warn!(%error, "cannot start backup scan thread");
+        }
+    }
+
+    /// Makes this the time of the last backup, also for the next start, unless a later one is known.
+    pub(super) async fn record_backup(&self, created_at_ms: u64) -> Result<(), ErrorReply> {
+        let last_ms = self.last_backup_ms.fetch_max(created_at_ms, Ordering::Relaxed).max(created_at_ms);
+        let backups = self.dir.clone();
+        let recorded = self.documents.run(move || backups.record_last(last_ms)).await?;
+        recorded.map_err(|error| {
+            let message = format!("filesystem I/O failed: cannot record the time of the backup: {error}");
+            ErrorReply::new(Code::ServerFilesystemIoFailure, message)
+        })
+    }
+
+    /// The same for a backup that must not fail for it: it may be the rescue from a full or lost data directory.
+    pub(super) async fn note_backup(&self, created_at_ms: u64) {
+        if let Err(error) = self.record_backup(created_at_ms).await {
+            tracing::warn!(%error, "the backup is made, but a restart will forget its time");
+        }
+    }
+
+    /// Writes a backup, and returns what it contains.
+    pub(crate) async fn write_backup(
+        &self,
+        path: &Text,
+        scope: Scope,
+        is_admin: bool,
+    ) -> Result<Summary, ErrorReply> {
+        let View { reader, now_ms } = self.current_view().await?;
+        // A backup has its values in base64.
+        self.check_room_for_snapshot(|state_bytes| state_bytes / 3 * 4).await?;
+        let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
+            check_replacement(dir, path, is_admin, should_continue)?;
+            // Keys and settings come from one state.
+            let root = reader.root();
+            match scope.settings_of(&root) {
+                Ok(settings) => dir.write(path, &root, settings, now_ms, should_continue).map(Ok),
+                Err(unreadable) => Ok(Err(unreadable)),
+            }
+        });
+        let summary = write.await??;
+        self.note_backup(now_ms).await;
+        Ok(summary)
+    }
+
+    /// Refuses a file on the disk of the log after which the next snapshot would not fit: without one, the log
+    /// cannot shrink. `file_bytes` estimates the file from the bytes of keys and values.
+    pub(super) async fn check_room_for_snapshot(&self, file_bytes: fn(u64) -> u64) -> Result<(), ErrorReply> {
+        let Self { gateway, dir, .. } = self.clone();
+        let check = move || {
+            let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+            let data = gateway.node.data_dir();
+            // The write itself reports a disk that cannot be asked.
+            let Ok(space) = data.space() else { return Ok(()) };
+            let root = gateway.reader.root();
+            let state_bytes = root.key_bytes().saturating_sub(root.len() as u64 * KEY_OVERHEAD_BYTES);
+            let snapshot_bytes = (state_bytes + root.key_history().bytes()) / 2 * 3;
+            let is_elsewhere = device(dir.path()) != device(data.root());
+            if is_elsewhere || space.has_room_for(file_bytes(state_bytes) + snapshot_bytes) {
+                return Ok(());
+            }
+            Err(errors::no_room_for_backup(space.spared_bytes() + snapshot_bytes))
+        };
+        self.gateway.long_reads.run(check).await?
+    }
+
+    /// RESTORE FROM: the document's entries replace all keys in one step. RESTORE CHECK FROM: how many they would be.
+    pub(crate) async fn restore_from(
+        &self,
+        authorized: AuthorizedCommand,
+        path: &Text,
+    ) -> Result<Reply, CallError> {
+        let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
+        memory::check_restore(&self.gateway, checked.summary.byte_len).await?;
+        let backup = self.check_quotas_for_restore(path, backup, &checked, &[]).await?;
+        self.restore_checked(authorized, path, backup, checked).await
+    }
+
+    /// Returns the backup unless its entries exceed a quota. The restore brings the quotas `restored` along.
+    pub(super) async fn check_quotas_for_restore(
+        &self,
+        path: &Text,
+        backup: BackupReader,
+        checked: &Checked,
+        restored: &[Quota],
+    ) -> Result<BackupReader, CallError> {
+        let sizes = RestoredSizes::new(&self.gateway.root().await?, restored, self.gateway.now_ms());
+        let Some(mut sizes) = sizes else { return Ok(backup) };
+        let checked = checked.clone();
+        let add_up = self.with_file(path, FileWork::RestoreCheck, move |_, _, should_continue| {
+            backup.entries(&checked, should_continue, |entry| {
+                sizes.add(&entry);
+                true
+            })?;
+            Ok(sizes.check().map(|()| backup))
+        });
+        Ok(add_up.await??)
+    }
+
+    /// Counts the present keys that a backup lacks, or has only as expired ones.
+    pub(super) async fn count_keys_not_in(
+        &self,
+        path: &Text,
+        backup: BackupReader,
+        checked: &Checked,
+    ) -> Result<(BackupReader, u64), CallError> {
+        let root = self.gateway.root().await?;
+        let now_ms = root.now(self.gateway.now_ms());
+        let checked = checked.clone();
+        let count = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
+            let mut kept = 0;
+            backup.entries(&checked, should_continue, |entry| {
+                let stays = is_live(entry.expires_at_ms, now_ms) && root.get(&entry.key, now_ms).is_some();
+                kept += u64::from(stays);
+                true
+            })?;
+            let present = root.under("", None).filter(|entry| entry.is_live(now_ms)).count() as u64;
+            Ok((backup, present.saturating_sub(kept)))
+        };
+        self.with_file(path, FileWork::RestoreCheck, count).await
+    }
+
+    /// Restores a backup that has been checked, and fits in memory and in the quotas.
+    pub(super) async fn restore_checked(
+        &self,
+        mut authorized: AuthorizedCommand,
+        path: &Text,
+        backup: BackupReader,
+        checked: Checked,
+    ) -> Result<Reply, CallError> {
+        let importer = authorized.identity.as_ref().ok_or_else(errors::login_required)?.user();
+        let resolve = |listed| {
+            imported_leases::resolve(
+                listed,
+                importer,
+                leases::whole_ttl_ms_min(&self.gateway),
+                self.gateway.limits().leases_per_user_max,
+            )
+        };
+        let leases = checked.summary.etcd_leases.as_deref().map(resolve).transpose()?.map(Arc::new);
+        let check_owners = |policy: &Policy| match &leases {
+            Some(leases) if self.gateway.requires_login() => imported_leases::check_owners(leases, policy),
+            _ => Ok(()),
+        };
+        check_owners(&*self.gateway.policy()?)?;
+        if !matches!(authorized.command, Command::Restore(_)) {
+            return Ok(Reply::Count(checked.live_count));
+        }
+        self.pass_revision(&mut authorized, checked.summary.header.source_revision).await?;
+        let mut restore = self.gateway.node.begin_restore().await;
+        restore.set_leases(leases.clone());
+        let restored = match self.stage_entries(&mut restore, path, backup, checked).await {
+            Ok(()) => self.commit_restore(&restore, &mut authorized, check_owners).await,
+            Err(refusal) => Err(refusal),
+        };
+        if restored.is_err()
+            && let Err(error) = restore.abandon().await
+        {
+            tracing::debug!(%error, "failed restore: prepared data is freed later");
+        }
+        Ok(restored?)
+    }
+
+    /// Stages the entries of the document in the node, and verifies that they are those that were checked.
+    async fn stage_entries(
+        &self,
+        restore: &mut RestoreSession,
+        path: &Text,
+        backup: BackupReader,
+        checked: Checked,
+    ) -> Result<(), ErrorReply> {
+        let (parts, mut received) = mpsc::channel(PARTS_AHEAD_MAX);
+        let read = self.with_file(path, FileWork::Restore, move |_, _, should_continue| {
+            let mut chunker = EntryChunker { parts, part: Vec::new(), bytes: 0 };
+            let is_complete = backup.entries(&checked, should_continue, |entry| chunker.add(entry))?;
+            if is_complete && chunker.finish() { Ok(()) } else { Err(BackupError::Stopped) }
+        });
+        let feed = async {
+            while let Some(part) = received.recv().await {
+                if let Err(error) = restore.add(part).await {
+                    // The log accepts no more entries, so reading the file ends too.
+                    received.close();
+                    return Err(error);
+                }
+            }
+            Ok(())
+        };
+        let (read, fed) = tokio::join!(read, feed);
+        fed.map_err(proposal_error)?;
+        Ok(read?)
+    }
+
+    async fn commit_restore(
+        &self,
+        restore: &RestoreSession,
+        authorized: &mut AuthorizedCommand,
+        check: impl Fn(&Policy) -> Result<(), ErrorReply> + Sync,
+    ) -> Result<Reply, ErrorReply> {
+        let draft = |attempt: Attempt| {
+            std::future::ready(check(&attempt.policy).map(|()| ((), Some(Draft::Restore(restore)))))
+        };
+        Ok(self.gateway.write(Authority::Command(authorized), None, draft).await?.1.reply)
+    }
+
+    /// Opens a backup and checks all of it.
+    pub(crate) async fn open_checked(
+        &self,
+        path: &Text,
+        purpose: Purpose,
+    ) -> Result<(BackupReader, Checked), CallError> {
+        let now_ms = self.gateway.now_ms();
+        let kind = if purpose == Purpose::Verify { FileWork::Local } else { FileWork::RestoreCheck };
+        self.with_file(path, kind, move |dir, path, should_continue| {
+            let backup = dir.open(path)?;
+            let checked = backup.check(now_ms, should_continue)?;
+            if purpose == Purpose::Verify && !backup.has_manifest() {
+                return Err(BackupError::missing());
+            }
+            Ok((backup, checked))
+        })
+        .await
+    }
+
+    /// Runs `work` on a backup, within the concurrency limit. Errors contain the path as the client gave it.
+    pub(crate) async fn with_file<T: Send + 'static>(
+        &self,
+        path: &Text,
+        kind: FileWork,
+        work: impl FnOnce(&BackupDir, &str, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (limit, purpose) = match kind {
+            FileWork::Local => (&self.files, Purpose::Verify),
+            FileWork::Transfer => (&self.gateway.transfers, Purpose::Verify),
+            FileWork::RestoreCheck | FileWork::Restore => (&self.files, Purpose::Restore),
+        };
+        let throttling = if kind == FileWork::Restore { 0.0 } else { 1.0 };
+        let cancel_on_drop = CancelOnDrop::default();
+        let dir = self.dir.clone();
+        let name = path.clone();
+        let stop = cancel_on_drop.flag();
+        let job = move |throttle: &Throttle| {
+            let should_continue = || {
+                throttle.pause_if_busy(throttling);
+                !stop.load(Ordering::Relaxed)
+            };
+            work(&dir, &name, &should_continue)
+        };
+        let done = limit.spawn("backup", job).await?;
+        done.map_err(|error| {
+            let message = match error {
+                BackupError::Io(_) | BackupError::Document(_) => {
+                    format!("{}: {path}", error.message(purpose))
+                }
+                _ => error.message(purpose),
+            };
+            let is_missing = matches!(&error, BackupError::Io(error) if error.kind() == ErrorKind::NotFound);
+            let detail = is_missing.then_some(ErrorDetail::MissingFile);
+            CallError { reply: document_error(error.code(purpose), message), detail }
+        })
+    }
+}
+
+/// Splits the entries of a document into parts, and sends them.
+struct EntryChunker {
+    parts: mpsc::Sender<Vec<RestoreEntry<'static>>>,
+    part: Vec<RestoreEntry<'static>>,
+    bytes: usize,
+}
+
+impl EntryChunker {
+    /// False if the receiver is gone.
+    fn add(&mut self, entry: RestoreEntry<'static>) -> bool {
+        let bytes = entry.size_estimate_bytes();
+        if self.bytes + bytes > RESTORE_PART_BYTES_MAX && !self.part.is_empty() {
+            self.bytes = 0;
+            if self.parts.blocking_send(std::mem::take(&mut self.part)).is_err() {
+                return false;
+            }
+        }
+        self.bytes += bytes;
+        self.part.push(entry);
+        true
+    }
+
+    /// Sends the last part, which may be empty: a restore has at least one part.
+    fn finish(self) -> bool {
+        self.parts.blocking_send(self.part).is_ok()
+    }
+}

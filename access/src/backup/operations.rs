@@ -1,0 +1,379 @@
+//! Backups for the control plane: the files of the backup directory, and their transfer to and from clients.
+
+use std::io::{self, Cursor, Read};
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use vaylix_engine::backups::{BackupDir, BackupError, BackupFile, ContinueCheck};
+use vaylix_engine::dump::access::has_access;
+use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
+use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Permission, Reply, Text};
+
+use super::files::{FileWork, check_replacement};
+use super::{Backups, Scope};
+use crate::configuration::backup::{self, PrefixPlan, plan_without_prefixes, restore_prefixes};
+use crate::core::limits::memory;
+use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::core::request::authorization::check_not_by_token;
+use crate::core::{AuditDetails, CallError, CallFuture, Caller, Operation, RequestContext, errors};
+use crate::users::backup::{AccessChanges, NameChanges};
+use crate::users::change::PolicyUpdate;
+use crate::users::credentials;
+
+/// Bytes of one chunk of a backup.
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
+/// Chunks that are read before the client has taken the earlier ones.
+pub(super) const CHUNKS_AHEAD_MAX: usize = 4;
+
+/// A backup that a client downloads.
+#[derive(Debug)]
+pub struct Download {
+    /// Its length, in bytes.
+    pub size_bytes: u64,
+    /// Its bytes in chunks; an error ends them.
+    pub chunks: mpsc::Receiver<Result<Vec<u8>, CallError>>,
+}
+
+/// How far a restore goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// It replaces the keys.
+    Execute,
+    /// It changes nothing.
+    Check,
+    /// It changes nothing, and counts the keys that it would delete.
+    CheckAndCount,
+}
+
+/// What a restore has done, or would do.
+#[derive(Debug)]
+pub struct Restored {
+    /// The reply of the command: the number of entries.
+    pub reply: Reply,
+    /// What the backup contains.
+    pub summary: Summary,
+    /// None if users, roles and tokens stay as they are.
+    pub changes: Option<AccessChanges>,
+    /// What it means for the settings of prefixes.
+    pub prefixes: PrefixPlan,
+    /// For [`RestoreMode::CheckAndCount`].
+    pub deleted_key_count: Option<u64>,
+}
+
+/// A backup that a client uploads.
+#[derive(Debug)]
+pub struct Upload {
+    /// One task. It needs an answer to its `question`, so an upload that was not finished leaves no backup.
+    receiver: JoinSet<Result<Checked, ErrorReply>>,
+    /// Takes its bytes in chunks. Dropping it ends the document.
+    pub chunks: mpsc::Sender<Vec<u8>>,
+    /// The task asks here before it replaces the file, and does so if it gets an answer.
+    question: oneshot::Receiver<oneshot::Sender<()>>,
+    /// Whether the upload has begun with the right to transfer users.
+    with_users: bool,
+    context: RequestContext,
+}
+
+impl Upload {
+    /// Ends the document, and waits until it is checked and durable. It gets its name only if the caller still has
+    /// the login and the rights with which the upload began.
+    pub fn finish(self, caller: &mut Caller) -> CallFuture<'_, Checked> {
+        let Self { mut receiver, chunks, question, with_users, context } = self;
+        Box::pin(async move {
+            let checked = async {
+                // First too: a document that was cut off with the access is no fault of the document.
+                check_uploader(caller, with_users)?;
+                drop(chunks);
+                if let Ok(answer) = question.await {
+                    check_uploader(caller, with_users)?;
+                    _ = answer.send(());
+                }
+                receiver.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(errors::closed()))
+            };
+            context.conclude(checked.await)
+        })
+    }
+}
+
+impl Backups {
+    /// The backups, by path.
+    pub fn list<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, Vec<BackupFile>> {
+        caller.operate(Operation::new(OperationKind::ListBackups), |_| async {
+            let listed = self.with_file(&Text::new(), FileWork::Local, |dir, _, _| Ok(dir.list()?)).await;
+            // A missing directory is a failure of the server, not a missing backup.
+            Ok(listed.map_err(ErrorReply::from)?)
+        })
+    }
+
+    /// When each of these listed backups was taken, in unix milliseconds; none without a readable manifest.
+    pub fn times<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        paths: Vec<String>,
+    ) -> CallFuture<'a, Vec<Option<u64>>> {
+        Box::pin(async move {
+            caller.check_permission(OperationKind::ListBackups)?;
+            let read = move |dir: &BackupDir, _: &str, _: ContinueCheck<'_>| {
+                // One damaged file must not hide the list. Its verification says what is wrong.
+                let time_of = |path: &String| Some(dir.open(path).ok()?.manifest().ok()??.created_at_ms());
+                Ok(paths.iter().map(time_of).collect())
+            };
+            self.with_file(&Text::new(), FileWork::Local, read).await
+        })
+    }
+
+    /// Writes a backup into the backup directory.
+    pub fn create<'a>(&'a self, caller: &'a mut Caller, path: Text, scope: Scope) -> CallFuture<'a, Summary> {
+        let kind = match scope {
+            Scope::Keys | Scope::Prefixes => OperationKind::CreateBackup,
+            Scope::Users => OperationKind::CreateBackupWithUsers,
+        };
+        let operation = Operation::audited(kind, "backup", &details_of(&path, scope));
+        let is_admin = may_transfer_users(caller);
+        caller.operate(operation, move |gateway| async move {
+            if scope == Scope::Users {
+                gateway.policy_with_users()?;
+            }
+            Ok(self.write_backup(&path, scope, is_admin?).await?)
+        })
+    }
+
+    /// Reads a backup and checks that it is intact.
+    pub fn verify<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, Checked> {
+        caller.operate(Operation::new(OperationKind::VerifyBackup), move |_| async move {
+            Ok(self.open_checked(&path, Purpose::Verify).await?.1)
+        })
+    }
+
+    /// Executes RESTORE FROM, or RESTORE CHECK FROM, and restores what else `scope` covers.
+    pub fn restore<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        path: Text,
+        mode: RestoreMode,
+        scope: Scope,
+    ) -> CallFuture<'a, Restored> {
+        Box::pin(async move {
+            let is_check = mode != RestoreMode::Execute;
+            let dump = Dump::File(path.clone());
+            let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
+            let AuthorizedRequest { authorized, mut context } = caller.authorize(command).await?;
+            if scope != Scope::Keys && !is_check {
+                context.set_audit_details(Some(AuditDetails::new("restore", &details_of(&path, scope))));
+            }
+            let restored = context.conclude(self.restore_scope(caller, authorized, &path, mode, scope).await);
+            caller.or_leader(restored).await
+        })
+    }
+
+    async fn restore_scope(
+        &self,
+        caller: &mut Caller,
+        authorized: AuthorizedCommand,
+        path: &Text,
+        mode: RestoreMode,
+        scope: Scope,
+    ) -> Result<Restored, CallError> {
+        let with_users = scope == Scope::Users;
+        let operation = Operation::new(OperationKind::RestoreWithUsers);
+        match scope {
+            Scope::Keys => {}
+            Scope::Prefixes => caller.check_permission(OperationKind::SetPrefix)?,
+            Scope::Users => self.gateway.check_operation(&mut caller.client, &operation)?,
+        }
+        let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
+        let summary = checked.summary.clone();
+        let access = with_users
+            .then(|| summary.access.as_ref().ok_or_else(errors::backup_without_users))
+            .transpose()?;
+        // Whatever refuses the users or the size does so before anything changes.
+        let mut changes = access.map(|access| plan_users(caller, access)).transpose()?;
+        memory::check_restore(&self.gateway, summary.byte_len).await?;
+        let quotas = match (&summary.prefixes, scope) {
+            (Some(_), Scope::Prefixes | Scope::Users) => &summary.quotas[..],
+            (None, _) | (_, Scope::Keys) => &[],
+        };
+        let backup = self.check_quotas_for_restore(path, backup, &checked, quotas).await?;
+        let (backup, deleted_key_count) = if mode == RestoreMode::CheckAndCount {
+            let (backup, count) = self.count_keys_not_in(path, backup, &checked).await?;
+            (backup, Some(count))
+        } else {
+            (backup, None)
+        };
+        let is_check = mode != RestoreMode::Execute;
+        // The prefixes come before the keys, so that no secret is shown in between.
+        let prefixes = match (summary.prefixes.as_deref(), scope) {
+            (Some(saved), Scope::Prefixes | Scope::Users) => {
+                restore_prefixes(caller, saved, quotas, is_check).await?
+            }
+            (None, Scope::Prefixes) => return Err(errors::backup_without_prefixes().into()),
+            (saved, Scope::Keys | Scope::Users) => {
+                plan_without_prefixes(saved, &self.gateway.managed_prefixes()?)
+            }
+        };
+        let has_changed_prefixes = !is_check && prefixes.changes != NameChanges::default();
+        let reply = match self.restore_checked(authorized, path, backup, checked).await {
+            Err(failure) if has_changed_prefixes => return Err(errors::after_prefixes(failure.reply).into()),
+            result => result?,
+        };
+        // The keys come before the users, so that no application logs in and finds none.
+        if let Some(access) = access.filter(|_| !is_check) {
+            let restored = credentials::change_rules(caller, &operation, |update, actor| {
+                update.restore(access, actor.user())
+            });
+            changes = Some(restored.await.map_err(errors::after_keys)?);
+        }
+        Ok(Restored { reply, summary, changes, prefixes, deleted_key_count })
+    }
+
+    /// Removes a backup.
+    pub fn delete<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, ()> {
+        // A client that may upload such a file may also replace it.
+        let is_own_upload =
+            is_temporary(&path) && caller.check_permission(OperationKind::DeleteBackup).is_err();
+        let kind = if is_own_upload { OperationKind::WriteBackup } else { OperationKind::DeleteBackup };
+        let operation = Operation::audited(kind, "backup_delete", &[("path", &path)]);
+        let is_admin = may_transfer_users(caller);
+        caller.operate(operation, move |_| async move {
+            let is_admin = is_admin?;
+            let remove = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                check_replacement(dir, path, is_admin, should_continue)?;
+                dir.remove(path)
+            };
+            self.with_file(&path, FileWork::Local, remove).await
+        })
+    }
+
+    /// Starts a download.
+    pub fn download<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, Download> {
+        let operation = Operation::audited(OperationKind::ReadBackup, "backup_download", &[("path", &path)]);
+        let with_users = may_transfer_users(caller);
+        caller.operate(operation, |_| async {
+            let with_users = with_users?;
+            let (chunks, mut received) = mpsc::channel(CHUNKS_AHEAD_MAX);
+            let (opened, length) = oneshot::channel();
+            let backups = self.clone();
+            let failed = chunks.clone();
+            let read = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                let backup = dir.open(path)?;
+                if !with_users && has_access(backup.content(should_continue))? {
+                    return Err(BackupError::HasAccess);
+                }
+                _ = opened.send(backup.len()?);
+                let mut content = backup.content(should_continue);
+                loop {
+                    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                    (&mut content).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+                    // The client has gone, or this is the end of the backup.
+                    if chunk.is_empty() || chunks.blocking_send(Ok(chunk)).is_err() {
+                        return Ok(());
+                    }
+                }
+            };
+            vaylix_fairness::spawn(async move {
+                if let Err(refusal) = backups.with_file(&path, FileWork::Transfer, read).await {
+                    _ = failed.send(Err(refusal)).await;
+                }
+            });
+            if let Ok(size_bytes) = length.await {
+                return Ok(Download { size_bytes, chunks: received });
+            }
+            Err(received.recv().await.and_then(Result::err).unwrap_or_else(|| errors::closed().into()))
+        })
+    }
+
+    /// Starts an upload, and lists it as a session.
+    pub fn upload<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, Upload> {
+        Box::pin(async move {
+            let with_users = may_transfer_users(caller)?;
+            let context = caller.authorize_operation(&upload_of(&path)).await?;
+            // The size of an upload is not known yet. It stops where the log needs the rest of the disk.
+            if let Err(refusal) = self.check_room_for_snapshot(|_| 0).await {
+                return context.conclude(Err(refusal));
+            }
+            let (chunks, received) = mpsc::channel(CHUNKS_AHEAD_MAX);
+            let backups = self.clone();
+            let now_ms = self.gateway.now_ms();
+            let mut document = ChunkReader { received, chunk: Cursor::default() };
+            let (ask, question) = oneshot::channel();
+            let may_publish = move || {
+                let (answer, answered) = oneshot::channel();
+                ask.send(answer).is_ok() && answered.blocking_recv().is_ok()
+            };
+            let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                check_replacement(dir, path, with_users, should_continue)?;
+                dir.receive(path, &mut document, with_users, now_ms, should_continue, may_publish)
+            };
+            let mut receiver = JoinSet::new();
+            receiver.spawn(async move { Ok(backups.with_file(&path, FileWork::Transfer, receive).await?) });
+            caller.begin_stream();
+            Ok(Upload { chunks, receiver, question, with_users, context })
+        })
+    }
+
+    /// Refuses a client that may upload no backup, before its name is known.
+    pub fn check_upload<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, ()> {
+        Box::pin(async move {
+            if caller.check_permission(OperationKind::WriteBackup).is_err() {
+                // Again, for the audit event.
+                drop(caller.authorize_operation(&upload_of("")).await?);
+            }
+            Ok(())
+        })
+    }
+}
+
+/// What a restore of these users would change.
+fn plan_users(caller: &Caller, access: &Access) -> Result<AccessChanges, ErrorReply> {
+    let policy = caller.gateway.policy_with_users()?;
+    let actor = caller.logged_in()?;
+    check_not_by_token(actor)?;
+    let mut update = PolicyUpdate::new(&policy);
+    let changes = update.restore(access, actor.user())?;
+    caller.gateway.check_feature_level(&update.edits()?).map(|()| changes)
+}
+
+/// Whether the caller may transfer backups with users. With their hashes it could guess passwords, and
+/// with a forged backup become an administrator.
+fn may_transfer_users(caller: &mut Caller) -> Result<bool, ErrorReply> {
+    caller.client.renew(&*caller.gateway.policy()?);
+    Ok(caller.client.identity().is_some_and(|own| own.is_admin()))
+}
+
+fn check_uploader(caller: &mut Caller, with_users: bool) -> Result<(), ErrorReply> {
+    caller.check_permission(OperationKind::WriteBackup)?;
+    if with_users && !may_transfer_users(caller)? { Err(errors::denied()) } else { Ok(()) }
+}
+
+/// The details of the audit event of a backup or a restore.
+fn details_of(path: &str, scope: Scope) -> Vec<(&'static str, &str)> {
+    let mut details = vec![("path", path)];
+    details.extend(scope.audit_detail());
+    details
+}
+
+/// Whether this is the name under which `vaylixctl` uploads a local file for one restore.
+fn is_temporary(path: &str) -> bool {
+    let numbers = path.strip_prefix("vaylixctl-").and_then(|rest| rest.strip_suffix(".vdbk"));
+    numbers.is_some_and(|numbers| numbers.chars().all(|c| c.is_ascii_digit() || c == '-'))
+}
+
+fn upload_of(path: &str) -> Operation {
+    Operation::audited(OperationKind::WriteBackup, "backup_upload", &[("path", path)])
+}
+
+/// The chunks of a document as one stream.
+struct ChunkReader {
+    received: mpsc::Receiver<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.position() >= self.chunk.get_ref().len() as u64 {
+            let Some(chunk) = self.received.blocking_recv() else { return Ok(0) };
+            self.chunk = Cursor::new(chunk);
+        }
+        self.chunk.read(buffer)
+    }
+}

@@ -1,0 +1,270 @@
+//! The gateway's handle to the audit log: it reserves queue slots for events, and queues events.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use vaylix_fairness::Rooms;
+
+use super::event::{Event, EventHeader};
+use super::rate_limit::{EventRateLimiter, SuppressionKind};
+use super::verify::{self, Chain, VerifyError};
+use super::writer::{self, Writer};
+use crate::core::convert::now_ms;
+use crate::core::limits::{AUDIT_QUEUE_EVENTS, AUDIT_RESERVED_PER_USER_MAX};
+
+/// How long a reader waits for events that are being written.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Settings of the audit log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// The active file; closed files are in the same directory.
+    pub path: PathBuf,
+    /// Whether all commands are logged, not only those that matter for security.
+    pub commands: bool,
+    /// Latency from which a command counts as slow; none disables the check.
+    pub slow_command_threshold: Option<Duration>,
+    /// Longest time between writing an event and syncing it: a power failure can lose that much.
+    pub sync_interval: Duration,
+    /// Size at which a file is closed and the next one is created, in bytes.
+    pub file_bytes_max: u64,
+    /// Number of closed files to keep.
+    pub closed_files_max: usize,
+    /// The result of an earlier verification.
+    pub(super) verified: Option<Arc<Chain>>,
+}
+
+impl Settings {
+    /// The defaults, for the log at `path`.
+    #[must_use]
+    pub fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            commands: false,
+            slow_command_threshold: Some(Duration::from_millis(100)),
+            sync_interval: Duration::from_millis(100),
+            file_bytes_max: 32 * 1024 * 1024,
+            closed_files_max: 16,
+            verified: None,
+        }
+    }
+
+    /// Verifies the existing log without changing it. Opening the log with the result does not verify it again, unless
+    /// the files have changed since. A log without any file is empty. Reads the whole log: call it where blocking is
+    /// allowed.
+    ///
+    /// Also checks whether the log is writable, as far as that is possible without changing it.
+    ///
+    /// # Errors
+    /// [`VerifyError::Broken`] or [`VerifyError::Io`].
+    pub fn verified(mut self) -> Result<Self, VerifyError> {
+        writer::check(&self.path).map_err(|source| VerifyError::Io { path: self.path.clone(), source })?;
+        self.verified = Some(Arc::new(verify::read(&self.path)?));
+        Ok(self)
+    }
+}
+
+/// Messages to the writer thread.
+pub(super) enum Message {
+    /// An event, and its queue slot until it is written.
+    Event(Event, OwnedSemaphorePermit),
+    /// Answer when all events before this message are written.
+    Flush(oneshot::Sender<()>, OwnedSemaphorePermit),
+    /// Write everything and end.
+    Close,
+}
+
+/// State shared by the handle and the writer thread.
+pub(super) struct State {
+    /// Whether the last attempt to write or sync failed.
+    pub(super) is_failing: AtomicBool,
+    /// Failed attempts since the start.
+    pub(super) failures: AtomicU64,
+    /// The last event that was written.
+    pub(super) sequence: AtomicU64,
+    /// Whether the writer thread must end even if it cannot write.
+    pub(super) is_closing: AtomicBool,
+    pub(super) rate_limiter: EventRateLimiter,
+}
+
+/// Reserved queue slots for events. Boxed, because every request has a place for it and few have one.
+#[derive(Debug)]
+pub(crate) struct AuditReservation(Box<Reserved>);
+
+#[derive(Debug)]
+struct Reserved {
+    slots: OwnedSemaphorePermit,
+    /// As many of the share of the request's user. A request may wait long for its turn, and keeps its slots.
+    share: Vec<OwnedSemaphorePermit>,
+}
+
+impl AuditReservation {
+    pub(crate) fn num_permits(&self) -> usize {
+        self.0.slots.num_permits()
+    }
+
+    pub(crate) fn merge(&mut self, more: Self) {
+        self.0.slots.merge(more.0.slots);
+        self.0.share.extend(more.0.share);
+    }
+}
+
+/// The audit log. Cloning gives another handle.
+#[derive(Clone)]
+pub(crate) struct Log(Arc<Shared>);
+
+struct Shared {
+    settings: Settings,
+    queue: SyncSender<Message>,
+    slots: Arc<Semaphore>,
+    shares: Rooms,
+    state: Arc<State>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Log {
+    /// Verifies the existing log, truncates an incomplete last line, and starts the writer thread. Reads the whole log:
+    /// call it where blocking is allowed.
+    ///
+    /// # Errors
+    /// The log does not verify or is not writable; then nothing was changed.
+    pub(crate) fn open(settings: Settings) -> Result<Self, VerifyError> {
+        Self::open_with(settings, |_| {})
+    }
+
+    /// As [`open`](Self::open), after `prepare` has changed the writer.
+    pub(crate) fn open_with(
+        settings: Settings,
+        prepare: impl FnOnce(&mut Writer),
+    ) -> Result<Self, VerifyError> {
+        let state = Arc::new(State {
+            is_failing: AtomicBool::new(false),
+            failures: AtomicU64::new(0),
+            sequence: AtomicU64::new(0),
+            is_closing: AtomicBool::new(false),
+            rate_limiter: EventRateLimiter::new(Instant::now()),
+        });
+        // Every queued event holds a slot, so the queue has room for all of them and for `Close`.
+        let (queue, receiver) = sync_channel(AUDIT_QUEUE_EVENTS + 1);
+        let mut writer = Writer::open(settings.clone(), Arc::clone(&state), receiver)?;
+        prepare(&mut writer);
+        let thread = std::thread::Builder::new()
+            .name("audit".to_owned())
+            .spawn(move || writer.run())
+            .map_err(|source| VerifyError::Io { path: settings.path.clone(), source })?;
+        Ok(Self(Arc::new(Shared {
+            settings,
+            queue,
+            slots: Arc::new(Semaphore::new(AUDIT_QUEUE_EVENTS)),
+            shares: Rooms::new(AUDIT_RESERVED_PER_USER_MAX),
+            state,
+            thread: Mutex::new(Some(thread)),
+        })))
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.0.settings
+    }
+
+    /// Reserves `count` queue slots, if that many are free and within the share of the current user.
+    pub(crate) fn try_reserve(&self, count: u32) -> Option<AuditReservation> {
+        let share = self.0.shares.of(vaylix_fairness::current()).try_acquire_many_owned(count).ok()?;
+        let slots = Arc::clone(&self.0.slots).try_acquire_many_owned(count).ok()?;
+        Some(AuditReservation(Box::new(Reserved { slots, share: vec![share] })))
+    }
+
+    /// Waits for `count` queue slots. The callers of one user get them in the order of their calls.
+    pub(crate) async fn reserve(&self, count: u32) -> Option<AuditReservation> {
+        let share = self.0.shares.of(vaylix_fairness::current()).acquire_many_owned(count).await.ok()?;
+        let slots = Arc::clone(&self.0.slots).acquire_many_owned(count).await.ok()?;
+        Some(AuditReservation(Box::new(Reserved { slots, share: vec![share] })))
+    }
+
+    fn free_slot(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0.slots).try_acquire_owned().ok()
+    }
+
+    /// Queues an event in its reserved slot, or else in a free one. If there is none, the event is only counted.
+    pub(crate) fn write(
+        &self,
+        event: Event,
+        reservation: Option<&mut AuditReservation>,
+        kind: SuppressionKind,
+    ) {
+        let slot = reservation.and_then(|reserved| reserved.0.slots.split(1)).or_else(|| self.free_slot());
+        match slot {
+            Some(slot) => self.send(Message::Event(event, slot)),
+            None => self.suppress(kind, None),
+        }
+    }
+
+    /// Writes an event of the server itself. It is only counted if the queue is full.
+    pub(crate) fn record(&self, event_type: &str, details: &[(&str, &str)]) {
+        self.write(Event::runtime(now_ms(), event_type, details), None, SuppressionKind::Command);
+    }
+
+    /// Returns when all events that were queued before are in the file, so that a reader finds them. While the disk refuses them or
+    /// the queue is full, it gives up.
+    pub(crate) async fn flush(&self) {
+        let Some(slot) = self.free_slot() else { return };
+        let (done, written) = oneshot::channel();
+        self.send(Message::Flush(done, slot));
+        drop(tokio::time::timeout(FLUSH_TIME_MAX, written).await);
+    }
+
+    /// Whether the rate limit allows this client one more event of this kind. If not, the event is counted.
+    pub(crate) fn admit_event(&self, kind: SuppressionKind, client: &EventHeader<'_>) -> bool {
+        let is_allowed = self.0.state.rate_limiter.allows(kind, client, Instant::now());
+        if !is_allowed {
+            self.suppress(kind, client.username);
+        }
+        is_allowed
+    }
+
+    /// Counts an event that is not written.
+    pub(crate) fn suppress(&self, kind: SuppressionKind, user: Option<&str>) {
+        self.0.state.rate_limiter.suppress(kind, user);
+    }
+
+    /// Whether the last write or sync failed and is being retried.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.0.state.is_failing.load(Ordering::Relaxed)
+    }
+
+    /// Failed attempts to write or sync since the start.
+    pub(crate) fn failures(&self) -> u64 {
+        self.0.state.failures.load(Ordering::Relaxed)
+    }
+
+    /// Events since the start that were counted, not written.
+    pub(crate) fn suppressed(&self) -> u64 {
+        self.0.state.rate_limiter.total()
+    }
+
+    /// The sequence number of the last event that was written.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.0.state.sequence.load(Ordering::Relaxed)
+    }
+
+    /// Writes and syncs all events and ends the thread; blocks until then. Later events are lost, so close the log only
+    /// when the server handles no requests.
+    pub(crate) fn close(&self) {
+        let Some(thread) = self.0.thread.lock().take() else { return };
+        self.0.state.is_closing.store(true, Ordering::Relaxed);
+        if self.0.queue.send(Message::Close).is_err() || thread.join().is_err() {
+            tracing::error!(target: "server.audit", "audit log thread stopped unexpectedly");
+        }
+    }
+
+    fn send(&self, message: Message) {
+        if self.0.queue.try_send(message).is_err() {
+            tracing::error!(target: "server.audit", "audit event dropped: log is closed");
+        }
+    }
+}

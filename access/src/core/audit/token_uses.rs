@@ -1,0 +1,221 @@
+//! When each API token was last used on this node.
+//!
+//! A token is in use while a request, a connection or a stream is logged in with it. So requests of an open
+//! connection cost nothing here. The times are in memory, and in `<audit log>.tokens` for the next start. The
+//! replicated log has none of them: a list of tokens asks all members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use vaylix_consensus::host;
+use vaylix_engine::FeatureLevel;
+
+use super::files;
+use crate::core::Gateway;
+use crate::core::convert::now_ms;
+
+/// A crash loses the uses of this time, but not the first use of a token.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// The least time between two writes of the file.
+const SAVE_PAUSE: Duration = Duration::from_millis(250);
+
+/// The uses of revoked tokens stay until there are so many: a restore can bring a token back.
+const REVOKED_MAX: usize = 4096;
+
+/// The uses of tokens on this node.
+#[derive(Default)]
+pub(crate) struct TokenUses {
+    uses: Mutex<Uses>,
+    /// The content of the file. Locked while it is written.
+    saved: Mutex<Vec<u8>>,
+    first_use: Notify,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Uses {
+    /// Earlier uses may be unknown: the file was missing, or a member has left with its own. In unix
+    /// milliseconds.
+    known_since_ms: u64,
+    /// Whether the node can no longer go back to release 0.12, which records no uses.
+    #[serde(default)]
+    is_finalized: bool,
+    /// The ids of the members.
+    members: BTreeSet<String>,
+    /// By the id of the token.
+    tokens: BTreeMap<String, Use>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Use {
+    /// In unix milliseconds.
+    at_ms: u64,
+    /// The clients that are logged in with it now.
+    #[serde(skip)]
+    clients: usize,
+}
+
+impl TokenUses {
+    /// Reads the file beside the audit log. Without a readable one, uses are known from now on. Blocks.
+    pub(crate) fn load(&self, audit_log: &Path) {
+        let path = files::token_uses_path(audit_log);
+        let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        let mut uses: Uses = read.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, path = %path.display(), "cannot read the last uses of tokens");
+            }
+            Uses::default()
+        });
+        if !uses.is_finalized {
+            uses.known_since_ms = now_ms();
+        }
+        *self.uses.lock() = uses;
+        self.save(audit_log);
+    }
+
+    /// A client has logged in with this token.
+    pub(crate) fn begin(&self, id: &str) {
+        let mut uses = self.uses.lock();
+        if let Some(known) = uses.tokens.get_mut(id) {
+            known.clients += 1;
+        } else {
+            uses.tokens.insert(id.to_owned(), Use { at_ms: 0, clients: 1 });
+            self.first_use.notify_one();
+        }
+    }
+
+    /// That login has ended.
+    pub(crate) fn end(&self, id: &str) {
+        let at_ms = now_ms();
+        if let Some(known) = self.uses.lock().tokens.get_mut(id) {
+            *known = Use { at_ms, clients: known.clients.saturating_sub(1) };
+        }
+    }
+
+    /// In unix milliseconds; none if this node knows of no use.
+    pub(crate) fn last_ms(&self, id: &str) -> Option<u64> {
+        self.uses.lock().tokens.get(id).map(|known| if known.clients > 0 { now_ms() } else { known.at_ms })
+    }
+
+    fn set_members(&self, members: BTreeSet<String>) {
+        let mut uses = self.uses.lock();
+        if !uses.members.is_subset(&members) {
+            uses.known_since_ms = now_ms();
+        }
+        uses.members = members;
+    }
+
+    /// Writes the file if its content has changed. After a failure the next call tries again. Blocks.
+    fn save(&self, audit_log: &Path) {
+        let mut saved = self.saved.lock();
+        let mut uses = self.uses.lock();
+        for open in uses.tokens.values_mut().filter(|known| known.clients > 0) {
+            open.at_ms = now_ms();
+        }
+        let content = serde_json::to_vec(&*uses).expect("texts and numbers are serialized");
+        drop(uses);
+        if content == *saved {
+            return;
+        }
+        let path = files::token_uses_path(audit_log);
+        let written = files::replace(&path, |file| file.write_all(&content))
+            .and_then(|()| std::fs::File::open(files::directory(&path))?.sync_all());
+        match written {
+            Ok(()) => *saved = content,
+            Err(error) => {
+                tracing::warn!(%error, path = %path.display(), "cannot save the last uses of tokens")
+            }
+        }
+    }
+}
+
+/// The time from which this node knows every use of a token on itself, and no member has left. In unix
+/// milliseconds.
+#[must_use]
+pub fn token_uses_known_since_ms(gateway: &Gateway) -> u64 {
+    update(gateway);
+    gateway.recorder.token_uses.uses.lock().known_since_ms
+}
+
+/// Never returns.
+pub(crate) async fn keep(gateway: Gateway) {
+    loop {
+        // Both reasons lead to a write.
+        drop(timeout(SAVE_INTERVAL, gateway.recorder.token_uses.first_use.notified()).await);
+        save(&gateway).await;
+        sleep(SAVE_PAUSE).await;
+    }
+}
+
+pub(crate) async fn save(gateway: &Gateway) {
+    // The path may now lead to the directory below a lost mount.
+    if gateway.node.data_dir().is_gone() {
+        return;
+    }
+    update(gateway);
+    let recorder = Arc::clone(&gateway.recorder);
+    let save = move || recorder.token_uses.save(&recorder.audit.settings().path);
+    if let Err(error) = host::blocking(save).await {
+        tracing::warn!(%error, "cannot save the last uses of tokens");
+    }
+}
+
+/// Follows the members and the tokens. A node that is catching up knows too few of both.
+fn update(gateway: &Gateway) {
+    let node = &gateway.node;
+    if !node.is_caught_up() || !node.has_current_access_rules() {
+        return;
+    }
+    let token_uses = &gateway.recorder.token_uses;
+    let status = node.status();
+    token_uses.set_members(match &status.cluster {
+        Some(cluster) => cluster.members.iter().map(|member| member.node.to_string()).collect(),
+        None => BTreeSet::from([status.identity.node.to_string()]),
+    });
+    // Locked first, so that no use is newer than these rules.
+    let mut uses = token_uses.uses.lock();
+    uses.is_finalized = gateway.feature_level() > FeatureLevel::ETCD;
+    if let Ok(policy) = gateway.policy()
+        && uses.tokens.len() > policy.tokens.len() + REVOKED_MAX
+    {
+        uses.tokens.retain(|id, known| known.clients > 0 || policy.tokens.contains_key(id.as_str()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uses_are_unknown_before_a_damaged_file_and_before_a_member_has_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("audit.log");
+        let file = files::token_uses_path(&log);
+        let members = |ids: &[&str]| ids.iter().map(ToString::to_string).collect();
+        let uses = TokenUses::default();
+        let since_ms = || uses.uses.lock().known_since_ms;
+
+        let saved =
+            r#"{"known_since_ms":5,"is_finalized":true,"members":["a","b"],"tokens":{"t":{"at_ms":7}}}"#;
+        std::fs::write(&file, saved.replace("true", "false")).unwrap();
+        uses.load(&log);
+        assert!(since_ms() > 7, "release 0.12 may have run in between");
+
+        std::fs::write(&file, saved).unwrap();
+        uses.load(&log);
+        uses.set_members(members(&["a", "b", "c"]));
+        assert_eq!((since_ms(), uses.last_ms("t"), uses.last_ms("u")), (5, Some(7), None));
+        uses.set_members(members(&["a", "c"]));
+        assert!(since_ms() > 7);
+
+        std::fs::write(&file, r#"{"known_since_ms":5,"#).unwrap();
+        uses.load(&log);
+        assert!(since_ms() > 7 && uses.last_ms("t").is_none());
+    }
+}

@@ -1,0 +1,404 @@
+//! The thread that numbers, chains, writes and syncs events.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use vaylix_proto::Code;
+
+use super::chain::ChainHead;
+use super::event::Event;
+use super::files::{self, ClosedFile};
+use super::kept;
+use super::log::{Message, Settings, State};
+use super::verify::{self, VerifyError};
+use crate::core::convert::now_ms;
+use crate::core::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
+
+/// Pause between retries of a failed write or sync.
+const RETRY_EVERY: Duration = Duration::from_millis(if cfg!(test) { 2 } else { 200 });
+/// Failed attempts for each warning in the server's log.
+const FAILURES_PER_WARNING: u64 = 50;
+/// More than was ever written between two syncs: at most [`AUDIT_UNSYNCED_BYTES_MAX`] before the last write, as much
+/// with it, and the few events beyond that.
+const UNPROVEN_BYTES_MAX: u64 = 4 * AUDIT_UNSYNCED_BYTES_MAX as u64;
+/// How often the numbers of suppressed events are written.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// File operations of the writer; any of them may fail.
+pub(crate) trait AuditFile: Send {
+    /// Appends all of `bytes`.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Truncates the file to `len` bytes.
+    fn truncate(&mut self, len: u64) -> io::Result<()>;
+    /// Returns when all data is on disk.
+    fn sync(&mut self) -> io::Result<()>;
+}
+
+impl AuditFile for File {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_all(bytes)
+    }
+
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
+        self.set_len(len)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.sync_data()
+    }
+}
+
+/// The write side of the log.
+pub(crate) struct Writer {
+    settings: Settings,
+    state: Arc<State>,
+    receiver: Receiver<Message>,
+    file: Box<dyn AuditFile>,
+    /// The directory of the log. It stays open, so that its sync needs no free file descriptor.
+    directory: File,
+    /// Whether files have got names since the last sync of the directory.
+    has_new_names: bool,
+    /// The first event of the active file; none while it is empty.
+    first: Option<u64>,
+    /// Closed files with their last events, oldest first.
+    closed: Vec<(ClosedFile, ChainHead)>,
+    head: ChainHead,
+    /// Lines that have not been written yet.
+    lines: Vec<u8>,
+    /// Bytes of the file that are on disk.
+    synced_len: u64,
+    /// Data written after them, kept so that it can be written again.
+    unsynced: Vec<u8>,
+    sync_due: Option<Instant>,
+    report_due: Option<Instant>,
+    /// Readers that wait for the lines.
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+impl Writer {
+    /// Verifies the log, and prepares the writer to continue it.
+    ///
+    /// # Errors
+    /// As [`Log::open`](super::Log::open).
+    pub(super) fn open(
+        mut settings: Settings,
+        state: Arc<State>,
+        receiver: Receiver<Message>,
+    ) -> Result<Self, VerifyError> {
+        let path = settings.path.clone();
+        let io = |source| VerifyError::Io { path: path.clone(), source };
+        DirBuilder::new().recursive(true).mode(0o700).create(files::directory(&path)).map_err(io)?;
+        let directory = File::open(files::directory(&path)).map_err(io)?;
+        let file = open_active(&path).map_err(io)?;
+        let chain = match settings.verified.take() {
+            Some(chain) if chain.is_current(&path).map_err(io)? => Arc::unwrap_or_clone(chain),
+            _ => {
+                make_durable(&path).map_err(io)?;
+                verify::read(&path)?
+            }
+        };
+        for file in &chain.obsolete {
+            fs::remove_file(&file.path).map_err(io)?;
+        }
+        let mut writer = Self {
+            state,
+            receiver,
+            file: Box::new(file),
+            directory,
+            has_new_names: false,
+            first: chain.active.first,
+            closed: chain.closed,
+            head: chain.head,
+            lines: Vec::new(),
+            synced_len: chain.active.len,
+            unsynced: Vec::new(),
+            sync_due: None,
+            report_due: None,
+            waiting: Vec::new(),
+            settings,
+        };
+        if chain.active.lacks_feed {
+            writer.lines.push(b'\n');
+        }
+        if let Some(torn) = chain.active.torn {
+            tracing::warn!(
+                target: "server.audit",
+                path = %path.display(),
+                line = torn.line,
+                bytes = torn.bytes,
+                "truncated incomplete last line of the audit log"
+            );
+            let (line, bytes) = (torn.line.to_string(), torn.bytes.to_string());
+            writer.append(&Event::runtime(now_ms(), "audit_repaired", &[("bytes", &bytes), ("line", &line)]));
+        }
+        writer.file.truncate(writer.synced_len).map_err(io)?;
+        writer.file.append(&writer.lines).map_err(io)?;
+        writer.file.sync().map_err(io)?;
+        writer.directory.sync_all().map_err(io)?;
+        writer.synced_len += writer.lines.len() as u64;
+        writer.lines.clear();
+        writer.publish();
+        Ok(writer)
+    }
+
+    /// Replaces the file by `wrap` of it.
+    #[cfg(test)]
+    pub(crate) fn replace_file(&mut self, wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>) {
+        let placeholder = Box::new(self.directory.try_clone().unwrap());
+        self.file = wrap(std::mem::replace(&mut self.file, placeholder));
+    }
+
+    /// Writes events until the log is closed or its last handle is dropped.
+    pub(super) fn run(mut self) {
+        loop {
+            let is_open = self.receive();
+            self.report_suppressed(!is_open);
+            self.write();
+            for reader in self.waiting.drain(..) {
+                // It may have given up.
+                _ = reader.send(());
+            }
+            let is_due = self.sync_due.is_some_and(|due| due <= Instant::now());
+            if is_due || !is_open || self.unsynced.len() >= AUDIT_UNSYNCED_BYTES_MAX {
+                self.sync();
+            }
+            if self.len() >= self.settings.file_bytes_max {
+                self.rotate();
+            }
+            if !is_open {
+                return;
+            }
+        }
+    }
+
+    /// Waits for events, and takes those that are queued. False if the thread has to end.
+    fn receive(&mut self) -> bool {
+        let due = self.sync_due.into_iter().chain(self.report_due).min();
+        let message = match due {
+            None => self.receiver.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(due) => self.receiver.recv_timeout(due.saturating_duration_since(Instant::now())),
+        };
+        let mut message = match message {
+            Ok(message) => Some(message),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => return false,
+        };
+        for taken in 0.. {
+            let is_last = taken == AUDIT_BATCH_EVENTS_MAX || self.lines.len() >= AUDIT_UNSYNCED_BYTES_MAX;
+            match message {
+                None => break,
+                Some(Message::Close) => return false,
+                // The slot is free again: what the thread holds is bounded by the batch.
+                Some(Message::Event(event, _slot)) => self.append(&event),
+                Some(Message::Flush(reader, _slot)) => self.waiting.push(reader),
+            }
+            message = if is_last { None } else { self.receiver.try_recv().ok() };
+        }
+        true
+    }
+
+    /// Appends the event to the chain.
+    fn append(&mut self, event: &Event) {
+        self.head.append(&event.body, &mut self.lines);
+        self.first.get_or_insert(self.head.sequence);
+        self.report_due.get_or_insert_with(|| Instant::now() + REPORT_EVERY);
+    }
+
+    /// Writes the numbers of suppressed events, about once a second while there are any.
+    fn report_suppressed(&mut self, is_last: bool) {
+        let is_due = self.report_due.is_some_and(|due| due <= Instant::now());
+        if !is_due && !is_last {
+            return;
+        }
+        self.report_due = None;
+        let suppressed = self.state.rate_limiter.take_suppressed();
+        if !suppressed.is_empty() {
+            let details: Vec<(&str, &str)> = suppressed.iter().map(|(name, text)| (*name, &**text)).collect();
+            tracing::warn!(target: "server.audit", ?suppressed, "audit events suppressed: counted instead of written");
+            self.append(&Event::runtime(now_ms(), "suppressed", &details));
+        }
+    }
+
+    /// Writes all pending lines with one system call.
+    fn write(&mut self) {
+        if self.lines.is_empty() {
+            return;
+        }
+        let written = self.file.append(&self.lines);
+        self.unsynced.append(&mut self.lines);
+        match written {
+            Ok(()) => {
+                self.publish();
+                self.sync_due.get_or_insert_with(|| Instant::now() + self.settings.sync_interval);
+            }
+            Err(error) => self.retry(&error),
+        }
+    }
+
+    /// Makes everything that was written durable.
+    fn sync(&mut self) {
+        if self.unsynced.is_empty() && !self.has_new_names {
+            return;
+        }
+        match self.file.sync().and_then(|()| self.sync_names()) {
+            Ok(()) => self.mark_synced(),
+            Err(error) => self.retry(&error),
+        }
+    }
+
+    /// Makes the names of the files durable: without its name, a file is lost with all its events.
+    fn sync_names(&mut self) -> io::Result<()> {
+        if self.has_new_names {
+            self.directory.sync_all()?;
+            self.has_new_names = false;
+        }
+        Ok(())
+    }
+
+    fn mark_synced(&mut self) {
+        self.synced_len += self.unsynced.len() as u64;
+        self.unsynced.clear();
+        self.sync_due = None;
+    }
+
+    /// Retries a failed write or sync until all lines are durable. After a failed sync the content of the file is
+    /// unknown, so everything since the last successful sync is truncated and written again.
+    fn retry(&mut self, error: &io::Error) {
+        self.state.is_failing.store(true, Ordering::Relaxed);
+        self.report_failure(error);
+        while let Err(error) = self.rewrite() {
+            self.report_failure(&error);
+            if self.state.is_closing.load(Ordering::Relaxed) {
+                let bytes = self.unsynced.len();
+                tracing::error!(target: "server.audit", bytes, "audit events lost: write failed");
+                self.unsynced.clear();
+                return;
+            }
+            std::thread::sleep(RETRY_EVERY);
+        }
+        self.mark_synced();
+        self.publish();
+        self.state.is_failing.store(false, Ordering::Relaxed);
+        tracing::warn!(target: "server.audit", "audit log writable again; no events lost");
+    }
+
+    fn rewrite(&mut self) -> io::Result<()> {
+        self.file.truncate(self.synced_len)?;
+        self.file.append(&self.unsynced)?;
+        self.file.sync()?;
+        self.sync_names()
+    }
+
+    fn report_failure(&self, error: &io::Error) {
+        let failures = self.state.failures.fetch_add(1, Ordering::Relaxed);
+        if failures.is_multiple_of(FAILURES_PER_WARNING) {
+            let (code, path) = (Code::ServerFilesystemIoFailure, self.settings.path.display());
+            tracing::error!(
+                target: "server.audit", %code, %path, %error, failures = failures + 1,
+                "audit log write failed: refusing logins and administration until it recovers"
+            );
+        }
+    }
+
+    fn len(&self) -> u64 {
+        self.synced_len + self.unsynced.len() as u64
+    }
+
+    fn publish(&self) {
+        self.state.sequence.store(self.head.sequence, Ordering::Relaxed);
+    }
+
+    /// Closes the file and creates the next one. If that fails, this file keeps growing, and the next events try again.
+    fn rotate(&mut self) {
+        self.sync();
+        let Some(first) = self.first else { return };
+        let started = self.start_next_file(first);
+        self.sync();
+        if let Err(error) = started.and_then(|()| self.delete_old_files()) {
+            self.report_failure(&error);
+        }
+    }
+
+    fn start_next_file(&mut self, first: u64) -> io::Result<()> {
+        let path = &self.settings.path;
+        let closed = files::closed_path(path, first);
+        self.has_new_names = true;
+        fs::rename(path, &closed)?;
+        let file = match open_active(path) {
+            Ok(file) => file,
+            Err(error) => {
+                // Continue under the old name.
+                fs::rename(&closed, path)?;
+                return Err(error);
+            }
+        };
+        self.file = Box::new(file);
+        self.first = None;
+        self.synced_len = 0;
+        self.closed.push((ClosedFile { first, path: closed }, self.head.clone()));
+        Ok(())
+    }
+
+    /// Deletes the oldest files beyond the number to keep, after recording the last deleted event.
+    fn delete_old_files(&mut self) -> io::Result<()> {
+        while self.closed.len() > self.settings.closed_files_max {
+            let (oldest, last) = &self.closed[0];
+            let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_PART;
+            let kept = kept::add(&self.settings.path, oldest, kept_bytes_max);
+            if let Err(error) = kept.and_then(|()| self.directory.sync_all()) {
+                // The deletion goes on: a full disk needs it.
+                tracing::error!(target: "server.audit", %error, "cannot keep events of the oldest audit file");
+            }
+            files::write_anchor(&self.settings.path, &self.directory, last)?;
+            fs::remove_file(&oldest.path)?;
+            self.closed.remove(0);
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the log at `path` can be opened, and makes what is in it durable. Creates its directory if it is missing,
+/// and changes nothing else.
+///
+/// # Errors
+/// The system's reason, or that another server has the file open.
+pub(super) fn check(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(files::directory(path))?;
+    if !path.try_exists()? {
+        return Ok(());
+    }
+    if !path.is_file() {
+        return Err(io::Error::other(
+            "the audit log must be a regular file, because the server reads it again; `vaylixctl audit tail` streams it",
+        ));
+    }
+    let _locked = open_active(path)?;
+    make_durable(path)
+}
+
+/// Makes durable what an earlier process may have written without a successful sync. The file must be open here.
+fn make_durable(path: &Path) -> io::Result<()> {
+    let len = fs::metadata(path)?.len();
+    if len > 0 {
+        vaylix_engine::disk::rewrite(path, len.saturating_sub(UNPROVEN_BYTES_MAX)..len)?;
+    }
+    Ok(())
+}
+
+fn open_active(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(fs::TryLockError::WouldBlock) => {
+            Err(io::Error::other("the audit log is in use by another running server"))
+        }
+        Err(fs::TryLockError::Error(error)) => Err(error),
+    }
+}

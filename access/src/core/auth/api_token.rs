@@ -1,0 +1,238 @@
+//! Logins with API tokens: long-lived credentials that are valid on every node.
+//!
+//! The replicated [record](crate::core::rbac::record::Token) has the SHA-256 of a token. A token cannot be guessed,
+//! so a login needs neither a password hash nor the lockout. A login ends when its node applies the
+//! revocation, or when the time of the log reaches the expiry.
+
+use std::time::Instant;
+
+use sha2::{Digest as _, Sha256};
+use tokio::time::timeout;
+use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_proto::api_token::{ID_BYTES, PREFIX, SECRET_BYTES, claimed_id, compose, id_of};
+use vaylix_proto::request::RequestId;
+use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
+use zeroize::Zeroizing;
+
+use super::secret::Secret;
+use super::{claimed_name, token};
+use crate::core::audit::SuppressionKind;
+use crate::core::convert::hex;
+use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
+use crate::core::request::AuditedResponse;
+use crate::core::request::admission::Login;
+use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, errors};
+
+/// The id and the text of a new token.
+///
+/// # Errors
+/// `SRV-009` when the system has no randomness.
+pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
+    let mut random = Zeroizing::new([0; ID_BYTES + SECRET_BYTES]);
+    getrandom::fill(&mut *random).map_err(|_| errors::hashing_failed())?;
+    let (id, secret) = (hex(&random[..ID_BYTES]), Secret::new(hex(&random[ID_BYTES..])));
+    let text = Secret::new(compose(&id, secret.expose()));
+    Ok((id.into(), text))
+}
+
+/// What the record of a token has of its text. The time that comparing two takes reveals nothing about a
+/// token.
+pub(crate) fn digest(text: &str) -> String {
+    hex(&Sha256::digest(text.as_bytes()))
+}
+
+impl Gateway {
+    /// The context of a client that sends an API token, or the token of a login, with its request.
+    ///
+    /// # Errors
+    /// `SRV-007` when it is not valid, `SRV-005` when this node cannot tell.
+    pub fn client_from_bearer<'a>(
+        &'a self,
+        connection: Connection,
+        request: RequestId,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
+        Box::pin(async move {
+            let mut client = self.new_client(connection);
+            let identity = match id_of(token) {
+                None => token::identity(self, token)?.ok_or_else(errors::token_expired),
+                Some(_) if !self.auth.requires_login => return Ok(client),
+                Some(_) => confirm(self, token).await?.ok_or_else(errors::api_token_invalid),
+            };
+            client.set_identity(Some(
+                identity.map_err(|refusal| self.refuse_token(connection, request, token, refusal))?,
+            ));
+            Ok(client)
+        })
+    }
+
+    /// Counts and audits that a request with this token is refused, and returns the refusal.
+    pub fn refuse_token(
+        &self,
+        connection: Connection,
+        request: RequestId,
+        token: &str,
+        refusal: ErrorReply,
+    ) -> ErrorReply {
+        self.counters().increment(Metric::LoginsFailed);
+        // The client is refused in any case, so it waits for no slot.
+        match self.new_client(connection).context(request, Some(Opcode::Auth), Instant::now()) {
+            Some(mut context) => {
+                context.set_audit_details(Some(refusal_details(self, token, None)));
+                drop(context.answer_without_timing(Err(refusal.clone())));
+            }
+            None => self.recorder.audit.suppress(SuppressionKind::TokenLogin, None),
+        }
+        refusal
+    }
+
+    /// Whether the API token of a login has expired. That changes no access rule, so each request asks.
+    pub(crate) fn has_expired(&self, identity: &Identity) -> bool {
+        identity.expires_at_ms().is_some_and(|at| at <= self.now_ms())
+    }
+
+    /// Removes the identity of a client whose API token has expired.
+    pub(crate) fn apply_expiry(&self, client: &mut ClientContext) {
+        if client.identity().is_some_and(|identity| self.has_expired(identity)) {
+            client.set_identity(None);
+        }
+    }
+}
+
+/// What the audit log says about a refused token: its id, never its secret. A revoked token has left no
+/// record, so it is `unknown`.
+pub(super) fn refusal_details(gateway: &Gateway, token: &str, claimed_user: Option<&str>) -> AuditDetails {
+    let id = claimed_id(token);
+    let record = id.and_then(|id| gateway.policy().ok()?.tokens.get(id).cloned());
+    let reason = match &record {
+        _ if id_of(token).is_none() && token.starts_with(PREFIX) => "malformed",
+        None => "unknown",
+        Some(record) if record.sha256 != digest(token) => "wrong_secret",
+        Some(record) if record.has_expired(gateway.now_ms()) => "expired",
+        Some(_) => "wrong_user",
+    };
+    let claimed_user = claimed_user.map(|name| claimed_name::for_audit(gateway, name, token));
+    let user = claimed_user.as_deref().or(record.as_ref().map(|record| &*record.user));
+    let mut details = vec![("method", "token"), ("reason", reason)];
+    details.extend(id.map(|id| ("token", id)));
+    details.extend(user.map(|user| ("username", user)));
+    AuditDetails::new("auth", &details)
+}
+
+/// Answers a login whose password is the API token with this id. The token must be one of the named user.
+pub(super) async fn log_in(
+    gateway: &Gateway,
+    client: &mut ClientContext,
+    id: &Text,
+    login: Login,
+) -> AuditedResponse {
+    let Login { user, password, mut context, .. } = login;
+    let name = claimed_name::for_audit(gateway, &user, &password);
+    let details = [("method", "token"), ("token", id), ("username", &name)];
+    context.set_audit_details(Some(AuditDetails::new("auth", &details)));
+    let refusal = match confirm(gateway, &password).await {
+        Ok(Some(identity)) if *identity.user() == user => {
+            // These logins cost next to nothing, and must not fill the audit log.
+            if !gateway.auth.token_logins.take(id) {
+                gateway.recorder.audit.suppress(SuppressionKind::TokenLogin, Some(&user));
+                context = context.without_audit_details();
+            }
+            gateway.counters().increment(Metric::LoginsSucceeded);
+            client.set_identity(Some(identity));
+            return context.answer(Ok(Reply::Ok));
+        }
+        Ok(_) => {
+            context.set_audit_details(Some(refusal_details(gateway, &password, Some(&user))));
+            errors::token_login_failed()
+        }
+        Err(refusal) => refusal,
+    };
+    gateway.counters().increment(Metric::LoginsFailed);
+    context.refuse(refusal)
+}
+
+/// The login of an API token; none if the cluster has no such valid token.
+///
+/// # Errors
+/// `SRV-005` when this node cannot tell: clients then try again, or ask another one.
+async fn confirm(gateway: &Gateway, token: &str) -> Result<Option<Identity>, ErrorReply> {
+    if !gateway.node.has_current_access_rules() {
+        return Err(errors::users_unknown());
+    }
+    // The leader may have created the token a moment ago.
+    if !gateway.policy()?.tokens.contains_key(id_of(token).unwrap_or_default()) {
+        let read = timeout(TOKEN_CONFIRMATION_TIMEOUT, gateway.node.read(Consistency::Linearizable)).await;
+        if !read.is_ok_and(|read| read.is_ok()) {
+            return identity(gateway, token)?.map(Some).ok_or_else(errors::users_unknown);
+        }
+    }
+    identity(gateway, token)
+}
+
+/// The login of an API token that is valid by the rules of this node.
+pub(super) fn identity(gateway: &Gateway, token: &str) -> Result<Option<Identity>, ErrorReply> {
+    let policy = gateway.policy()?;
+    if !gateway.auth.requires_login {
+        return Ok(Some(Identity::anonymous(policy.revision())));
+    }
+    let is_right = |id: &&str| policy.tokens.get(*id).is_some_and(|record| record.sha256 == digest(token));
+    Ok(id_of(token).filter(is_right).and_then(|id| policy.identify_by_token(id, gateway.now_ms())))
+}
+
+/// The number of API tokens that have expired; 0 while the access rules are unreadable.
+pub(crate) fn expired_count(gateway: &Gateway) -> usize {
+    let now_ms = gateway.now_ms();
+    gateway
+        .policy()
+        .map_or(0, |policy| policy.tokens.values().filter(|token| token.has_expired(now_ms)).count())
+}
+
+#[cfg(test)]
+mod tests {
+    use vaylix_consensus::{Config, Node};
+    use vaylix_proto::{Command, api_token};
+
+    use crate::core::limits::TOKEN_LOGIN_EVENTS;
+    use crate::core::request::tests::{call, settings};
+    use crate::{Administrator, Authentication, Caller, Gateway, Settings, TokenRequest};
+
+    #[tokio::test]
+    async fn tokens_cost_no_hash_cause_no_lockout_and_do_not_flood_the_audit_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(Config::new(dir.path())).await.unwrap();
+        let administrator = Administrator::default();
+        let authentication = Authentication::Required { administrator, accepts_well_known: true };
+        let settings = Settings { authentication, ..settings(&node, dir.path()) };
+        let access = crate::Access::open(node, settings).await.unwrap();
+        let gateway = access.gateway.clone();
+        let client = || gateway.new_client(crate::core::request::tests::connection(1));
+        let mut caller = Caller::new(gateway.clone(), client(), [1; 16]);
+        caller.log_in("vaylix", "vaylix").await.unwrap();
+        let request = TokenRequest { user: "vaylix".into(), name: String::new(), ttl_ms: None };
+        let valid = access.users.create_token(&mut caller, request.clone()).await.unwrap();
+        let revoked = access.users.create_token(&mut caller, request).await.unwrap();
+        access.users.revoke_token(&mut caller, revoked.view.id).await.unwrap().unwrap();
+        let forged = api_token::compose(&valid.view.id, &"0".repeat(64));
+
+        gateway.auth.hasher.close();
+        let log_in = async |user: &str, password: &str| {
+            let auth = Command::Auth { user: user.into(), password: password.into() };
+            call(&gateway, &mut client(), auth).await.map(drop).map_err(|refusal| refusal.code.to_string())
+        };
+        assert_eq!(log_in("vaylix", "vaylix").await, Err("SRV-005".into()), "a password needs the hasher");
+        let audit = &gateway.recorder.audit;
+        while audit.suppressed() == 0 {
+            for (user, token) in
+                [("vaylix", revoked.text.expose()), ("vaylix", &forged), ("al", valid.text.expose())]
+            {
+                assert_eq!(log_in(user, token).await, Err("SRV-008".into()));
+            }
+        }
+        let (refused, mut logins) = (audit.suppressed(), 0);
+        while audit.suppressed() == refused {
+            assert_eq!(log_in("vaylix", valid.text.expose()).await, Ok(()));
+            logins += 1;
+        }
+        assert!(logins > TOKEN_LOGIN_EVENTS.burst, "refused logins hide no valid one: {logins}");
+    }
+}

@@ -1,0 +1,234 @@
+//! The first step of a request: which user sends it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_proto::api_token::{claimed_id, id_of};
+use vaylix_proto::request::RequestId;
+use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
+
+use super::api_token;
+use super::lockout::Failures;
+use super::password::Hasher;
+use super::secret::Secret;
+use super::token::Tokens;
+use crate::core::limits::LOGIN_CONFIRMATION_TIMEOUT;
+use crate::core::limits::rate_limit::Buckets;
+use crate::core::request::admission::Login;
+use crate::core::request::{AuditOperation, AuditedResponse};
+use crate::core::settings::are_default_credentials;
+use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Listener, Metric, errors};
+
+/// How long one of these logins waits.
+const LOGIN_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// What decides on logins.
+pub(crate) struct Authenticator {
+    /// Whether clients must log in.
+    pub(crate) requires_login: bool,
+    /// Whether the documented default credentials are accepted.
+    pub(crate) accepts_default_credentials: bool,
+    /// Whether the configured administrator is the documented default.
+    pub(crate) has_default_credentials: bool,
+    pub(crate) hasher: Hasher,
+    pub(crate) failures: Arc<Failures>,
+    /// Logins of clients without a lasting connection.
+    pub(crate) tokens: Tokens,
+    /// The audit events of logins, by API token.
+    pub(crate) token_logins: Buckets,
+    /// The administrator of a cluster that is being rebuilt, while it may still have the password of the archive.
+    pub(crate) unsettled_administrator: watch::Sender<Option<Text>>,
+}
+
+impl Gateway {
+    /// The context of a client whose certificate, which the listener has verified, names `user`. It gets the identity
+    /// of that user if the user may log in now. Failures do not count for the lockout, because certificates cannot be
+    /// guessed. A failure is always audited as a login, a success only with `is_new`.
+    ///
+    /// # Errors
+    /// `SRV-008` for an unknown or disabled user, `SRV-004` when the login cannot be audited, `SRV-005` while this node
+    /// does not know the users.
+    pub fn client_from_certificate<'a>(
+        &'a self,
+        connection: Connection,
+        request: RequestId,
+        (user, fingerprint): (&'a str, &'a str),
+        is_new: bool,
+    ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
+        Box::pin(async move {
+            let mut client = self.new_client(connection);
+            if !self.auth.requires_login {
+                return Ok(client);
+            }
+            // The leader may have created the user a moment ago.
+            if self.policy()?.identify(user).is_none() {
+                confirm_rules(self).await;
+            }
+            let is_caught_up = self.node.is_caught_up();
+            let identity = {
+                let policy = self.policy()?;
+                match policy.identify(user) {
+                    _ if !self.node.has_current_access_rules() => Err(errors::users_unknown()),
+                    Some(identity) => Ok(identity),
+                    None if is_caught_up && !policy.users.is_empty() => Err(errors::login_failed()),
+                    None => Err(errors::users_unknown()),
+                }
+            };
+            if identity.is_ok() && !is_new {
+                client.set_identity(identity.ok());
+                return Ok(client);
+            }
+            let mut context = client.reserve(request, AuditOperation::Command(Opcode::Auth), None).await?;
+            let details = [("certificate", fingerprint), ("method", "certificate"), ("username", user)];
+            context.set_audit_details(Some(AuditDetails::new("auth", &details)));
+            match identity {
+                Ok(identity) => {
+                    client.set_identity(Some(identity));
+                    self.recorder.counters.increment(Metric::LoginsSucceeded);
+                    context.answer(Ok(Reply::Ok)).complete()?;
+                    Ok(client)
+                }
+                Err(refusal) => {
+                    self.recorder.counters.increment(Metric::LoginsFailed);
+                    tracing::warn!(peer = %connection.peer.ip(), ?user, "login by certificate failed");
+                    Ok(context.conclude(Err(refusal))?)
+                }
+            }
+        })
+    }
+
+    /// Checks a password, or an API token in its place. On success the client context gets the identity of
+    /// that user. On a server without authentication every client is `anonymous`.
+    ///
+    /// A wrong password and an unknown or disabled user take the same time and get the same answer (`SRV-008`). After
+    /// too many of them the answer is `SRV-031` for a while, without hashing; see [`Lockout`](crate::Lockout). Hashing
+    /// runs on other threads, a few at a time, so this waits under load.
+    pub fn login<'a>(
+        &'a self,
+        client: &'a mut ClientContext,
+        login: Login,
+    ) -> BoxFuture<'a, AuditedResponse> {
+        Box::pin(async move {
+            if let Some(id) = id_of(&login.password).filter(|_| self.auth.requires_login) {
+                return api_token::log_in(self, client, &Text::from(id), login).await;
+            }
+            let Login { user, password, mut context, is_awaited } = login;
+            match authenticate(self, &user, &password, client.connection(), is_awaited).await {
+                Ok(identity) => {
+                    client.set_identity(Some(identity));
+                    context.answer(Ok(Reply::Ok))
+                }
+                Err(refusal) => {
+                    // A password may look like a token, so only now is this a token that was cut off.
+                    if claimed_id(&password).is_some() {
+                        context.set_audit_details(Some(api_token::refusal_details(
+                            self,
+                            &password,
+                            Some(&user),
+                        )));
+                    }
+                    context.refuse(refusal)
+                }
+            }
+        })
+    }
+}
+
+async fn authenticate(
+    gateway: &Gateway,
+    user: &str,
+    password: &str,
+    Connection { listener, peer, .. }: Connection,
+    is_awaited: bool,
+) -> Result<Identity, ErrorReply> {
+    if !gateway.auth.requires_login {
+        return Ok(Identity::anonymous(gateway.policy()?.revision()));
+    }
+    if !gateway.node.has_current_access_rules() {
+        // A user who could log in before may have been disabled or removed since.
+        return Err(errors::users_unknown());
+    }
+    await_administrator(gateway, user).await?;
+    // A lockout is about one password, and ends when the user gets another one.
+    let locked_hash = gateway.policy()?.password_hash(user).map(str::to_owned);
+    let attempt = gateway.auth.failures.attempt(user, locked_hash.as_deref(), peer.ip());
+    let mut attempt = attempt.await.map_err(|left| {
+        gateway.counters().increment(Metric::LoginsLocked);
+        errors::locked(user, left)
+    })?;
+    // Determined together with the user lookup: rules that arrive while the password is hashed are too late for
+    // this attempt.
+    let is_caught_up = gateway.node.is_caught_up();
+    let policy = gateway.policy()?;
+    let knows_users = is_caught_up && !policy.users.is_empty();
+    let hash = policy.password_hash(user).map(str::to_owned);
+    let previous_hash = policy.enabled_user(user).and_then(|(_, user)| user.previous_password_hash.clone());
+    drop(policy);
+    // Refused default credentials count as a wrong password, and take as long.
+    let is_acceptable = gateway.auth.accepts_default_credentials || !are_default_credentials(user, password);
+    let expected = hash.clone().filter(|_| is_acceptable);
+    let is_right =
+        gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), expected, is_awaited).await?;
+    if is_right {
+        attempt.release();
+    }
+    let is_confirmed = confirm_rules(gateway).await;
+    // The rules may have changed in between: the user must still have the hash that was checked.
+    let policy = gateway.policy()?;
+    // A connection of the data plane outlasts a new password, so that programs can change theirs without an
+    // outage. That does not hold if the password may have been replaced already.
+    let is_lasting = is_confirmed && listener == Listener::DataPlane;
+    let identity = if is_lasting { policy.identify(user) } else { policy.identify_by_password(user) };
+    let identity = identity.filter(|_| policy.password_hash(user) == hash.as_deref());
+    match identity {
+        Some(identity) if is_right => {
+            attempt.succeeded(Instant::now());
+            gateway.counters().increment(Metric::LoginsSucceeded);
+            Ok(identity)
+        }
+        // The password may be the new one, which has only just reached this node.
+        _ if !is_right && policy.password_hash(user).is_some_and(|new| Some(new) != hash.as_deref()) => {
+            Err(errors::users_unknown())
+        }
+        _ if hash.is_none() && !knows_users => {
+            // This node may not know the user yet, so this does not count as a failure.
+            Err(errors::users_unknown())
+        }
+        _ => {
+            // Clients send the default password by themselves when they have none: it is no guess.
+            let is_default = are_default_credentials(password, password);
+            // Nor is the previous password. A user without one costs the same hash, so the time tells
+            // nothing.
+            let hasher = &gateway.auth.hasher;
+            let is_previous =
+                hasher.verify_for(user, peer.ip(), Secret::from(password), previous_hash, is_awaited);
+            let is_guess = !is_default && !is_right && !attempt.excuse(is_previous).await?;
+            let has_locked = is_guess && attempt.failed(Instant::now());
+            gateway.counters().increment(Metric::LoginsFailed);
+            tracing::warn!(peer = %peer.ip(), locked = has_locked, "login failed");
+            Err(errors::login_failed())
+        }
+    }
+}
+
+/// Waits briefly for the newest access rules. Returns whether this node has them.
+async fn confirm_rules(gateway: &Gateway) -> bool {
+    let read = gateway.node.read(Consistency::Linearizable);
+    tokio::time::timeout(LOGIN_CONFIRMATION_TIMEOUT, read).await.is_ok_and(|read| read.is_ok())
+}
+
+/// Delays the login of a user whose restored password is about to be replaced: that password may have leaked.
+///
+/// # Errors
+/// If the client has to try again.
+pub(super) async fn await_administrator(gateway: &Gateway, user: &str) -> Result<(), ErrorReply> {
+    let mut unsettled = gateway.auth.unsettled_administrator.subscribe();
+    let is_free = |name: &Option<Text>| name.as_deref() != Some(user);
+    let wait = if gateway.policy()?.users.is_empty() { Duration::ZERO } else { LOGIN_WAIT_MAX };
+    let is_settled = timeout(wait, unsettled.wait_for(is_free)).await.is_ok();
+    if is_settled { Ok(()) } else { Err(errors::users_unknown()) }
+}

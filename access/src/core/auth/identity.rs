@@ -1,0 +1,141 @@
+//! The identity of a session.
+
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use vaylix_engine::state::ScanCursors;
+use vaylix_fairness::{Claim, User};
+use vaylix_proto::{Permission, Text};
+
+use crate::core::limits::SCAN_CURSORS_MAX;
+use crate::core::rbac::grant::Rights;
+
+/// A user who has logged in, with their permissions at one revision of the access rules.
+///
+/// A session keeps one and passes it to every [`Gateway::admit`](crate::Gateway::admit), which updates it when the
+/// rules have changed. Cloning is cheap; clones are the same login.
+#[derive(Clone)]
+pub struct Identity(Arc<Resolved>);
+
+struct Resolved {
+    login: Arc<Login>,
+    revision: u64,
+    rights: Rights,
+}
+
+/// What stays the same when the rules change.
+struct Login {
+    user: Text,
+    /// The access revision that created the user; none for `anonymous`, which is not a user.
+    created_revision: Option<u64>,
+    proof: Proof,
+    /// The scan cursors of this login. Logins do not share them: the keys may have changed between the pages of another
+    /// client's scan.
+    scans: Mutex<ScanCursors>,
+}
+
+/// What a login depends on, besides its user.
+pub(crate) enum Proof {
+    /// Nothing.
+    Lasting,
+    /// That the user's password has this hash.
+    Password(String),
+    /// That this API token is valid.
+    Token { id: Text, expires_at_ms: Option<u64> },
+}
+
+/// The user name of all sessions on a server without authentication.
+pub(crate) const ANONYMOUS: &str = "anonymous";
+
+impl Identity {
+    /// A new login.
+    pub(crate) fn new(
+        user: Text,
+        created_revision: Option<u64>,
+        proof: Proof,
+        revision: u64,
+        rights: Rights,
+    ) -> Self {
+        let scans = Mutex::new(ScanCursors::new(SCAN_CURSORS_MAX));
+        let login = Arc::new(Login { user, created_revision, proof, scans });
+        Self(Arc::new(Resolved { login, revision, rights }))
+    }
+
+    /// A new session on a server without authentication: it has all permissions.
+    pub(crate) fn anonymous(revision: u64) -> Self {
+        Self::new(Text::from_static(ANONYMOUS), None, Proof::Lasting, revision, Rights::all())
+    }
+
+    /// The same login at another revision of the rules.
+    pub(crate) fn renewed(&self, revision: u64, rights: Rights) -> Self {
+        Self(Arc::new(Resolved { login: Arc::clone(&self.0.login), revision, rights }))
+    }
+
+    /// The user's name; `anonymous` on a server without authentication.
+    #[must_use]
+    pub fn user(&self) -> &Text {
+        &self.0.login.user
+    }
+
+    /// What this login may claim of a listener's connections.
+    #[must_use]
+    pub fn claim(&self) -> Claim {
+        let is_administrator = self.is_admin();
+        Claim { user: User::named(self.user()), is_administrator }
+    }
+
+    /// Whether both are logins of one user. A user who was dropped and created again is a different one.
+    #[must_use]
+    pub fn is_same_user(&self, other: &Self) -> bool {
+        self.user() == other.user() && self.created_revision() == other.created_revision()
+    }
+
+    pub(crate) fn created_revision(&self) -> Option<u64> {
+        self.0.login.created_revision
+    }
+
+    pub(crate) fn proof(&self) -> &Proof {
+        &self.0.login.proof
+    }
+
+    /// The id of the API token with which the user has logged in.
+    #[must_use]
+    pub fn token_id(&self) -> Option<&Text> {
+        match self.proof() {
+            Proof::Token { id, .. } => Some(id),
+            _ => None,
+        }
+    }
+
+    /// When that token expires, in unix milliseconds by the time of the log.
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        match self.proof() {
+            Proof::Token { expires_at_ms, .. } => *expires_at_ms,
+            _ => None,
+        }
+    }
+
+    /// The revision of the access rules that the rights belong to.
+    pub(crate) fn revision(&self) -> u64 {
+        self.0.revision
+    }
+
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.0.rights
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.rights().allow_everywhere(Permission::Admin.into())
+    }
+
+    pub(crate) fn scans(&self) -> &Mutex<ScanCursors> {
+        &self.0.login.scans
+    }
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").field("user", self.user()).field("revision", &self.revision()).finish()
+    }
+}

@@ -1,0 +1,14 @@
+//! Who a client is: logins, passwords, tokens and sessions.
+
+pub(crate) mod api_token;
+mod argon;
+pub(crate) mod authentication;
+pub(crate) mod claimed_name;
+mod hash_queues;
+pub(crate) mod identity;
+pub(crate) mod lockout;
+pub(crate) mod password;
+pub(crate) mod password_cache;
+pub(crate) mod secret;
+pub(crate) mod session;
+pub(crate) mod token;

@@ -1,0 +1,108 @@
+//! The login of a client whose request another node forwards.
+//!
+//! No password travels between nodes: the leader is told who logged in, and which password that user had then,
+//! as a digest of its stored hash, or the id of the API token. So a login ends for the leader when it ends for
+//! every other node.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use vaylix_fairness::User;
+use vaylix_proto::ErrorReply;
+
+use crate::core::auth::identity::ANONYMOUS;
+use crate::core::{ClientContext, Connection, Gateway, Identity, Listener, Policy, errors};
+
+/// A client that another node has authenticated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ForwardedLogin {
+    /// None on servers without authentication.
+    user: Option<ForwardedUser>,
+    /// The address of the client.
+    peer: SocketAddr,
+    /// Its connection, as the node that it asked counts them.
+    connection_id: u64,
+}
+
+impl ForwardedLogin {
+    /// The connection of the client, on the node that it has asked.
+    #[must_use]
+    pub fn connection(&self) -> Connection {
+        Listener::of_connection(self.connection_id).connection(self.connection_id, self.peer)
+    }
+
+    /// The user in whose turns the request runs.
+    #[must_use]
+    pub fn user(&self) -> User {
+        User::named(self.user.as_ref().map_or(ANONYMOUS, |user| &user.name))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ForwardedUser {
+    name: String,
+    /// Tells the user from a later one of the same name.
+    created_revision: u64,
+    /// All zeros for a login by an API token, which a new password does not end.
+    password_digest: [u8; 32],
+    /// The id of that token. Nodes that do not know the field belong to no cluster that has tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+}
+
+impl ForwardedUser {
+    fn of(policy: &Policy, identity: &Identity) -> Option<Self> {
+        let (name, user) = policy.enabled_user(identity.user())?;
+        let token = identity.token_id().map(ToString::to_string);
+        let password_digest =
+            if token.is_some() { [0; 32] } else { Sha256::digest(user.password_hash.as_bytes()).into() };
+        Some(Self {
+            name: name.to_string(),
+            created_revision: identity.created_revision()?,
+            password_digest,
+            token,
+        })
+    }
+}
+
+impl Gateway {
+    /// The login of a client, for the leader; none before a login.
+    ///
+    /// # Errors
+    /// `SRV-026` when the access records are unreadable.
+    pub fn forwarded_login(&self, client: &ClientContext) -> Result<Option<ForwardedLogin>, ErrorReply> {
+        let Some(identity) = client.identity() else { return Ok(None) };
+        let user = match identity.created_revision() {
+            Some(_) => {
+                let user = ForwardedUser::of(&*self.policy()?, identity);
+                if user.is_none() {
+                    return Ok(None);
+                }
+                user
+            }
+            None => None,
+        };
+        Ok(Some(ForwardedLogin { user, peer: client.peer(), connection_id: client.connection_id() }))
+    }
+
+    /// The context of a client that another node has authenticated. The current task works for its user.
+    ///
+    /// # Errors
+    /// `SRV-007` when the login does not hold on this node.
+    pub fn client_from_forwarded(&self, login: &ForwardedLogin) -> Result<ClientContext, ErrorReply> {
+        vaylix_fairness::work_for(login.user());
+        let mut client = self.new_client(login.connection());
+        if let Some(user) = &login.user {
+            let policy = self.policy()?;
+            let identity = match &user.token {
+                Some(id) => policy.identify_by_token(id, self.now_ms()),
+                None => policy.identify(&user.name),
+            };
+            let identity =
+                identity.filter(|identity| ForwardedUser::of(&policy, identity).as_ref() == Some(user));
+            client.set_identity(Some(identity.ok_or_else(errors::login_required)?));
+        }
+        Ok(client)
+    }
+}

@@ -1,0 +1,95 @@
+//! The requests of a session that a follower passes on together, so that a pipeline costs one round trip to
+//! the leader and keeps its order.
+
+use vaylix_consensus::BoxFuture;
+use vaylix_proto::table::InTransaction;
+use vaylix_proto::{Command, WriteId};
+
+use super::LEADER_TIME_MAX;
+use super::commands::{Execution, Forwarded};
+use crate::core::request::AuditedResponse;
+use crate::core::request::admission::DeferredCommand;
+use crate::core::{ClientContext, Gateway, RequestContext, errors};
+
+/// The maximum number of requests in one message.
+const REQUESTS_MAX: usize = 256;
+
+/// A message gets no more requests once they and their expected answers have this size.
+const BYTES_MAX: usize = 1024 * 1024;
+
+/// Requests of one client that wait to be sent to the leader.
+#[derive(Default)]
+pub struct ForwardedRequests {
+    commands: Vec<Forwarded>,
+    contexts: Vec<RequestContext>,
+    bytes: usize,
+}
+
+impl ForwardedRequests {
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Whether they have to be sent before another one is added.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.commands.len() >= REQUESTS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Adds a request whose payload has `payload_len` bytes.
+    pub fn push(
+        &mut self,
+        gateway: &Gateway,
+        DeferredCommand { command, context }: DeferredCommand,
+        write: Option<WriteId>,
+        payload_len: usize,
+        answer_bytes_max: usize,
+    ) {
+        let returned_len = command.returned_key().map_or(0, |_| gateway.limits().value_bytes_max);
+        self.bytes += payload_len + returned_len + gateway.steps_answer_len(&command, answer_bytes_max);
+        let execution = Execution { write, answer_bytes_max: Some(answer_bytes_max), ..Execution::default() };
+        self.commands.push(Forwarded { id: context.request_id(), command, execution });
+        self.contexts.push(context);
+    }
+}
+
+impl Gateway {
+    /// Whether this node passes the command on, for a client that has asked for that and has no open
+    /// transaction.
+    #[must_use]
+    pub fn is_for_leader(&self, client: &ClientContext, command: &Command) -> bool {
+        let rules = command.rules();
+        rules.leader_only
+            && !self.node.is_leader()
+            && !rules.is_node_local
+            && !rules.is_long
+            && rules.in_transaction != InTransaction::Immediate
+            && client.identity().is_some()
+    }
+
+    /// Has the leader authorize, execute and audit the requests in their order, and returns their answers.
+    /// These are `SRV-037` if no leader has executed them, and `SRV-036` if that is not known.
+    pub fn forward_requests<'a>(
+        &'a self,
+        client: &'a mut ClientContext,
+        ForwardedRequests { commands, contexts, .. }: ForwardedRequests,
+    ) -> BoxFuture<'a, Vec<AuditedResponse>> {
+        Box::pin(async move {
+            let Some(answer) = self.forward_commands(client, &commands, LEADER_TIME_MAX).await else {
+                let refusal = match self.forwarded_login(client) {
+                    Ok(Some(_)) => errors::not_leader(self.node.leader().as_ref()),
+                    Ok(None) => errors::login_required(),
+                    Err(refusal) => refusal,
+                };
+                return contexts.into_iter().map(|context| context.refuse(refusal.clone())).collect();
+            };
+            let answers = contexts.into_iter().zip(answer.results).map(|(context, result)| match result {
+                Ok((reply, revision)) => context.answer_forwarded(Ok(reply)).at_revision(revision),
+                Err(error) => context.answer_forwarded(Err(error.reply)),
+            });
+            answers.collect()
+        })
+    }
+}

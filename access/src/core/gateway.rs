@@ -1,0 +1,283 @@
+//! The gateway: the one way for clients to a node.
+//!
+//! A request takes four steps, each in a module of its own: [`authentication`](crate::core::auth::authentication)
+//! knows who sends it, [`authorization`](crate::core::request::authorization) refuses it or returns it as
+//! authorized, [`execute`](crate::core::execute) executes only what was authorized, and
+//! [`recorder`](crate::core::request::recorder) takes its audit events and metrics when it is answered.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::AbortHandle;
+use vaylix_archive::Archiver;
+use vaylix_consensus::{BoxFuture, MemberRelease, Node, ProposeError, Status, host};
+use vaylix_engine::BackupDir;
+use vaylix_engine::state::Reader;
+use vaylix_fairness::Rooms;
+use vaylix_proto::{ErrorReply, api_token};
+
+use crate::core::audit::{self, token_uses};
+use crate::core::auth::authentication::Authenticator;
+use crate::core::auth::lockout::Failures;
+use crate::core::auth::password::Hasher;
+use crate::core::auth::session::Sessions;
+use crate::core::auth::token::Tokens;
+use crate::core::counters::Counters;
+use crate::core::hooks::Hooks;
+use crate::core::limits::memory::Memory;
+use crate::core::limits::rate_limit::Buckets;
+use crate::core::limits::{LONG_READS_AT_ONCE_MAX, TOKEN_LOGIN_EVENTS, TRANSFERS_AT_ONCE_MAX, fill};
+use crate::core::request::authorization::AccessRules;
+use crate::core::request::recorder::Recorder;
+use crate::core::server_info::ServerInfo;
+use crate::core::settings::{Administrator, Authentication, Settings};
+use crate::core::watch::{Hub, hub};
+use crate::core::{
+    ClientContext, ConcurrencyLimit, Connection, Identity, Limits, errors, forwarding, leases,
+};
+
+/// The only access to a node for clients. Cloning gives another handle.
+#[derive(Clone)]
+pub struct Gateway(pub(crate) Arc<Inner>);
+
+impl std::ops::Deref for Gateway {
+    type Target = Inner;
+
+    fn deref(&self) -> &Inner {
+        &self.0
+    }
+}
+
+/// What all handles of a gateway share. No other crate can reach its fields.
+pub struct Inner {
+    pub(crate) node: Node,
+    /// Reads the state of the node.
+    pub(crate) reader: Reader,
+    pub(crate) limits: Limits,
+    pub(crate) server_info: ServerInfo,
+    pub(crate) auth: Authenticator,
+    pub(crate) rules: AccessRules,
+    /// Reads of many keys, and other work that is too long for a thread that serves connections.
+    pub(crate) long_reads: ConcurrencyLimit,
+    /// Copies of the whole state on their way to or from clients.
+    pub(crate) transfers: ConcurrencyLimit,
+    /// The requests of each user that are on their way to the leader.
+    pub(crate) forwarded: Rooms,
+    pub(crate) recorder: Arc<Recorder>,
+    /// The memory limit of the process.
+    pub(crate) memory: Memory,
+    /// The connections to the data plane.
+    pub(crate) sessions: Sessions,
+    pub(crate) watches: Hub,
+    /// Weak, because each feature holds the gateway.
+    pub(crate) hooks: OnceLock<Weak<dyn Hooks>>,
+    /// Tasks that end when the gateway is closed.
+    tasks: Mutex<Vec<AbortHandle>>,
+}
+
+/// Why the gateway cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The access records cannot be understood, or a password cannot be hashed.
+    #[error(transparent)]
+    Refused(#[from] ErrorReply),
+    /// The audit log does not verify, or cannot be written.
+    #[error(transparent)]
+    Audit(#[from] audit::VerifyError),
+    /// The configured administrator could not be made durable.
+    #[error("failed to store the configured administrator: {0}")]
+    Node(#[from] ProposeError),
+}
+
+impl Gateway {
+    pub(crate) async fn open(node: Node, settings: &Settings, audit: audit::Log) -> Result<Self, OpenError> {
+        let (administrator, accepts_well_known) = match &settings.authentication {
+            Authentication::Required { administrator, accepts_well_known } => {
+                (Some(administrator), *accepts_well_known)
+            }
+            Authentication::Disabled => (None, true),
+        };
+        // Clients read the same variables as the server. A token must not make its user an administrator.
+        if administrator.is_some_and(|given| api_token::id_of(given.password.expose()).is_some()) {
+            return Err(errors::token_as_password().into());
+        }
+        let is_clustered = node.rpc_handler().is_some();
+        let recorder = Arc::new(Recorder { is_clustered, ..Recorder::new(audit) });
+        if administrator.is_some() {
+            let recorder = Arc::clone(&recorder);
+            let load = move || recorder.token_uses.load(&recorder.audit.settings().path);
+            host::blocking(load).await.map_err(|_| errors::closed())?;
+        }
+        let memory = Memory::new(settings.memory_limit_bytes);
+        let gateway = Self(Arc::new(Inner {
+            limits: settings.limits.clone(),
+            server_info: settings.report.clone(),
+            auth: Authenticator {
+                requires_login: administrator.is_some(),
+                accepts_default_credentials: accepts_well_known,
+                has_default_credentials: administrator.is_some_and(Administrator::is_default),
+                hasher: Hasher::new(memory.limit_bytes())?,
+                failures: Failures::new(settings.lockout),
+                tokens: Tokens::default(),
+                token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
+                unsettled_administrator: tokio::sync::watch::Sender::new(None),
+            },
+            rules: AccessRules::default(),
+            long_reads: ConcurrencyLimit::shared(LONG_READS_AT_ONCE_MAX, 2 * LONG_READS_AT_ONCE_MAX),
+            transfers: ConcurrencyLimit::shared(TRANSFERS_AT_ONCE_MAX, 2),
+            forwarded: Rooms::new(forwarding::PLACES_PER_USER),
+            recorder,
+            memory,
+            sessions: Sessions::default(),
+            watches: Hub::default(),
+            hooks: OnceLock::new(),
+            tasks: Mutex::default(),
+            reader: node.local().reader,
+            node,
+        }));
+        // The node outlives the gateway, and must not keep the audit log open.
+        let recorder = Arc::downgrade(&gateway.recorder);
+        let is_failing = move || recorder.upgrade().is_some_and(|recorder| recorder.audit.is_failing());
+        gateway.node.set_audit_check(Box::new(is_failing));
+        gateway.watch_memory();
+        gateway.reload_policy()?;
+        let Inner { node, recorder, memory, .. } = &*gateway.0;
+        if let Some(members) = node.changed_members(None).await {
+            gateway.spawn(gateway.clone().watch_quarantine());
+            gateway.spawn(audit::membership::watch(node.clone(), recorder.audit.clone(), members));
+            gateway.spawn(fill::share(node.clone(), Arc::clone(&memory.fills)));
+        }
+        gateway.spawn(hub::serve(gateway.clone()));
+        if administrator.is_some() {
+            gateway.spawn(leases::watch_orphans(gateway.clone()));
+            gateway.spawn(token_uses::keep(gateway.clone()));
+        }
+        Ok(gateway)
+    }
+
+    /// Writes the rest of the audit log and closes it. Call it when the server handles no more requests.
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.tasks.lock().drain(..).for_each(|task| task.abort());
+            if self.auth.requires_login {
+                token_uses::save(self).await;
+            }
+            let audit = self.recorder.audit.clone();
+            if let Err(error) = host::blocking(move || audit.close()).await {
+                tracing::error!(%error, "failed to close audit log");
+            }
+        })
+    }
+
+    /// Fails with `SRV-005` after the server has dropped the features.
+    pub(crate) fn hooks(&self) -> Result<Arc<dyn Hooks>, ErrorReply> {
+        self.hooks.get().and_then(Weak::upgrade).ok_or_else(errors::closed)
+    }
+
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().push(tokio::spawn(task).abort_handle());
+    }
+
+    /// The time of the log, in unix milliseconds.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.node.local().now_ms
+    }
+
+    /// The size limits in force.
+    #[must_use]
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The revision of the state. What is read afterwards is at least as new.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.reader.revision()
+    }
+
+    /// The feature level that this node has applied.
+    #[must_use]
+    pub fn feature_level(&self) -> vaylix_engine::FeatureLevel {
+        self.reader.feature_level()
+    }
+
+    /// Whether this node can serve clients: it has caught up since its start, and is neither removed nor quarantined.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.node.is_caught_up()
+    }
+
+    /// Refuses to answer for a cluster that has removed this node.
+    ///
+    /// # Errors
+    /// `SRV-005`, on which every client tries the next node.
+    pub fn check_membership(&self) -> Result<(), ErrorReply> {
+        if self.node.is_removed() { Err(errors::removed()) } else { Ok(()) }
+    }
+
+    /// The id of the cluster; all zero while this node has not joined one.
+    #[must_use]
+    pub fn cluster_id(&self) -> [u8; 16] {
+        self.node.identity().cluster.to_bytes()
+    }
+
+    /// The metrics of this server.
+    #[must_use]
+    pub fn counters(&self) -> &Counters {
+        &self.recorder.counters
+    }
+
+    /// The context of a new client. It has no identity yet, or is `anonymous` on a server without authentication.
+    #[must_use]
+    pub fn new_client(&self, connection: Connection) -> ClientContext {
+        let identity =
+            (!self.auth.requires_login).then(|| Identity::anonymous(self.rules.policy.load().revision()));
+        ClientContext::new(Arc::clone(&self.recorder), connection, identity)
+    }
+
+    /// What a login of this user would be now; none if there is no such user, or it is disabled.
+    #[must_use]
+    pub fn identify(&self, user: &str) -> Option<Identity> {
+        self.policy().ok()?.identify(user)
+    }
+
+    /// Another context of the same connection and login.
+    #[must_use]
+    pub fn same_client(&self, client: &ClientContext) -> ClientContext {
+        ClientContext::new(Arc::clone(&self.recorder), client.connection(), client.identity().cloned())
+    }
+
+    /// The context of a new client on a lasting connection: it is listed among the sessions until it is
+    /// dropped.
+    #[must_use]
+    pub fn session(&self, connection: Connection) -> ClientContext {
+        let client = self.new_client(connection);
+        self.sessions.add(&client);
+        client
+    }
+
+    /// Writes an audit event when the state of this node diverges, and when it has been repaired. Never returns.
+    async fn watch_quarantine(self) {
+        let mut is_quarantined = false;
+        loop {
+            self.node.quarantine_changed(is_quarantined).await;
+            is_quarantined = !is_quarantined;
+            let event_type = if is_quarantined { "state_diverged" } else { "state_relearned" };
+            let index = self.node.status().applied_index.to_string();
+            self.recorder.audit.record(event_type, &[("applied_index", &index)]);
+        }
+    }
+
+    /// Whether clients have to log in.
+    #[must_use]
+    pub fn requires_login(&self) -> bool {
+        self.auth.requires_login
+    }
+
+    /// The configured name of this node, or else its id.
+    pub(crate) fn node_name(&self, status: &Status) -> String {
+        self.server_info.node_id.clone().unwrap_or_else(|| status.identity.node.to_string())
+    }
+}

@@ -1,0 +1,34 @@
+//! All that the core asks of the features.
+
+use tokio::sync::OwnedMutexGuard;
+use vaylix_consensus::{BoxFuture, Payload};
+use vaylix_engine::prefixes::ManagedPrefixes;
+use vaylix_proto::{ErrorReply, Reply, WriteId};
+
+use crate::core::request::admission::AuthorizedCommand;
+use crate::core::{Effects, Listener};
+
+/// The features, as the core sees them.
+pub(crate) trait Hooks: Send + Sync {
+    /// Executes a command that the core has authorized, and does not execute itself.
+    fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>>;
+
+    fn write_rule(&self) -> &dyn WriteRule;
+}
+
+/// A feature's rule for the writes under managed prefixes. Only the leader applies it, before it proposes.
+pub(crate) trait WriteRule: Sync {
+    /// Checks each value by itself. Returns whether the write also needs [`lock_and_check`](Self::lock_and_check).
+    fn check_values(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> Result<bool, ErrorReply>;
+
+    /// Checks a write against the state. The result holds while the caller keeps the returned locks.
+    fn lock_and_check<'a>(
+        &'a self,
+        payload: &'a Payload,
+        write: Option<WriteId>,
+        listener: Listener,
+    ) -> BoxFuture<'a, Result<Vec<OwnedMutexGuard<()>>, ErrorReply>>;
+
+    /// Whether the limits on memory must let this write pass.
+    fn is_urgent(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> bool;
+}

@@ -1,0 +1,63 @@
+//! The fixed limits of this crate; all others are settings.
+
+pub(crate) mod concurrency_limit;
+pub(crate) mod fill;
+pub(crate) mod memory;
+pub(crate) mod memory_available;
+pub(crate) mod memory_reserve;
+pub(crate) mod rate_limit;
+pub(crate) mod size_limits;
+
+use std::time::Duration;
+
+use self::rate_limit::Rate;
+
+/// How often one request is authorized again because the access rules changed in between.
+pub(crate) const ADMISSIONS_MAX: usize = 16;
+
+/// How long a login waits for the leader to confirm that the user's password is current. An unconfirmed login is valid
+/// until this node sees that the password has changed.
+pub(crate) const LOGIN_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// How long a login with an API token that this node does not know waits for the newest access rules.
+pub(crate) const TOKEN_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Logins with one API token that the audit log has in full: as many as passwords could cause.
+pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
+
+/// Scan cursors that are kept for one login. Each costs at most a key and a pattern.
+pub(crate) const SCAN_CURSORS_MAX: usize = 16;
+
+/// Reads of many keys that are answered for one user at once, off the threads that serve connections. Each
+/// takes memory for one frame; the others wait in order.
+pub(crate) const LONG_READS_AT_ONCE_MAX: usize = 2;
+
+/// Keys that a read may examine on a thread that serves connections: this takes about as long as a batch of point
+/// reads. A larger read starts again on another thread.
+pub(crate) const KEYS_INLINE_MAX: usize = 512;
+
+/// Audit events that wait to be written. Each is some hundred bytes, and at most a few dozen KiB.
+pub(crate) const AUDIT_QUEUE_EVENTS: usize = 4096;
+
+/// Slots that the requests of one user reserve together.
+pub(crate) const AUDIT_RESERVED_PER_USER_MAX: usize = AUDIT_QUEUE_EVENTS / 4 * 3;
+
+/// Slots that one request reserves for the keys that it changes: enough for 32 MiB of them.
+pub(crate) const AUDIT_KEY_EVENTS_MAX: u32 = 1024;
+
+/// Audit events that are written with one call.
+pub(crate) const AUDIT_BATCH_EVENTS_MAX: usize = 512;
+
+/// Unsynced bytes of the audit log at which it is synced early.
+pub(crate) const AUDIT_UNSYNCED_BYTES_MAX: usize = 1024 * 1024;
+
+/// How long a request waits for a slot in the audit queue before it checks whether the log can be written at all.
+pub(crate) const AUDIT_WAIT_MAX: Duration = Duration::from_millis(250);
+
+/// Concurrent transfers of backups to and from the clients of one user; each occupies a thread.
+pub(crate) const TRANSFERS_AT_ONCE_MAX: usize = 4;
+
+const _: () = assert!(
+    2 * (AUDIT_KEY_EVENTS_MAX as usize) < AUDIT_RESERVED_PER_USER_MAX,
+    "a request that changes and reads the most keys must get its slots"
+);

@@ -1,0 +1,218 @@
+//! The access rules as they stand at one revision, decoded and immutable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vaylix_engine::prefixes::ManagedPrefixes;
+use vaylix_engine::state::SystemRecords;
+use vaylix_proto::permission::Permission;
+use vaylix_proto::{ErrorReply, Text};
+
+use super::grant::{Grant, Rights};
+use super::record::{
+    self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, TOKEN_PREFIX, Token,
+    USER_PREFIX, User,
+};
+use crate::core::audit::prefixes::AuditedPrefixes;
+use crate::core::auth::identity::Proof;
+use crate::core::{Identity, errors};
+
+/// The built-in role: it always exists and always holds `admin` on `*`.
+pub(crate) const ADMIN_ROLE: &str = "admin";
+
+/// Users, their API tokens, roles and their grants.
+#[derive(Clone, Default)]
+pub(crate) struct Policy {
+    revision: u64,
+    pub(crate) users: BTreeMap<Text, User>,
+    pub(crate) roles: BTreeMap<Text, BTreeSet<Grant>>,
+    /// By id.
+    pub(crate) tokens: BTreeMap<Text, Token>,
+    pub(crate) bootstrap: Option<Bootstrap>,
+    in_maintenance: bool,
+    /// Two of the users without `admin` who may write a key, if there are so many. Only
+    /// [`decode`](Self::decode) sets it.
+    some_writers: Vec<Text>,
+    /// Empty unless the gateway has loaded these rules from its state.
+    pub(crate) prefixes: ManagedPrefixes,
+    /// Those of them that are audited.
+    pub(crate) audited: AuditedPrefixes,
+}
+
+impl Policy {
+    /// Decodes the access records of the state, and ignores other system records.
+    ///
+    /// # Errors
+    /// `SRV-026` when an access record is unreadable. Then there is no policy at all: part of one would be wrong.
+    pub(crate) fn decode<'a>(
+        revision: u64,
+        records: impl Iterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<Self, ErrorReply> {
+        let mut policy = Self { revision, ..Self::default() };
+        for (key, bytes) in records {
+            if let Some(name) = key.strip_prefix(USER_PREFIX) {
+                policy.users.insert(name.into(), record::decode(key, bytes)?);
+            } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
+                policy.roles.insert(name.into(), grants_of(key, record::decode(key, bytes)?)?);
+            } else if let Some(id) = key.strip_prefix(TOKEN_PREFIX) {
+                policy.tokens.insert(id.into(), record::decode(key, bytes)?);
+            } else if key == BOOTSTRAP_KEY {
+                policy.bootstrap = Some(record::decode(key, bytes)?);
+            } else if key == MAINTENANCE_KEY {
+                policy.in_maintenance = record::decode::<Maintenance>(key, bytes)?.enabled;
+            }
+        }
+        let is_writer =
+            |name: &&Text| policy.write_patterns(name).next().is_some() && !policy.is_privileged(name);
+        policy.some_writers = policy.users.keys().filter(is_writer).take(2).cloned().collect();
+        Ok(policy)
+    }
+
+    /// A user as these records have it, without decoding those of other users. None also if one is
+    /// unreadable.
+    pub(crate) fn identity_in(records: &SystemRecords, name: &str) -> Option<Identity> {
+        let record = |key: String| records.get_key_value(&*key).map(|(key, bytes)| (&**key, &**bytes));
+        let own = record(format!("{USER_PREFIX}{name}"))?;
+        let user: User = record::decode(own.0, own.1).ok()?;
+        let roles = user.roles.iter().filter_map(|role| record(format!("{ROLE_PREFIX}{role}")));
+        Self::decode(0, roles.chain([own])).ok()?.identify(name)
+    }
+
+    /// The access revision these rules belong to.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether maintenance mode is on.
+    pub(crate) fn in_maintenance(&self) -> bool {
+        self.in_maintenance
+    }
+
+    /// The hash to compare a password with, if this user has one and may log in at all.
+    pub(crate) fn password_hash(&self, user: &str) -> Option<&str> {
+        self.enabled_user(user).map(|(_, user)| user.password_hash.as_str()).filter(|hash| !hash.is_empty())
+    }
+
+    /// A new login of a user who may log in.
+    pub(crate) fn identify(&self, name: &str) -> Option<Identity> {
+        self.identify_with(name, Proof::Lasting)
+    }
+
+    /// The same for a login that ends when the password changes.
+    pub(crate) fn identify_by_password(&self, name: &str) -> Option<Identity> {
+        self.identify_with(name, Proof::Password(self.password_hash(name)?.to_owned()))
+    }
+
+    /// A new login with the API token of this id, if that is valid. The caller has checked the secret.
+    pub(crate) fn identify_by_token(&self, id: &str, now_ms: u64) -> Option<Identity> {
+        let (id, token) = self.tokens.get_key_value(id).filter(|(_, token)| !token.has_expired(now_ms))?;
+        self.identify_with(&token.user, Proof::Token { id: id.clone(), expires_at_ms: token.expires_at_ms })
+    }
+
+    fn identify_with(&self, name: &str, proof: Proof) -> Option<Identity> {
+        let (name, user) = self.enabled_user(name)?;
+        let rights = Rights::of(self.grants(user));
+        Some(Identity::new(name.clone(), Some(user.created_revision), proof, self.revision, rights))
+    }
+
+    /// The same login under these rules. None if its user was removed, disabled or replaced by one of the same name, or
+    /// if the login is bound to a password hash that has changed, or to a token that was revoked.
+    pub(crate) fn renew(&self, identity: &Identity) -> Option<Identity> {
+        let Some(created_revision) = identity.created_revision() else {
+            return Some(identity.renewed(self.revision, Rights::all()));
+        };
+        let (name, user) = self.enabled_user(identity.user())?;
+        let holds = match identity.proof() {
+            Proof::Lasting => true,
+            Proof::Password(hash) => *hash == user.password_hash,
+            Proof::Token { id, .. } => self.tokens.get(id).is_some_and(|token| *name == token.user),
+        };
+        let is_same = user.created_revision == created_revision && holds;
+        is_same.then(|| identity.renewed(self.revision, Rights::of(self.grants(user))))
+    }
+
+    pub(crate) fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
+        self.users.get_key_value(name).filter(|(_, user)| !user.disabled)
+    }
+
+    /// Whether a user may have the permission on a key under these rules, and lack it under the other ones.
+    pub(crate) fn exceeds(&self, other: &Self, name: &str, permission: Permission) -> bool {
+        let Some((_, user)) = self.enabled_user(name) else { return false };
+        let same =
+            other.enabled_user(name).filter(|(_, same)| same.created_revision == user.created_revision);
+        let Some((_, same)) = same else { return true };
+        let rights = Rights::of(other.grants(same));
+        let mut grants =
+            self.grants(user).filter(|grant| [permission, Permission::Admin].contains(&grant.permission()));
+        grants.any(|grant| !rights.allow_pattern(permission.into(), grant.pattern()))
+    }
+
+    /// The patterns of the `write` grants of a user who may log in.
+    pub(crate) fn write_patterns(&self, name: &str) -> impl Iterator<Item = &Text> {
+        let grants = self.enabled_user(name).into_iter().flat_map(|(_, user)| self.grants(user));
+        grants.filter(|grant| grant.permission() == Permission::Write).map(Grant::pattern)
+    }
+
+    /// Whether two users without `admin` may write a key.
+    pub(crate) fn has_several_writers(&self) -> bool {
+        self.some_writers.len() > 1
+    }
+
+    /// Whether another user without `admin` may write a key.
+    pub(crate) fn has_writer_besides(&self, name: &str) -> bool {
+        self.some_writers.iter().any(|writer| writer != name)
+    }
+
+    /// Whether the role is `admin` or grants the admin permission on anything: changing it takes an
+    /// administrator.
+    pub(crate) fn is_admin_role(&self, role: &str) -> bool {
+        role == ADMIN_ROLE
+            || self
+                .roles
+                .get(role)
+                .is_some_and(|grants| grants.iter().any(|grant| grant.permission() == Permission::Admin))
+    }
+
+    /// Whether the user holds such a role.
+    pub(crate) fn is_privileged(&self, user: &str) -> bool {
+        self.users.get(user).is_some_and(|user| user.roles.iter().any(|role| self.is_admin_role(role)))
+    }
+
+    /// Whether any enabled user with a password holds `admin` on `*`. A token does not count: it can expire,
+    /// and cannot create another one.
+    pub(crate) fn has_administrator(&self) -> bool {
+        self.users.values().any(|user| {
+            !user.disabled
+                && !user.password_hash.is_empty()
+                && self
+                    .grants(user)
+                    .any(|grant| grant.permission() == Permission::Admin && grant.is_everywhere())
+        })
+    }
+
+    /// The grants of all roles of a user; a role that does not exist grants nothing.
+    fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Grant> + Clone {
+        user.roles.iter().filter_map(|role| self.roles.get(&**role)).flatten()
+    }
+}
+
+pub(crate) fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Grant>, ErrorReply> {
+    record
+        .grants
+        .into_iter()
+        .map(|(name, pattern)| {
+            let permission = Permission::parse(&name)
+                .ok_or_else(|| errors::record_unreadable(format_args!("{key}: unknown permission {name}")))?;
+            Ok(Grant::new(permission, pattern.into()))
+        })
+        .collect()
+}
+
+/// The record of a role with these grants.
+pub(crate) fn role_record(grants: &BTreeSet<Grant>) -> record::Role {
+    record::Role {
+        grants: grants
+            .iter()
+            .map(|grant| (grant.permission().name().to_owned(), grant.pattern().to_string()))
+            .collect(),
+    }
+}

@@ -1,0 +1,203 @@
+//! The replicated access records, as bytes.
+//!
+//! Access control lives in the reserved system part of the state: the engine orders, replicates and snapshots
+//! these records without reading them.
+//!
+//! | Key | Record |
+//! |---|---|
+//! | `access/user/<name>` | [`User`] |
+//! | `access/role/<name>` | [`Role`] |
+//! | `access/token/<id>` | [`Token`] |
+//! | `access/bootstrap` | [`Bootstrap`] |
+//! | `access/maintenance` | [`Maintenance`] |
+//!
+//! A record is one byte of format version ([`VERSION`]) followed by a MessagePack map with named fields.
+//! Fields may be added with a default; everything else takes a new version. An unknown version or permission
+//! is refused (`SRV-026`): access rules are never applied in part. Tokens, users without a password and the
+//! permissions `inspect` and `evaluate` need feature level 4.
+
+use std::collections::BTreeSet;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use vaylix_proto::ErrorReply;
+
+use crate::core::errors;
+
+/// The format version that this release writes.
+const VERSION: u8 = 1;
+
+/// Prefix of the keys of all access records.
+pub(crate) const PREFIX: &str = "access/";
+/// Prefix of the keys of users.
+pub(crate) const USER_PREFIX: &str = "access/user/";
+/// Prefix of the keys of roles.
+pub(crate) const ROLE_PREFIX: &str = "access/role/";
+/// Prefix of the keys of API tokens.
+pub(crate) const TOKEN_PREFIX: &str = "access/token/";
+/// Key of the maintenance record.
+pub(crate) const MAINTENANCE_KEY: &str = "access/maintenance";
+/// Key of the bootstrap record.
+pub(crate) const BOOTSTRAP_KEY: &str = "access/bootstrap";
+
+/// A user.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct User {
+    /// The access revision that created the user: it distinguishes the user from a dropped one of the same name.
+    pub(crate) created_revision: u64,
+    /// Argon2id hash as a PHC string; empty for a user without a password.
+    pub(crate) password_hash: String,
+    /// Names of the user's roles, sorted.
+    pub(crate) roles: BTreeSet<String>,
+    /// Whether login is refused.
+    pub(crate) disabled: bool,
+    /// The hash of the password before this one. It allows no login, and does not count for the lockout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) previous_password_hash: Option<String>,
+}
+
+impl User {
+    /// A user without password and roles, for the change that follows this access revision.
+    pub(crate) fn new(revision: u64) -> Self {
+        Self {
+            created_revision: revision + 1,
+            password_hash: String::new(),
+            roles: BTreeSet::new(),
+            disabled: false,
+            previous_password_hash: None,
+        }
+    }
+
+    /// Replaces the hash of the password; an empty one removes the password.
+    pub(crate) fn set_password_hash(&mut self, hash: &str) {
+        let previous = std::mem::replace(&mut self.password_hash, hash.to_owned());
+        if !previous.is_empty() && previous != hash {
+            self.previous_password_hash = Some(previous);
+        }
+    }
+}
+
+/// A role.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Role {
+    /// (permission name, pattern), sorted.
+    pub(crate) grants: Vec<(String, String)>,
+}
+
+/// An API token. An unknown field is refused, because it could limit what the token allows.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Token {
+    /// The user whose rights it has. A change that drops the user removes the token too.
+    pub(crate) user: String,
+    /// What its creator calls it; may be empty.
+    pub(crate) name: String,
+    /// SHA-256 of its text, in hexadecimal digits.
+    pub(crate) sha256: String,
+    /// Time of the log, in unix milliseconds.
+    pub(crate) created_at_ms: u64,
+    /// The same; none if it never expires.
+    pub(crate) expires_at_ms: Option<u64>,
+}
+
+impl Token {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at_ms.is_some_and(|at| at <= now_ms)
+    }
+}
+
+/// The administrator's credentials that were last applied from the configuration.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bootstrap {
+    /// The configured name.
+    pub(crate) user: String,
+    /// Argon2id hash of the configured password; the user's current password may be another one.
+    pub(crate) password_hash: String,
+}
+
+/// Whether maintenance mode is on. No record means that it never was.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Maintenance {
+    /// Whether it is.
+    pub(crate) enabled: bool,
+}
+
+/// A record as bytes.
+///
+/// # Errors
+/// `SRV-025` when MessagePack fails, which these types do not cause.
+pub(crate) fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, ErrorReply> {
+    let mut bytes = vec![VERSION];
+    rmp_serde::encode::write_named(&mut bytes, record).map_err(errors::record_unwritable)?;
+    Ok(bytes)
+}
+
+/// A record from bytes.
+///
+/// # Errors
+/// `SRV-026` for an unknown version, a malformed record or trailing bytes.
+pub(crate) fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, ErrorReply> {
+    let Some((&VERSION, mut body)) = bytes.split_first() else {
+        return Err(errors::record_unreadable(format_args!("{key}: unknown format version")));
+    };
+    let record = rmp_serde::from_read(&mut body)
+        .map_err(|error| errors::record_unreadable(format_args!("{key}: {error}")))?;
+    if body.is_empty() {
+        Ok(record)
+    } else {
+        Err(errors::record_unreadable(format_args!("{key}: trailing bytes")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Bootstrap, Maintenance, Role, User, decode, encode};
+    use vaylix_proto::Code;
+
+    fn user() -> User {
+        User {
+            created_revision: 7,
+            password_hash: "$argon2id$x".into(),
+            roles: ["admin".into()].into(),
+            disabled: false,
+            previous_password_hash: None,
+        }
+    }
+
+    #[test]
+    fn records_survive_the_round_trip() {
+        let role = Role { grants: vec![("read".into(), "app:*".into())] };
+        let bootstrap = Bootstrap { user: "root".into(), password_hash: "h".into() };
+        assert!(decode::<User>("k", &encode(&user()).unwrap()).unwrap() == user());
+        assert_eq!(decode::<Role>("k", &encode(&role).unwrap()).unwrap(), role);
+        assert!(decode::<Bootstrap>("k", &encode(&bootstrap).unwrap()).unwrap() == bootstrap);
+    }
+
+    /// The bytes of the first release: they must be readable for ever.
+    #[test]
+    fn version_1_is_this() {
+        let role = Role { grants: vec![("read".into(), "*".into())] };
+        let bytes = b"\x01\x81\xa6grants\x91\x92\xa4read\xa1*";
+        assert_eq!(encode(&role).unwrap(), bytes);
+        assert_eq!(decode::<Role>("k", bytes).unwrap(), role);
+        let bytes = b"\x01\x84\xb0created_revision\x07\xadpassword_hash\xab$argon2id$x\xa5roles\x91\xa5admin\xa8disabled\xc2";
+        assert_eq!(encode(&user()).unwrap(), bytes);
+        assert!(decode::<User>("k", bytes).unwrap() == user());
+        let bytes = b"\x01\x81\xa7enabled\xc3";
+        assert_eq!(encode(&Maintenance { enabled: true }).unwrap(), bytes);
+        assert_eq!(decode::<Maintenance>("k", bytes).unwrap(), Maintenance { enabled: true });
+    }
+
+    #[test]
+    fn what_is_not_understood_is_refused() {
+        let good = encode(&user()).unwrap();
+        let mut trailing = good.clone();
+        trailing.push(0);
+        let mut newer = good.clone();
+        newer[0] = 2;
+        for bad in [&[][..], &good[..good.len() - 1], &trailing, &newer, b"\x01\xff"] {
+            let refusal = decode::<User>("access/user/x", bad).err().unwrap();
+            assert_eq!(refusal.known_code(), Some(Code::AuthStoreDeserializationFailure), "{bad:?}");
+        }
+    }
+}

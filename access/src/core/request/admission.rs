@@ -1,0 +1,224 @@
+//! What the gateway returns to a session: authorized commands, and how to execute them.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use vaylix_consensus::Author;
+use vaylix_proto::reply::QUEUED;
+use vaylix_proto::{Command, ErrorReply, Reply, Text, WriteId};
+
+use super::AuditedResponse;
+use crate::core::write::{self, rules};
+use crate::core::{Identity, Listener, RequestContext};
+
+/// A command that passed the size, login, role and permission checks, with the context of its request. Only
+/// [`Gateway::admit`](crate::Gateway::admit) creates one, and only the gateway executes it.
+pub struct AuthorizedRequest {
+    pub(crate) authorized: AuthorizedCommand,
+    pub(crate) context: RequestContext,
+}
+
+/// An authorized command without the context of its request.
+#[derive(Clone)]
+pub(crate) struct AuthorizedCommand {
+    pub(crate) command: Command,
+    /// The connection that sent the command.
+    pub(crate) caller: u64,
+    pub(crate) listener: Listener,
+    /// The authenticated user; none only for commands that need no login.
+    pub(crate) identity: Option<Identity>,
+    /// The access revision that the authorization is based on.
+    pub(crate) revision: u64,
+    pub(crate) kind: ExecutionKind,
+    /// Whether a read must be linearizable, on a follower too.
+    pub(crate) linearizable: bool,
+    /// Which write of the client it is, if that numbers its writes.
+    pub(crate) write: Option<WriteId>,
+    /// Bytes that the answer to a transaction may take as the payload of a response.
+    pub(crate) answer_bytes_max: usize,
+    /// What it needed when it was admitted.
+    pub(crate) needs: rules::Needs,
+    /// Why the client makes the change.
+    pub(crate) message: Option<Arc<str>>,
+}
+
+impl AuthorizedCommand {
+    /// Its author, if a history may need one.
+    pub(crate) fn author(&self) -> Option<Arc<Author>> {
+        let identity = self.identity.as_ref()?;
+        self.needs.author.then(|| write::author(identity, self.message.as_ref()))
+    }
+}
+
+/// How a command is executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExecutionKind {
+    /// Answered from the current state.
+    Read,
+    /// Changes keys through the log; a session may have several of these writes in flight.
+    Write,
+    /// Everything else: executed in order, with no other command of the session in flight.
+    Other,
+}
+
+impl AuthorizedRequest {
+    /// The command.
+    #[must_use]
+    pub fn command(&self) -> &Command {
+        &self.authorized.command
+    }
+
+    /// Whether the command goes through the log as one change of keys. A session may have several of these in flight
+    /// ([`Gateway::submit`](crate::Gateway::submit)); it executes other commands only when these have finished.
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        self.authorized.kind == ExecutionKind::Write
+    }
+
+    /// Whether it is a write that may be submitted while earlier ones of its session are in flight. A write of
+    /// a flag may not: its check has to see them. Nor may the end of a lease whose keys are looked up.
+    #[must_use]
+    pub fn may_follow_writes(&self) -> bool {
+        self.is_write() && !self.authorized.needs.sees_earlier_writes()
+    }
+
+    /// Makes this the write with that id, so that the client can repeat it, and limits its answer if it is a transaction.
+    #[must_use]
+    pub fn for_client(mut self, write: Option<WriteId>, answer_bytes_max: usize) -> Self {
+        self.authorized.write = write;
+        self.authorized.answer_bytes_max = answer_bytes_max;
+        self
+    }
+
+    /// Answers that the command is queued, and returns it for EXEC.
+    pub fn queue(self) -> (Queued, AuditedResponse) {
+        let Self { authorized, context } = self;
+        // The event of the command is written when EXEC has executed it.
+        let answer = context.without_audit_details().answer_without_timing(Ok(Reply::Value(QUEUED.into())));
+        (Queued(authorized), answer)
+    }
+
+    /// Refuses the command although it was authorized.
+    pub fn refuse(self, refusal: ErrorReply) -> AuditedResponse {
+        self.context.refuse(refusal)
+    }
+}
+
+impl fmt::Debug for AuthorizedRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.authorized.fmt(f)
+    }
+}
+
+impl fmt::Debug for AuthorizedCommand {
+    /// Omits the command: it may contain a password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthorizedCommand")
+            .field("identity", &self.identity)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
+    }
+}
+
+/// An authorized command that waits for EXEC.
+#[derive(Debug)]
+pub struct Queued(pub(crate) AuthorizedCommand);
+
+/// A password to be checked.
+pub struct Login {
+    pub(crate) user: Text,
+    pub(crate) password: Text,
+    pub(crate) context: RequestContext,
+    pub(crate) is_awaited: bool,
+}
+
+impl Login {
+    /// Marks that the caller waits for the result in any case. Only then may the password cache replace the hashing: an
+    /// abandoned login does not count as a failure, so its duration must not reveal whether the password was right.
+    #[must_use]
+    pub fn awaited(self) -> Self {
+        Self { is_awaited: true, ..self }
+    }
+
+    /// Answers with a refusal instead.
+    pub fn refuse(self, refusal: ErrorReply) -> AuditedResponse {
+        self.context.refuse(refusal)
+    }
+}
+
+impl fmt::Debug for Login {
+    /// Omits the name and the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Login")
+    }
+}
+
+/// What a session is to do with a command.
+#[derive(Debug)]
+pub enum Admission {
+    /// Execute it.
+    Run(AuthorizedRequest),
+    /// Put it into the open transaction: [`AuthorizedRequest::queue`].
+    Queue(AuthorizedRequest),
+    /// Call [`Gateway::login`](crate::Gateway::login).
+    Login(Login),
+    /// Open a transaction, and answer.
+    Begin(AuditedResponse),
+    /// Take the queue out of the session and execute it with [`Gateway::commit`](crate::Gateway::commit). The
+    /// transaction is over, whatever the result is.
+    Commit(RequestContext),
+    /// Drop the queue, and answer.
+    Discard(AuditedResponse),
+    /// The access rules have changed. Wait until the session's writes in flight have finished, then call
+    /// [`Gateway::admit`](crate::Gateway::admit) again with this command: executed now, it could overtake a write that
+    /// has to be authorized again.
+    AfterWrites(DeferredCommand),
+    /// The state of this node would refuse it, and may be old.
+    /// Call [`Gateway::catch_up`](crate::Gateway::catch_up), then ask again.
+    AfterCatchUp(DeferredCommand),
+    /// Answer. An open transaction must not be executed any more: EXEC answers
+    /// [`errors::transaction_aborted`](crate::core::errors::transaction_aborted).
+    Refused(AuditedResponse),
+    /// Answer. The transaction has exceeded its time limit and is over.
+    Expired(AuditedResponse),
+}
+
+/// A command to be authorized later.
+pub struct DeferredCommand {
+    /// The command.
+    pub command: Command,
+    /// The context of its request.
+    pub context: RequestContext,
+}
+
+impl fmt::Debug for DeferredCommand {
+    /// Omits the command: it may contain a password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DeferredCommand")
+    }
+}
+
+/// The state of a session that the gateway needs besides the client context.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SessionState {
+    /// Its transaction.
+    pub transaction: Transaction,
+    /// Whether submitted writes are still in flight.
+    pub writes_in_flight: bool,
+}
+
+/// The transaction of a session.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Transaction {
+    /// There is none.
+    #[default]
+    Closed,
+    /// It waits for EXEC.
+    Open {
+        /// Commands queued so far, without MULTI.
+        queued: usize,
+        /// Time since MULTI.
+        age: Duration,
+    },
+}

@@ -1,0 +1,80 @@
+//! Where a client is connected.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::core::Gateway;
+use crate::core::limits::rate_limit::Bucket;
+
+/// A listener of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listener {
+    /// VTP2.
+    DataPlane,
+    /// Feature flags.
+    Flags,
+    /// etcd's API.
+    Etcd,
+    /// gRPC and HTTP for operators. Its changes of keys are always audited.
+    ControlPlane,
+}
+
+impl Listener {
+    /// The ids of its connections count from here, on every node and in every release.
+    #[must_use]
+    pub const fn connection_id_base(self) -> u64 {
+        match self {
+            Self::DataPlane => 0,
+            Self::Flags => 1 << 46,
+            Self::Etcd => 1 << 47,
+            Self::ControlPlane => 1 << 48,
+        }
+    }
+
+    /// The listener of a forwarded login: nodes tell each other only the id of its connection.
+    pub(crate) fn of_connection(id: u64) -> Self {
+        let others = [Self::ControlPlane, Self::Etcd, Self::Flags];
+        others.into_iter().find(|listener| id >= listener.connection_id_base()).unwrap_or(Self::DataPlane)
+    }
+
+    /// Its connection with this id.
+    #[must_use]
+    pub const fn connection(self, id: u64, peer: SocketAddr) -> Connection {
+        Connection { listener: self, id, peer }
+    }
+}
+
+/// The connection of a client.
+#[derive(Clone, Copy, Debug)]
+pub struct Connection {
+    /// Who has accepted it.
+    pub listener: Listener,
+    /// Its number in the audit log; 0 is the server itself.
+    pub id: u64,
+    /// The address of the client.
+    pub peer: SocketAddr,
+}
+
+/// A connection whose requests run side by side, as those of HTTP do, and share one rate limit.
+#[derive(Debug)]
+pub struct SharedConnection {
+    /// The connection.
+    pub client: Connection,
+    rate: Mutex<Bucket>,
+}
+
+impl SharedConnection {
+    /// A new connection, with the gateway's rate limit.
+    #[must_use]
+    pub fn new(gateway: &Gateway, client: Connection) -> Self {
+        Self { client, rate: Mutex::new(Bucket::new(gateway.limits().request_rate, Instant::now())) }
+    }
+
+    /// Counts a request towards the rate limit; false if it exceeds the limit.
+    #[must_use]
+    pub fn count_request(&self) -> bool {
+        self.rate.lock().take(Instant::now())
+    }
+}

@@ -1,0 +1,55 @@
+//! Administrative operations of the control plane for which the data plane has no command.
+//!
+//! They go through the same gateway: the same checks in the same order, a context for every request, and the same audit
+//! log. Their rules are in the table of [`vaylix_proto::table`].
+
+use std::sync::atomic::Ordering;
+
+use vaylix_consensus::{BoxFuture, RotationError};
+use vaylix_proto::table::Needs;
+use vaylix_proto::{ErrorReply, OperationKind, Text};
+
+use crate::core::auth::session::SessionChoice;
+use crate::core::rbac::grant::EVERYWHERE;
+use crate::core::{AuditDetails, Keys};
+
+/// What authorization and the audit log have to know of an operation.
+pub(crate) struct Operation {
+    pub(crate) kind: OperationKind,
+    /// None for operations that only read.
+    pub(crate) details: Option<AuditDetails>,
+    /// The keys that it reads; none for every key.
+    pub(crate) pattern: Option<Text>,
+    /// The sessions that it ends.
+    pub(crate) sessions: Option<SessionChoice>,
+    /// The user whose credentials it is about, and who needs no permission for it.
+    pub(crate) owner: Option<Text>,
+    /// Whether it only gives locks back, which maintenance mode allows.
+    pub(crate) gives_back: bool,
+}
+
+impl Operation {
+    pub(crate) fn new(kind: OperationKind) -> Self {
+        Self { kind, details: None, pattern: None, sessions: None, owner: None, gives_back: false }
+    }
+
+    /// The keys on which the table demands a permission for it.
+    pub(crate) fn keys(&self) -> Option<Keys<'_>> {
+        let pattern = self.pattern.as_deref().unwrap_or(EVERYWHERE);
+        matches!(self.kind.rules().needs, Needs::Pattern(_)).then_some(Keys::Matching(pattern))
+    }
+
+    /// Sets its [owner](Self::owner).
+    pub(crate) fn of_user(self, owner: Option<Text>) -> Self {
+        Self { owner, ..self }
+    }
+
+    /// An operation with an audit event of its own.
+    pub(crate) fn audited(
+        kind: OperationKind,
+        event: &'static str,
+        details: &[(&'static str, &str)],
+    ) -> Self {
+        Self { details: Some(AuditDetails::new(event, details)), ..Self::new(kind) }
+    }
+}

@@ -1,0 +1,28 @@
+//! The last step of a request: what is recorded of it.
+
+use crate::core::audit;
+use crate::core::audit::token_uses::TokenUses;
+use crate::core::counters::Counters;
+use crate::core::latency::Latencies;
+
+/// Takes the audit events and the metrics of requests. It needs no node.
+pub(crate) struct Recorder {
+    /// Whether the node has peers, to which it can leave its clients while its audit log fails.
+    pub(crate) is_clustered: bool,
+    pub(crate) audit: audit::Log,
+    pub(crate) token_uses: TokenUses,
+    pub(crate) counters: Counters,
+    pub(crate) latencies: Latencies,
+}
+
+impl Recorder {
+    pub(crate) fn new(audit: audit::Log) -> Self {
+        Self {
+            is_clustered: false,
+            audit,
+            token_uses: TokenUses::default(),
+            counters: Counters::default(),
+            latencies: Latencies::default(),
+        }
+    }
+}

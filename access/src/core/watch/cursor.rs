@@ -1,0 +1,377 @@
+//! One watch: which frame it sends next.
+//!
+//! It begins with the state, unless the client has a token that the history still covers, and then follows the history. When it has
+//! missed events it says so and begins again. It holds nothing but its place: frames are made when the client has room for them.
+
+use std::num::NonZeroU64;
+use std::sync::{Arc, Weak};
+
+use vaylix_engine::Key;
+use vaylix_engine::glob::Pattern;
+use vaylix_engine::state::{Entry, Event, History, StateView};
+use vaylix_proto::watch::{Change, Push, PushFrame, ResyncReason, WatchOptions, WatchedKey};
+use vaylix_proto::{ErrorReply, Text};
+
+use super::batch::BatchReader;
+use super::hub::Slot;
+use super::transfers::{TRANSFER_TIME_MAX, TransferPermit};
+use super::{FRAME_BYTES, TURN_WORK};
+use crate::core::{Gateway, errors};
+
+/// What a watch does next.
+pub(super) enum Next {
+    /// It sends this; the revision is that up to which the client has everything.
+    Send(Push, u64),
+    /// It needs another turn.
+    Again,
+    /// Nothing until its client is woken.
+    Wait,
+}
+
+pub(super) struct WatchCursor {
+    options: WatchOptions,
+    has_absolute_expiry: bool,
+    pub(super) slot: Arc<Slot>,
+    /// The first part of its tokens: the cluster.
+    cluster: Text,
+    stage: Stage,
+    /// Whether the client waits for a first token. Without the state, nothing else tells it how far the watch is.
+    needs_token: bool,
+    /// Whether it has sent a frame since the last sign of life was due.
+    has_spoken: bool,
+    /// The last sign of life that was due.
+    progress: u64,
+}
+
+enum Stage {
+    /// Changes are missing, and the client has to know.
+    Lost(ResyncReason),
+    /// The state has to be sent.
+    Unsynced,
+    /// The state is larger than a frame, so the watch needs a permit to hold a view of it.
+    Queued,
+    Transfer(Box<Transfer>),
+    /// The client has the state at this revision; `position` is the number of the first event after it.
+    Transferred {
+        revision: u64,
+        position: u64,
+    },
+    Following {
+        reader: BatchReader,
+        /// There may be matching events from there on for which the slot is not marked.
+        is_behind: bool,
+        /// The last frame had only a part of its last revision.
+        is_within_revision: bool,
+    },
+}
+
+/// The state on its way to the client.
+struct Transfer {
+    /// The hub frees it when the time to read it is over.
+    view: Weak<StateView>,
+    /// The last key that was looked at.
+    after: Option<Key>,
+    /// The number of the first event after the state.
+    position: u64,
+    _permit: TransferPermit,
+}
+
+/// Keys of the state that go into one frame.
+struct Page {
+    keys: Vec<WatchedKey>,
+    /// The last key that was looked at, if there are more.
+    more_after: Option<Key>,
+}
+
+impl Stage {
+    fn following(position: u64, has_resumed: bool) -> Self {
+        let reader = BatchReader::new(position, has_resumed);
+        Self::Following { reader, is_behind: true, is_within_revision: false }
+    }
+}
+
+impl WatchCursor {
+    /// Begins behind `after`, a revision that the state has reached; without one, with the state or what comes next.
+    pub(super) fn new(
+        options: WatchOptions,
+        has_absolute_expiry: bool,
+        slot: Arc<Slot>,
+        cluster: Text,
+        after: Option<Result<u64, ResyncReason>>,
+        history: &History,
+    ) -> Self {
+        let has_resumed = after.is_some();
+        let after = match after {
+            None if options.skip_state => Some(Ok(history.end().revision)),
+            after => after,
+        };
+        let stage = match after.map(|after| after.and_then(|after| history.position_after(after))) {
+            None => Stage::Unsynced,
+            Some(Ok(position)) => Stage::following(position, has_resumed),
+            Some(Err(reason)) => Stage::Lost(reason),
+        };
+        Self {
+            options,
+            has_absolute_expiry,
+            slot,
+            cluster,
+            stage,
+            needs_token: options.skip_state,
+            has_spoken: false,
+            progress: 0,
+        }
+    }
+
+    /// The next frame, for a client that accepts frames of `frame_len_max` bytes. Adds the keys and events
+    /// that it has examined to `spent`.
+    ///
+    /// # Errors
+    /// Why the watch cannot go on.
+    pub(super) fn next(
+        &mut self,
+        gateway: &Gateway,
+        frame_len_max: usize,
+        spent: &mut usize,
+    ) -> Result<Next, ErrorReply> {
+        let next = match &mut self.stage {
+            Stage::Lost(reason) => {
+                let reason = *reason;
+                self.stage = Stage::Unsynced;
+                Next::Send(Push::Resync(reason), 0)
+            }
+            Stage::Unsynced => self.send_small_state(gateway, frame_len_max, spent)?,
+            Stage::Queued => self.begin_transfer(gateway),
+            Stage::Transfer(_) => self.transfer(gateway, frame_len_max, spent)?,
+            &mut Stage::Transferred { revision, position } => {
+                self.stage = Stage::following(position, false);
+                Next::Send(Push::Synced { token: self.token(revision) }, revision)
+            }
+            Stage::Following { .. } => match self.follow(gateway, frame_len_max, spent)? {
+                Ok(next) => next,
+                Err(reason) => {
+                    self.stage = Stage::Lost(reason);
+                    Next::Again
+                }
+            },
+        };
+        self.has_spoken |= matches!(next, Next::Send(..));
+        Ok(next)
+    }
+
+    fn token(&self, revision: u64) -> Text {
+        Text::from(format!("{}-{revision}", self.cluster))
+    }
+
+    /// The time from which `expires_in_ms` counts.
+    fn expiry_origin_ms(&self, gateway: &Gateway) -> u64 {
+        if self.has_absolute_expiry { 0 } else { gateway.now_ms() }
+    }
+
+    /// Sends the state if one frame takes all of it. That holds no view, so it needs no permit.
+    fn send_small_state(
+        &mut self,
+        gateway: &Gateway,
+        frame_len_max: usize,
+        spent: &mut usize,
+    ) -> Result<Next, ErrorReply> {
+        let Some((view, position)) = current_state(gateway) else { return Ok(Next::Again) };
+        let page = self.page(gateway, &view, None, frame_len_max, spent)?;
+        if page.more_after.is_some() {
+            self.stage = Stage::Queued;
+            return Ok(Next::Again);
+        }
+        self.stage = Stage::Transferred { revision: view.revision(), position };
+        Ok(page.into_next())
+    }
+
+    fn begin_transfer(&mut self, gateway: &Gateway) -> Next {
+        let Some(permit) = TransferPermit::acquire(gateway, &self.slot) else { return Next::Wait };
+        if let Some((view, position)) = current_state(gateway) {
+            let transfer = Transfer { view: permit.hold(view), after: None, position, _permit: permit };
+            self.stage = Stage::Transfer(Box::new(transfer));
+        }
+        Next::Again
+    }
+
+    /// The next page of the state.
+    fn transfer(
+        &mut self,
+        gateway: &Gateway,
+        frame_len_max: usize,
+        spent: &mut usize,
+    ) -> Result<Next, ErrorReply> {
+        let Stage::Transfer(transfer) = &self.stage else { return Ok(Next::Again) };
+        let Some(view) = transfer.view.upgrade() else {
+            return Err(errors::quota_exceeded(format_args!(
+                "a watch has {} seconds to read the state; watch fewer keys",
+                TRANSFER_TIME_MAX.as_secs()
+            )));
+        };
+        let mut page = self.page(gateway, &view, transfer.after.as_deref(), frame_len_max, spent)?;
+        let position = transfer.position;
+        match (page.more_after.take(), &mut self.stage) {
+            (after @ Some(_), Stage::Transfer(transfer)) => transfer.after = after,
+            _ => self.stage = Stage::Transferred { revision: view.revision(), position },
+        }
+        Ok(page.into_next())
+    }
+
+    /// The matching keys after a key, as many as one frame and one turn take.
+    fn page(
+        &self,
+        gateway: &Gateway,
+        view: &StateView,
+        after: Option<&[u8]>,
+        frame_len_max: usize,
+        spent: &mut usize,
+    ) -> Result<Page, ErrorReply> {
+        let (pattern, origin_ms) = (Pattern::new(&self.slot.pattern), self.expiry_origin_ms(gateway));
+        let (prefix, cost) = (pattern.literal_prefix(), pattern.cost());
+        let entries = view.under(prefix, after);
+        let entries = entries.take(if pattern.is_literal() { 1 } else { usize::MAX });
+        let (mut keys, mut bytes) = (Vec::new(), PushFrame::OVERHEAD_BYTES);
+        let (mut work, mut last, mut has_more) = (0, None, false);
+        for entry in entries {
+            has_more = work >= TURN_WORK || bytes > FRAME_BYTES;
+            if !has_more
+                && let Some(name) = entry.key_text()
+                && pattern.matches(name)
+            {
+                let (created, modified) = view.revisions_of(entry);
+                let key = watched(name, entry, created, modified, self.options, origin_ms);
+                let len = key.encoded_len();
+                if len + PushFrame::OVERHEAD_BYTES > frame_len_max {
+                    return Err(errors::entry_too_large(name, frame_len_max));
+                }
+                bytes += len;
+                has_more = bytes > frame_len_max;
+                keys.extend((!has_more).then_some(key));
+            }
+            if has_more {
+                break;
+            }
+            work += cost(entry.key_bytes().len());
+            last = Some(entry);
+        }
+        *spent += work;
+        Ok(Page { keys, more_after: last.filter(|_| has_more).map(|entry| entry.key_bytes().into()) })
+    }
+
+    /// The next changes. The inner error is why they are gone.
+    fn follow(
+        &mut self,
+        gateway: &Gateway,
+        frame_len_max: usize,
+        spent: &mut usize,
+    ) -> Result<Result<Next, ResyncReason>, ErrorReply> {
+        let Stage::Following { reader, is_behind, is_within_revision } = &mut self.stage else {
+            return Ok(Ok(Next::Again));
+        };
+        let history = gateway.reader.history();
+        // In this order: what was looked up before has marked the slot.
+        let examined = gateway.watches.examined();
+        let due = self.slot.take_due();
+        if !*is_behind {
+            reader.position = reader.position.max(due.unwrap_or(examined));
+            if due.is_none() {
+                return Ok(self.wait(gateway));
+            }
+        }
+        *is_behind = true;
+        let batch = match reader.read(
+            history,
+            Pattern::new(&self.slot.pattern),
+            self.options,
+            frame_len_max,
+            spent,
+        ) {
+            Ok(Some(batch)) => batch,
+            Ok(None) => return Ok(Ok(Next::Again)),
+            Err(reason) => return Ok(Err(reason)),
+        };
+        *is_behind = !batch.is_end;
+        let must_end_revision = std::mem::replace(is_within_revision, batch.continued);
+        let needs_token = std::mem::take(&mut self.needs_token);
+        if batch.events.is_empty() && !must_end_revision {
+            if needs_token {
+                // Without it, a client that loses its connection now would miss what happens until the next one.
+                return Ok(Ok(Next::Send(
+                    Push::Progress { token: self.token(batch.complete) },
+                    batch.complete,
+                )));
+            }
+            return Ok(Ok(if batch.is_end { Next::Wait } else { Next::Again }));
+        }
+        let origin_ms = self.expiry_origin_ms(gateway);
+        let change = |event: &Event| change(self.options, event, origin_ms);
+        let changes: Vec<Change> = batch.events.iter().filter_map(change).collect();
+        let len = changes.iter().map(Change::encoded_len).sum::<usize>() + PushFrame::OVERHEAD_BYTES;
+        if len > frame_len_max {
+            let largest = changes.iter().max_by_key(|change| change.encoded_len());
+            return Err(errors::entry_too_large(largest.map_or("", |change| &change.key), frame_len_max));
+        }
+        let token = self.token(batch.complete);
+        Ok(Ok(Next::Send(Push::Changes { token, continued: batch.continued, changes }, batch.complete)))
+    }
+
+    /// A sign of life if one is due, and nothing else to say.
+    fn wait(&mut self, gateway: &Gateway) -> Result<Next, ResyncReason> {
+        let Stage::Following { reader, .. } = &self.stage else { return Ok(Next::Again) };
+        let due = gateway.watches.progress();
+        if self.progress == due {
+            return Ok(Next::Wait);
+        }
+        self.progress = due;
+        if std::mem::take(&mut self.has_spoken) {
+            return Ok(Next::Wait);
+        }
+        let complete = gateway.reader.history().read(reader.position, 0, |_| true)?.complete;
+        Ok(Next::Send(Push::Progress { token: self.token(complete) }, complete))
+    }
+}
+
+impl Page {
+    fn into_next(self) -> Next {
+        if self.keys.is_empty() { Next::Again } else { Next::Send(Push::State(self.keys), 0) }
+    }
+}
+
+/// The state, and the number of the first event after it; none while a batch is being applied.
+fn current_state(gateway: &Gateway) -> Option<(StateView, u64)> {
+    let view = gateway.reader.try_root()?;
+    let position = gateway.reader.history().position_after(view.revision()).ok()?;
+    Some((view, position))
+}
+
+fn watched(
+    key: &str,
+    entry: &Entry,
+    created: u64,
+    modified: u64,
+    options: WatchOptions,
+    origin_ms: u64,
+) -> WatchedKey {
+    WatchedKey {
+        key: key.into(),
+        value: (!options.keys_only).then(|| entry.value_shared()),
+        version: entry.version(),
+        created,
+        modified,
+        expires_in_ms: entry.expires_at_ms().map(|at| at.saturating_sub(origin_ms)),
+        lease: entry.lease().map(NonZeroU64::get),
+    }
+}
+
+/// What the client wants to know of a change; none for a binary key.
+fn change(options: WatchOptions, event: &Event, origin_ms: u64) -> Option<Change> {
+    let key = event.entry().key_text()?;
+    let entry = event.current.as_ref();
+    let previous = event.previous.as_ref().filter(|_| options.previous);
+    Some(Change {
+        revision: event.revision,
+        cause: event.cause,
+        key: key.into(),
+        entry: entry.map(|entry| watched(key, entry, event.created(), event.revision, options, origin_ms)),
+        previous: previous.map(Entry::value_shared),
+    })
+}

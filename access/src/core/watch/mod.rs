@@ -1,0 +1,400 @@
+//! Watches: a client gets the keys that match a pattern, and then every change of them.
+//!
+//! - [`hub`] wakes the clients that an event matters to.
+//! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and
+//!   [`transfers`] lets it hold a large state.
+//! - [`usage`] limits the watches of each user, in number and in bytes.
+//! - [`spans`] has the watches of etcd's API, which share the hub.
+//! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
+//!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
+//!   that came after the right to see it had ended.
+//!
+//! A token names the cluster and a revision. Revisions never repeat, also after a restore, so a token is good on every node of the cluster, and a
+//! client that brings the token of another cluster gets the state again.
+
+mod batch;
+mod cursor;
+pub(crate) mod hub;
+mod transfers;
+pub(crate) mod usage;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use vaylix_consensus::BoxFuture;
+use vaylix_engine::state::SystemRecords;
+use vaylix_proto::error::WireError;
+use vaylix_proto::request::RequestId;
+use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
+use vaylix_proto::{Command, ErrorReply, Permission, Reply, Text};
+
+use self::cursor::{Next, WatchCursor};
+use self::hub::{Interest, Signal};
+use crate::core::convert::hex;
+use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::core::request::events::StreamAudit;
+use crate::core::request::{AuditedResponse, ClientInfo};
+use crate::core::{ClientContext, Gateway, Identity, Keys, Metric, Policy, errors};
+
+pub(crate) use self::hub::Hub;
+
+/// Watches of one client.
+const WATCHES_MAX: usize = 1024;
+
+/// A frame gets no more keys or changes above this size.
+const FRAME_BYTES: usize = 64 * 1024;
+
+/// Events that are read under one lock of the history.
+pub(crate) const EVENTS_AT_ONCE: usize = 256;
+
+/// Keys and events that a task examines before other tasks run, by the cost of their patterns.
+pub(crate) const TURN_WORK: usize = 2048;
+
+/// The watches of one client. Dropping them ends them.
+pub struct Watches {
+    gateway: Gateway,
+    info: Arc<ClientInfo>,
+    signal: Arc<Signal>,
+    client: u64,
+    each: Vec<Watch>,
+    /// The watch whose turn is next.
+    turn: usize,
+    /// The last check of rights.
+    checks: u64,
+    is_busy: bool,
+    /// The work since other tasks ran.
+    spent: usize,
+    /// See [`Watches::with_absolute_expiry`].
+    has_absolute_expiry: bool,
+}
+
+struct Watch {
+    /// That of its request.
+    id: RequestId,
+    authorized: AuthorizedCommand,
+    cursor: WatchCursor,
+    /// How often the session had been terminated when the watch began.
+    terminations: u64,
+    changes: u64,
+    audit: StreamAudit,
+}
+
+impl Gateway {
+    /// The watches of a client: none yet.
+    #[must_use]
+    pub fn watches(&self, client: &ClientContext) -> Watches {
+        let signal = Arc::default();
+        let client_id = self.watches.add_client(&signal);
+        Watches {
+            gateway: self.clone(),
+            info: Arc::clone(client.info()),
+            signal,
+            client: client_id,
+            each: Vec::new(),
+            turn: 0,
+            checks: 0,
+            is_busy: false,
+            spent: 0,
+            has_absolute_expiry: false,
+        }
+    }
+
+    /// The token after which a watch has every change of the state at this revision; empty while the cluster has no
+    /// revisions.
+    #[must_use]
+    pub fn watch_token(&self, revision: u64) -> String {
+        if revision == 0 { String::new() } else { format!("{}-{revision}", token_prefix(self)) }
+    }
+}
+
+/// The first part of the tokens of this cluster.
+fn token_prefix(gateway: &Gateway) -> Text {
+    hex(&gateway.node.identity().cluster.to_bytes()[..8]).into()
+}
+
+/// The revision after which a watch resumes. Waits until this node has reached it.
+async fn resume_at(gateway: &Gateway, token: &str) -> Result<Result<u64, ResyncReason>, ErrorReply> {
+    let parts = token.split_once('-').and_then(|(cluster, revision)| {
+        let is_cluster = cluster.len() == 16 && cluster.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_cluster.then_some((cluster, revision.parse::<u64>().ok()?))
+    });
+    let (cluster, revision) = parts.ok_or_else(|| errors::invalid_token(token))?;
+    if !token_prefix(gateway).eq_ignore_ascii_case(cluster) {
+        return Ok(Err(ResyncReason::HistoryLost));
+    }
+    // The state shows a revision shortly before the history has its events.
+    let is_ahead = || revision > gateway.reader.history().end().revision;
+    if is_ahead() {
+        // The client has it from a node that is ahead of this one.
+        gateway.view(true).await?;
+    }
+    Ok(if is_ahead() { Err(ResyncReason::HistoryLost) } else { Ok(revision) })
+}
+
+/// Whether the user had the right to read these keys at every revision after this one. A token is easy to
+/// make up, and must not show what was deleted before the grant.
+fn could_read_since(gateway: &Gateway, revision: u64, identity: &Identity, pattern: &str) -> bool {
+    let could_read = |records: &SystemRecords| {
+        let then = Policy::identity_in(records, identity.user()).filter(|then| then.is_same_user(identity));
+        then.is_some_and(|then| then.rights().allow_pattern(Permission::Read.into(), pattern))
+    };
+    let past = || gateway.reader.history().records_after(revision);
+    !gateway.auth.requires_login
+        || past().is_some_and(|past| past.iter().all(could_read))
+        || gateway.reader.stamped_until(identity.user()).is_some_and(|gained| gained <= revision)
+}
+
+/// Refuses a watch while the state has no revisions. That is final only if an upgrade is not finalized.
+async fn check_revisions(gateway: &Gateway) -> Result<(), ErrorReply> {
+    if gateway.revision() == 0 {
+        // This node may not have applied the entry that activates them yet.
+        gateway.view(true).await.map_err(|_| errors::not_ready_for_watches())?;
+    }
+    match gateway.revision() {
+        0 if gateway.reader.is_new() => Err(errors::not_ready_for_watches()),
+        0 => Err(errors::without_revisions()),
+        _ => Ok(()),
+    }
+}
+
+impl Watches {
+    /// Makes `expires_in_ms` of keys count from 1970 instead of from now. The time that is left does not tell when a key
+    /// expires: it is 0 for every time in the past.
+    pub(crate) fn with_absolute_expiry(mut self) -> Self {
+        self.has_absolute_expiry = true;
+        self
+    }
+
+    /// Executes `WATCH` or `UNWATCH`. The frames of the new watch come after the answer.
+    pub fn execute(&mut self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
+        Box::pin(async move {
+            let AuthorizedRequest { authorized, mut context } = admitted;
+            if let Err(refusal) = context.reserve_for_reads().await {
+                return context.refuse(refusal);
+            }
+            let result = match &authorized.command {
+                Command::Watch { .. } => {
+                    self.begin(context.request_id(), context.stream_audit(), authorized).await
+                }
+                Command::Unwatch { watch } => Ok(Reply::Bool(self.end(watch))),
+                _ => Err(errors::unavailable()),
+            };
+            context.answer(result)
+        })
+    }
+
+    async fn begin(
+        &mut self,
+        id: RequestId,
+        mut audit: StreamAudit,
+        mut authorized: AuthorizedCommand,
+    ) -> Result<Reply, ErrorReply> {
+        let Command::Watch { pattern, after, options } = &authorized.command else {
+            return Err(errors::unavailable());
+        };
+        // The request's buffer may be much larger than the pattern in it.
+        let pattern = Text::from(&**pattern);
+        let options = *options;
+        if self.each.len() >= WATCHES_MAX {
+            return Err(errors::quota_exceeded(format_args!(
+                "a connection has at most {WATCHES_MAX} watches"
+            )));
+        }
+        if self.each.iter().any(|watch| watch.id == id) {
+            return Err(WireError::StateViolation("a watch with this request id is open").into());
+        }
+        if self.gateway.reader.history().bytes_max() == 0 {
+            return Err(errors::without_watches());
+        }
+        if let Some(obstacle) = self.gateway.watches.obstacle() {
+            return Err(obstacle);
+        }
+        let terminations = self.info.terminations();
+        check_revisions(&self.gateway).await?;
+        // As consistent as any other read.
+        drop(self.gateway.view(authorized.linearizable).await?);
+        let after = match after {
+            Some(token) => Some(resume_at(&self.gateway, token).await?),
+            None => None,
+        };
+        authorized.command = Command::Watch { pattern: pattern.clone(), after: None, options };
+        self.gateway.reauthorize(&mut authorized)?;
+        let identity = authorized.identity.as_ref().ok_or_else(errors::login_required)?;
+        let after = after.map(|after| {
+            let is_allowed = |revision: &u64| could_read_since(&self.gateway, *revision, identity, &pattern);
+            after.and_then(|revision| Some(revision).filter(is_allowed).ok_or(ResyncReason::HistoryLost))
+        });
+        let interest = Interest { user: identity.user(), pattern: pattern.clone(), key_bytes: 0, tag: None };
+        // Before it finds its place in the history, so that it misses nothing.
+        let slot = match self.gateway.watches.add(interest, &self.signal, usage::allowance(&self.gateway)) {
+            // The watch has had room on another node. After this code its client keeps its keys, and tries again.
+            Err(refusal) if after.is_some() => return Err(errors::busy(format_args!("{}", refusal.message))),
+            added => added?,
+        };
+        let history = self.gateway.reader.history();
+        history.suspend(false);
+        let (cluster, is_absolute) = (token_prefix(&self.gateway), self.has_absolute_expiry);
+        let cursor = WatchCursor::new(options, is_absolute, slot, cluster, after, history);
+        audit.update(&self.info, &self.gateway.audited_prefixes(), Keys::Matching(&pattern));
+        self.each.push(Watch { id, authorized, cursor, terminations, changes: 0, audit });
+        self.info.set_watches(self.each.len());
+        self.signal.set();
+        Ok(Reply::Ok)
+    }
+
+    /// Ends the watch of this request. Returns whether there was one.
+    fn end(&mut self, id: &RequestId) -> bool {
+        let Some(at) = self.each.iter().position(|watch| watch.id == *id) else { return false };
+        self.remove(at);
+        true
+    }
+
+    fn remove(&mut self, at: usize) {
+        let watch = self.each.swap_remove(at);
+        watch.close(&self.gateway, &self.info);
+        self.info.set_watches(self.each.len());
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.each.is_empty()
+    }
+
+    /// Ready when [`next`](Self::next) may have a frame.
+    pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.signal.poll(context)
+    }
+
+    /// The next frame of any watch, for a client that accepts frames of `frame_len_max` bytes. After `None`, wait for
+    /// [`poll_ready`](Self::poll_ready); if they are [busy](Self::is_busy), let other tasks run first.
+    pub fn next(&mut self, frame_len_max: usize) -> Option<PushFrame> {
+        self.is_busy = false;
+        let checks = self.gateway.watches.checks();
+        let must_check = std::mem::replace(&mut self.checks, checks) != checks;
+        if must_check && let Some(ended) = self.check() {
+            // The others are checked after this frame.
+            self.checks = checks.wrapping_sub(1);
+            return Some(ended);
+        }
+        for _ in 0..self.each.len() {
+            if self.spent >= TURN_WORK {
+                self.is_busy = true;
+                break;
+            }
+            self.turn = (self.turn + 1) % self.each.len();
+            let Some(watch) = self.each.get_mut(self.turn) else { break };
+            match watch.next(&self.gateway, frame_len_max, &mut self.spent) {
+                Ok(Next::Send(push, revision)) => {
+                    self.count(&push);
+                    let id = self.each.get(self.turn).map(|watch| watch.id).unwrap_or_default();
+                    return Some(PushFrame { id, revision, content: Ok(push) });
+                }
+                Ok(Next::Again) => self.is_busy = true,
+                Ok(Next::Wait) => {}
+                Err(reason) => return Some(self.finish(self.turn, reason)),
+            }
+        }
+        self.spent = 0;
+        if self.is_busy {
+            self.signal.set();
+        }
+        None
+    }
+
+    /// Whether watches have more work although there is no frame yet.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// Makes [`poll_ready`](Self::poll_ready) ready: the client had no room for more frames.
+    pub fn continue_later(&self) {
+        self.signal.set();
+    }
+
+    /// Waits for the next frame.
+    pub fn next_frame(&mut self, frame_len_max: usize) -> BoxFuture<'_, PushFrame> {
+        Box::pin(async move {
+            loop {
+                if let Some(frame) = self.next(frame_len_max) {
+                    return frame;
+                }
+                if self.is_busy {
+                    tokio::task::yield_now().await;
+                }
+                poll_fn(|context| self.poll_ready(context)).await;
+            }
+        })
+    }
+
+    /// Ends the first watch that may not go on.
+    fn check(&mut self) -> Option<PushFrame> {
+        let obstacle = self.gateway.watches.obstacle();
+        let terminations = self.info.terminations();
+        let gateway = &self.gateway;
+        let audited = gateway.audited_prefixes();
+        let (at, reason) = self.each.iter_mut().enumerate().find_map(|(at, watch)| {
+            let reason = match &obstacle {
+                Some(reason) => Some(reason.clone()),
+                None if watch.terminations != terminations => Some(errors::login_required()),
+                None => gateway.reauthorize(&mut watch.authorized).err(),
+            };
+            if reason.is_none() {
+                watch.audit.update(&self.info, &audited, Keys::Matching(&watch.cursor.slot.pattern));
+            }
+            Some((at, reason?))
+        })?;
+        Some(self.finish(at, reason))
+    }
+
+    /// Ends a watch, and tells the client why.
+    fn finish(&mut self, at: usize, reason: ErrorReply) -> PushFrame {
+        let id = self.each.get(at).map(|watch| watch.id).unwrap_or_default();
+        self.remove(at);
+        PushFrame { id, revision: 0, content: Err(reason) }
+    }
+
+    fn count(&mut self, push: &Push) {
+        let counters = self.gateway.counters();
+        match push {
+            Push::Changes { changes, .. } => {
+                counters.add(Metric::WatchChanges, changes.len() as u64);
+                if let Some(watch) = self.each.get_mut(self.turn) {
+                    watch.changes += changes.len() as u64;
+                }
+            }
+            Push::Resync(_) => counters.increment(Metric::WatchResyncs),
+            _ => {}
+        }
+    }
+}
+
+impl Drop for Watches {
+    fn drop(&mut self) {
+        self.gateway.watches.remove_client(self.client);
+        for watch in self.each.drain(..) {
+            watch.close(&self.gateway, &self.info);
+        }
+    }
+}
+
+impl Watch {
+    fn next(
+        &mut self,
+        gateway: &Gateway,
+        frame_len_max: usize,
+        spent: &mut usize,
+    ) -> Result<Next, ErrorReply> {
+        let next = self.cursor.next(gateway, frame_len_max, spent)?;
+        // The events are those that the state had by now, so rules that ended a right before one of them are known.
+        gateway.reauthorize(&mut self.authorized)?;
+        Ok(next)
+    }
+
+    fn close(self, gateway: &Gateway, info: &Arc<ClientInfo>) {
+        gateway.watches.remove(&self.cursor.slot);
+        info.record_watch_end(self.id, &self.cursor.slot.pattern, self.changes);
+    }
+}

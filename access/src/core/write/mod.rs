@@ -1,0 +1,311 @@
+//! The one way to the log.
+//!
+//! [`Gateway::write`] authorizes a write, has its caller draft it, checks the [rules], reserves its audit
+//! events, sets its author and proposes it. The state refuses a write that was authorized under earlier access
+//! rules, and then all of that is repeated.
+//!
+//! Commands in a pipeline take a short cut for their first attempt: [`Gateway::admit`] checks the same rules,
+//! and [`Gateway::try_submit`] proposes them without waiting. A repetition comes here.
+
+pub(crate) mod effects;
+pub(crate) mod rules;
+
+use std::sync::Arc;
+
+use arc_swap::Guard;
+use tracing::Span;
+use vaylix_consensus::{Author, Committed, NODE_ITSELF, Payload, Proposal, ProposeError, RestoreSession};
+use vaylix_engine::FeatureLevel;
+use vaylix_engine::op::Op;
+use vaylix_engine::state::ApplyError;
+use vaylix_proto::{ErrorReply, Reply, Text, WriteId};
+
+use self::effects::Effects;
+use crate::core::execute::proposal_error;
+use crate::core::limits::ADMISSIONS_MAX;
+use crate::core::request::admission::AuthorizedCommand;
+use crate::core::{
+    ClientContext, Gateway, Identity, Listener, Operation, Policy, RequestContext, errors, leases,
+};
+
+/// What allows a write. It is checked again before each attempt.
+pub(crate) enum Authority<'a> {
+    /// The node writes for itself.
+    Node,
+    Command(&'a mut AuthorizedCommand),
+    /// The commands between `MULTI` and `EXEC`, and the number of the write.
+    Transaction(&'a mut [AuthorizedCommand], Option<WriteId>),
+    Operation(&'a mut ClientContext, &'a Operation),
+}
+
+/// Who writes, under which access rules.
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    pub(crate) policy: Arc<Policy>,
+    /// None for the node itself.
+    identity: Option<Identity>,
+    listener: Listener,
+    /// See [`Proposal::caller`].
+    caller: u64,
+    message: Option<Arc<str>>,
+    write: Option<WriteId>,
+    /// Whether [`Gateway::admit`] has seen the write, and has charged its user for the memory reserve.
+    is_admitted: bool,
+}
+
+impl Attempt {
+    pub(crate) fn identity(&self) -> Result<&Identity, ErrorReply> {
+        self.identity.as_ref().ok_or_else(errors::login_required)
+    }
+}
+
+/// What an attempt proposes.
+pub(crate) enum Draft<'a> {
+    Propose(Payload),
+    /// A payload that was made from the state. It answers `false` if that has changed, and is drafted again.
+    Guarded(Payload),
+    /// A restore whose entries are in the log.
+    Restore(&'a RestoreSession),
+}
+
+impl Draft<'_> {
+    fn op(&self) -> Option<Op<'_>> {
+        match self {
+            Self::Propose(payload) | Self::Guarded(payload) => payload.op(),
+            // Its entries have their memory already. What is left is to remove the present keys.
+            Self::Restore(_) => Some(Op::Clear),
+        }
+    }
+}
+
+/// Why a write has no result.
+#[derive(Debug)]
+pub(crate) enum WriteError {
+    /// It was not proposed.
+    Refused(ErrorReply),
+    /// [`ProposeError::Stale`] says that the rules or the state have changed under every attempt.
+    Failed(ProposeError),
+}
+
+impl From<ErrorReply> for WriteError {
+    fn from(refusal: ErrorReply) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<WriteError> for ErrorReply {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Refused(refusal) => refusal,
+            WriteError::Failed(error) => proposal_error(error),
+        }
+    }
+}
+
+impl Gateway {
+    /// Executes a write. `draft` makes it for one attempt, together with a value for the caller. It may read
+    /// the state: its result counts only if the access rules are the same afterwards. Without a draft nothing
+    /// is proposed, and the reply is `false`.
+    ///
+    /// The audit events of `request` name the keys that the write changes.
+    pub(crate) async fn write<'d, T, F>(
+        &self,
+        mut authority: Authority<'_>,
+        mut request: Option<&mut RequestContext>,
+        mut draft: impl FnMut(Attempt) -> F,
+    ) -> Result<(T, Committed), WriteError>
+    where
+        F: Future<Output = Result<(T, Option<Draft<'d>>), ErrorReply>>,
+    {
+        for _ in 0..ADMISSIONS_MAX {
+            let attempt = authority.authorize(self)?;
+            let revision = attempt.policy.revision();
+            let drafted = draft(attempt.clone()).await;
+            // No log entry will confirm this answer, so the rules that it rests on must be the newest.
+            if !matches!(drafted, Ok((_, Some(_)))) {
+                self.view(true).await?;
+            }
+            if self.reader.access_revision() != revision {
+                continue;
+            }
+            let (value, drafted) = drafted?;
+            let Some(drafted) = drafted else {
+                if let Some(request) = request {
+                    request.name_executed(&Effects::default());
+                }
+                return Ok((value, Committed::unchanged(Reply::Bool(false), self.revision())));
+            };
+            let is_guarded = matches!(drafted, Draft::Guarded(_));
+            // From this level on, the state ends them itself.
+            let leaves_leases = self.feature_level() < FeatureLevel::ENDED_LEASES
+                && drafted.op().is_some_and(|op| self.leaves_etcd_leases(&Effects::of(&op)));
+            let described = match (&drafted, &request) {
+                (Draft::Propose(payload) | Draft::Guarded(payload), Some(request))
+                    if request.names_changes() || request.describes_changes() =>
+                {
+                    Some(payload.clone())
+                }
+                (Draft::Propose(payload), _) if leaves_leases => Some(payload.clone()),
+                _ => None,
+            };
+            let committed = match self.propose(attempt, drafted, request.as_deref_mut()).await {
+                Err(WriteError::Failed(ProposeError::Stale)) => continue,
+                Ok(Committed { reply: Reply::Bool(false), .. }) if is_guarded => continue,
+                result => result?,
+            };
+            // A transaction may have skipped its `CLEAR`.
+            let has_left = |op: Op<'_>| self.leaves_etcd_leases(&Effects::executed(&op, &committed));
+            if leaves_leases
+                && described.as_ref().and_then(Payload::op).is_none_or(has_left)
+                && let Err(error) = Box::pin(leases::end_etcd_leases_before(self, committed.revision)).await
+            {
+                tracing::warn!(%error, "clients of etcd may not notice that they have lost their locks");
+            }
+            if let Some((request, op)) = request.zip(described.as_ref().and_then(Payload::op)) {
+                request.name_executed(&Effects::executed(&op, &committed));
+            }
+            return Ok((value, committed));
+        }
+        Err(WriteError::Failed(ProposeError::Stale))
+    }
+
+    /// The same for a payload that is made without waiting.
+    pub(crate) async fn write_payload(
+        &self,
+        authority: Authority<'_>,
+        request: Option<&mut RequestContext>,
+        mut payload: impl FnMut(&Attempt) -> Result<Payload, ErrorReply>,
+    ) -> Result<Committed, WriteError> {
+        let draft =
+            |attempt| std::future::ready(payload(&attempt).map(|made| ((), Some(Draft::Propose(made)))));
+        self.write(authority, request, draft).await.map(|((), committed)| committed)
+    }
+
+    /// Whether the state has the answer to this numbered write, and so will not execute it again.
+    async fn is_repeated(&self, write: Option<WriteId>) -> Result<bool, ErrorReply> {
+        let Some(write) = write else { return Ok(false) };
+        self.view(true).await?;
+        Ok(self.root().await?.has_answer_to(&write))
+    }
+
+    async fn propose(
+        &self,
+        attempt: Attempt,
+        draft: Draft<'_>,
+        mut request: Option<&mut RequestContext>,
+    ) -> Result<Committed, WriteError> {
+        let op = draft.op().ok_or(WriteError::Failed(ProposeError::Failed(ApplyError::NotAStep)))?;
+        let effects = Effects::of(&op);
+        let needs =
+            self.check_write(&effects, attempt.listener, attempt.identity.as_ref(), &attempt.policy)?;
+        if !attempt.is_admitted {
+            self.charge_reserve(attempt.identity()?, &effects, &attempt.policy)?;
+        }
+        if let Some(request) = &mut request {
+            let audited = &attempt.policy.audited;
+            if !audited.is_empty() {
+                let leases = effects.ended_leases().collect();
+                request.name_audited_ended_keys(leases::audited_keys_of(self, audited, leases).await?);
+            }
+            request.name_changes(audited, &effects);
+            request.reserve_audit_slots().await?;
+        }
+        let ends_etcd_leases = needs.end_of_etcd_leases && !matches!(op, Op::Txn { .. });
+        drop(effects);
+        drop(op);
+        // Also before the write: this node may not learn its outcome. Only a condition must be awaited.
+        if ends_etcd_leases && !Box::pin(self.is_repeated(attempt.write)).await? {
+            Box::pin(leases::end_etcd_leases_before(self, u64::MAX)).await?;
+        }
+
+        let access_revision = attempt.policy.revision();
+        let author = match &attempt.identity {
+            Some(identity) if needs.author => Some(author(identity, attempt.message.as_ref())),
+            _ => None,
+        };
+        let payload = match draft {
+            Draft::Propose(payload) | Draft::Guarded(payload) => payload,
+            Draft::Restore(restore) => {
+                return restore.commit(access_revision, author).await.map_err(WriteError::Failed);
+            }
+        };
+        let locks = match needs.state_check {
+            true => {
+                self.hooks()?.write_rule().lock_and_check(&payload, attempt.write, attempt.listener).await?
+            }
+            false => Vec::new(),
+        };
+        // A change of the rules must not wait behind the writes of its connection.
+        let caller = if matches!(payload, Payload::System { .. }) { NODE_ITSELF } else { attempt.caller };
+        let span = request.map_or_else(Span::none, |request| request.span());
+        let proposal = Proposal { span, caller, access_revision, payload, write: attempt.write, author };
+        let answer = self.node.submit(proposal).await;
+        if locks.is_empty() {
+            return answer.await.map_err(WriteError::Failed);
+        }
+        // The next check under these locks must see this write, also if its client goes away.
+        let answer = tokio::spawn(async move {
+            let _locks = locks;
+            answer.await
+        });
+        answer.await.unwrap_or(Err(ProposeError::OutcomeUnknown)).map_err(WriteError::Failed)
+    }
+}
+
+impl Authority<'_> {
+    fn authorize(&mut self, gateway: &Gateway) -> Result<Attempt, ErrorReply> {
+        // First: if the rules change before the checks below, the attempt is stale and does not count.
+        let policy = Guard::into_inner(gateway.policy()?);
+        let (client, write) = match self {
+            Self::Node => (None, None),
+            Self::Command(authorized) => {
+                gateway.reauthorize(authorized)?;
+                (Some(&**authorized), authorized.write)
+            }
+            Self::Transaction(queue, write) => {
+                for (queued, position) in queue.iter_mut().zip(1..) {
+                    let checked = gateway.reauthorize(queued).and_then(|()| {
+                        gateway.check_command(
+                            &queued.command,
+                            queued.listener,
+                            queued.identity.as_ref(),
+                            &policy,
+                        )
+                    });
+                    checked.map_err(|refusal| errors::in_transaction(position, refusal))?;
+                }
+                (queue.first(), *write)
+            }
+            Self::Operation(client, operation) => {
+                gateway.check_operation(client, operation)?;
+                return Ok(Attempt {
+                    policy,
+                    identity: client.identity().cloned(),
+                    listener: client.listener(),
+                    caller: client.connection_id(),
+                    message: client.message.clone(),
+                    write: None,
+                    is_admitted: false,
+                });
+            }
+        };
+        Ok(Attempt {
+            policy,
+            identity: client.and_then(|client| client.identity.clone()),
+            listener: client.map_or(Listener::DataPlane, |client| client.listener),
+            caller: client.map_or(NODE_ITSELF, |client| client.caller),
+            message: client.and_then(|client| client.message.clone()),
+            write,
+            is_admitted: true,
+        })
+    }
+}
+
+/// The author of a change.
+pub(crate) fn author(identity: &Identity, message: Option<&Arc<str>>) -> Arc<Author> {
+    Arc::new(Author {
+        user: identity.user().clone(),
+        token: identity.token_id().cloned().unwrap_or_default(),
+        message: message.map(|message| Text::from(&**message)).unwrap_or_default(),
+    })
+}

@@ -1,0 +1,236 @@
+//! The tokens of etcd's API. Its clients spread their calls, so a token holds on every node, and none stores
+//! it.
+//!
+//! A token is `vxe_USER_REVISION_END_MAC`: the user in hexadecimal digits, the access revision and the end of
+//! the login, and a MAC of these and of the user's creation and password hash. So a new password ends the
+//! token. The hash has a secret salt, so a token does not help to guess the cluster secret, from which the
+//! key comes. No backup has that key.
+//!
+//! `END` is an hour after the login, and a node of release 0.12 takes the token until then. Later ones count
+//! their own TTL from the login, or from the [last use](super::signed_uses) that they have seen.
+
+use std::fmt;
+use std::time::Duration;
+
+use hmac::digest::CtOutput;
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use parking_lot::Mutex;
+use sha2::Sha256;
+use vaylix_consensus::BoxFuture;
+use vaylix_proto::request::RequestId;
+use vaylix_proto::{ErrorReply, api_token};
+use zeroize::Zeroizing;
+
+use super::Etcd;
+use crate::core::convert::{hex, millis};
+use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};
+
+const PREFIX: &str = "vxe_";
+
+/// The time from a login to the `END` in its token.
+const LIFETIME: Duration = Duration::from_secs(60 * 60);
+
+/// The key of the tokens: the same on all nodes of a cluster. Never shown.
+#[derive(Clone)]
+pub struct TokenKey {
+    key: Zeroizing<[u8; 32]>,
+    /// Other nodes sign with these while the cluster changes its secret.
+    others: Vec<Self>,
+}
+
+impl TokenKey {
+    /// A key that all nodes derive alike, and the others that are accepted.
+    #[must_use]
+    pub fn shared(key: Zeroizing<[u8; 32]>, others: Vec<Zeroizing<[u8; 32]>>) -> Self {
+        Self { key, others: others.into_iter().map(|key| Self::shared(key, Vec::new())).collect() }
+    }
+
+    /// A key for a standalone node. Its clients log in again after a restart.
+    ///
+    /// # Errors
+    /// `SRV-009` when the system has no random numbers.
+    pub fn random() -> Result<Self, ErrorReply> {
+        let mut key = Zeroizing::new([0; 32]);
+        getrandom::fill(key.as_mut()).map_err(|_| errors::hashing_failed())?;
+        Ok(Self::shared(key, Vec::new()))
+    }
+
+    /// The MAC of the claims about this user; none if it cannot log in with a password.
+    fn mac(&self, policy: &Policy, user: &str, claims: &str) -> Option<Hmac<Sha256>> {
+        let created_revision = policy.enabled_user(user)?.1.created_revision;
+        let signed = format!("{claims} {created_revision} {}", policy.password_hash(user)?);
+        Some(Hmac::new_from_slice(&*self.key).ok()?.chain_update(signed))
+    }
+}
+
+impl fmt::Debug for TokenKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenKey(..)")
+    }
+}
+
+impl Etcd {
+    /// Logs in, and returns a token for later calls. An API token is its own, and so lasts as long as it
+    /// does. None if the server has no logins.
+    pub fn sign_in<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        key: &'a TokenKey,
+        user: &'a str,
+        password: &'a str,
+    ) -> CallFuture<'a, Option<String>> {
+        Box::pin(async move {
+            if !self.gateway.auth.requires_login {
+                return Ok(None);
+            }
+            let before = self.gateway.policy()?.password_hash(user).map(str::to_owned);
+            caller.log_in(user, password).await?;
+            if api_token::id_of(password).is_some() {
+                return Ok(Some(password.to_owned()));
+            }
+            let policy = self.gateway.policy()?;
+            // The token must not outlive the password that was checked.
+            if policy.password_hash(user) != before.as_deref() {
+                return Err(errors::contended().into());
+            }
+            let end_ms = u128::from(self.gateway.now_ms()) + LIFETIME.as_millis();
+            let claims = format!("{PREFIX}{}_{}_{end_ms}", hex(user.as_bytes()), policy.revision());
+            let mac = key.mac(&policy, user, &claims).ok_or_else(errors::login_failed)?;
+            Ok(Some(format!("{claims}_{}", hex(&mac.finalize().into_bytes()))))
+        })
+    }
+
+    /// The context of a client with a token of [`Caller::sign_in`], or with any bearer token.
+    ///
+    /// # Errors
+    /// `SRV-007` for a token that does not hold, `SRV-005` when this node cannot tell.
+    pub fn client_from_signed<'a>(
+        &'a self,
+        connection: Connection,
+        request: RequestId,
+        key: &'a TokenKey,
+        token: &'a str,
+        last: &'a LastToken,
+    ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
+        Box::pin(async move {
+            let mut client = self.gateway.new_client(connection);
+            if !self.gateway.auth.requires_login {
+                return Ok(client);
+            }
+            if !token.starts_with(PREFIX) {
+                return self.gateway.client_from_bearer(connection, request, token).await;
+            }
+            let refuse = || self.gateway.refuse_token(connection, request, token, errors::token_expired());
+            let (claims, mac) = split(token).ok_or_else(refuse)?;
+            let is_current = self.gateway.node.has_current_access_rules();
+            let (identity, login_ms) = match last.find(claims, &mac, self.gateway.policy()?.revision()) {
+                Some(found) if is_current => found,
+                _ => {
+                    let verified = Box::pin(self.verify_token(key, claims, mac)).await?.ok_or_else(refuse)?;
+                    let found = (verified.identity.clone(), verified.login_ms);
+                    *last.0.lock() = Some(verified);
+                    found
+                }
+            };
+            let user = identity.user();
+            let (now_ms, ttl_ms) = (self.gateway.now_ms(), millis(self.gateway.limits().etcd_token_ttl));
+            let holds = !self.gateway.sessions.were_ended_after(user, login_ms)
+                && self.signed_uses.extend(user, login_ms, now_ms, ttl_ms);
+            if !holds {
+                return Err(refuse());
+            }
+            client.set_identity(Some(identity));
+            Ok(client)
+        })
+    }
+
+    /// None unless a node has signed these claims for a user who still has that password.
+    async fn verify_token(
+        &self,
+        key: &TokenKey,
+        claims: &str,
+        mac: Mac,
+    ) -> Result<Option<Verified>, ErrorReply> {
+        let Some(Claims { user, access_revision, end_ms }) = Claims::of(claims) else { return Ok(None) };
+        // Another node may have signed it under rules that this one does not have yet.
+        let is_behind = self.gateway.policy()?.revision() < access_revision
+            || !self.gateway.node.has_current_access_rules();
+        if is_behind && self.gateway.view(true).await.is_err() {
+            return Err(errors::users_unknown());
+        }
+        let policy = self.gateway.policy()?;
+        let has_signed =
+            |key: &TokenKey| key.mac(&policy, &user, claims).is_some_and(|own| own.finalize() == mac);
+        if !std::iter::once(key).chain(&key.others).any(has_signed) {
+            return Ok(None);
+        }
+        let login_ms = end_ms.saturating_sub(millis(LIFETIME));
+        let identity = policy.identify_by_password(&user);
+        Ok(identity.map(|identity| Verified { claims: claims.to_owned(), mac, identity, login_ms }))
+    }
+}
+
+/// It is compared in constant time.
+type Mac = CtOutput<Hmac<Sha256>>;
+
+/// The last token that was verified for a connection. A client sends the same one with each call.
+#[derive(Default)]
+pub struct LastToken(Mutex<Option<Verified>>);
+
+impl fmt::Debug for LastToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LastToken(..)")
+    }
+}
+
+struct Verified {
+    claims: String,
+    mac: Mac,
+    identity: Identity,
+    login_ms: u64,
+}
+
+impl LastToken {
+    /// The login and its time, if this token was verified under the access rules of this revision.
+    fn find(&self, claims: &str, mac: &Mac, access_revision: u64) -> Option<(Identity, u64)> {
+        let guard = self.0.lock();
+        let last = guard.as_ref()?;
+        let is_same =
+            last.identity.revision() == access_revision && last.claims == claims && last.mac == *mac;
+        is_same.then(|| (last.identity.clone(), last.login_ms))
+    }
+}
+
+/// The claims of a token, and their MAC.
+fn split(token: &str) -> Option<(&str, Mac)> {
+    let (claims, mac) = token.rsplit_once('_')?;
+    Some((claims, CtOutput::new(unhex(mac)?.as_slice().try_into().ok()?)))
+}
+
+/// What a token claims.
+struct Claims {
+    user: String,
+    access_revision: u64,
+    end_ms: u64,
+}
+
+impl Claims {
+    fn of(text: &str) -> Option<Self> {
+        let mut fields = text.strip_prefix(PREFIX)?.split('_');
+        Some(Self {
+            user: String::from_utf8(unhex(fields.next()?)?).ok()?,
+            access_revision: fields.next()?.parse().ok()?,
+            end_ms: fields.next()?.parse().ok()?,
+        })
+    }
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let mut bytes = Vec::with_capacity(pairs.len());
+    for [high, low] in pairs {
+        bytes.push(u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()?);
+    }
+    Some(bytes)
+}

@@ -1,0 +1,217 @@
+//! The configured administrator: created on the first start, and changed with the configuration.
+//!
+//! In a cluster, a node applies its pair of user and password only if the operator has changed it on that node. It
+//! keeps the pair that is not news to it in its data directory: the one with which it has joined, or that it has last
+//! seen in force. So neither a new node nor a forgotten one replaces the password.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use vaylix_consensus::{BoxFuture, Node, host};
+use vaylix_engine::{FeatureLevel, StorageError};
+use vaylix_proto::{ErrorReply, Text};
+
+use super::{Users, change};
+use crate::core::audit::{Event, SuppressionKind};
+use crate::core::convert::now_ms;
+use crate::core::gateway::OpenError;
+use crate::core::rbac::edit::edit_payload;
+use crate::core::rbac::policy::ADMIN_ROLE;
+use crate::core::rbac::record::{self, Bootstrap, USER_PREFIX, User};
+use crate::core::settings::Administrator;
+use crate::core::write::WriteError;
+use crate::core::{Attempt, Authority, errors, leases};
+
+/// How often a node looks whether its administrator is in force, or can be stored.
+const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
+/// How long a rebuilt node holds back the logins of its administrator at most. The leader may have another pair.
+const UNSETTLED_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Whether this user exists and is no administrator. Opening the gateway reports a record that cannot be read.
+#[must_use]
+pub fn is_limited_user(node: &Node, user: &str) -> bool {
+    let key = format!("{USER_PREFIX}{user}");
+    let stored = node.local().reader.system_get(&key).map(|bytes| record::decode::<User>(&key, &bytes));
+    matches!(stored, Some(Ok(user)) if !user.roles.contains(ADMIN_ROLE))
+}
+
+impl Users {
+    /// Applies the configured administrator on the first start, and later only if explicitly configured credentials
+    /// differ from the last applied ones. That user is then created or gets the password, holds the role `admin` and
+    /// is enabled. So a password from ALTER USER stays until the configuration changes.
+    pub(crate) async fn apply_administrator(&self, administrator: Administrator) -> Result<(), OpenError> {
+        if self.gateway.node.rpc_handler().is_none() {
+            return self.bootstrap(&administrator).await;
+        }
+        let is_changed = self.is_administrator_changed(&administrator).await?;
+        if is_changed && !self.gateway.node.is_initialized() {
+            self.gateway.auth.unsettled_administrator.send_replace(Some(administrator.user.clone()));
+        }
+        self.gateway.spawn(self.clone().settle_administrator(administrator, is_changed));
+        Ok(())
+    }
+
+    /// Whether the configured credentials were applied since the gateway was opened, rather than found unchanged.
+    #[must_use]
+    pub fn is_administrator_created(&self) -> bool {
+        self.has_applied_administrator.load(Ordering::Relaxed)
+    }
+
+    /// Whether the configured pair is news to this node of a cluster. Call it before other nodes can reach it.
+    async fn is_administrator_changed(&self, administrator: &Administrator) -> Result<bool, OpenError> {
+        if !administrator.explicit {
+            return Ok(false);
+        }
+        let dir = self.gateway.node.data_dir().clone();
+        let stored = host::blocking(move || dir.known_administrator()).await.map_err(|_| errors::closed())?;
+        let stored = stored.map_err(storage_failure)?;
+        // The node of an earlier release has no record. It applies its pair anyway until the upgrade is finalized.
+        let is_upgraded = stored.is_none()
+            && self.gateway.node.is_initialized()
+            && self.gateway.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
+        if self.gateway.node.is_newcomer() || is_upgraded {
+            let password_hash = self.gateway.auth.hasher.hash(administrator.password.clone()).await?;
+            self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
+            return Ok(false);
+        }
+        let Some(stored) = stored else { return Ok(true) };
+        let known = record::decode("administrator.bin", &stored)?;
+        Ok(!self.is_pair_of(administrator, &known).await?)
+    }
+
+    /// Waits until the configured pair is in force, or has no effect. This node applies it when it leads, which may
+    /// never happen.
+    async fn settle_administrator(self, administrator: Administrator, is_changed: bool) {
+        let mut differing = None;
+        let mut differs_since = None;
+        loop {
+            let settled = self.try_to_settle(&administrator, is_changed, &mut differing).await;
+            let is_overdue = differing.is_some()
+                && differs_since.get_or_insert_with(Instant::now).elapsed() > UNSETTLED_TIME_MAX;
+            // A leader that cannot store the pair, as on a full disk, must not lock its administrator out.
+            if is_overdue || !matches!(settled, Ok(false)) {
+                self.gateway.auth.unsettled_administrator.send_replace(None);
+            }
+            match settled {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%error, "failed to create configured administrator; retrying"),
+            }
+            let was_leader = self.gateway.node.is_leader();
+            tokio::select! {
+                () = self.gateway.node.wait_until_leader(), if !was_leader => {}
+                () = tokio::time::sleep(BOOTSTRAP_RETRY_EVERY) => {}
+            }
+        }
+    }
+
+    /// Whether nothing is left to do. `differing` is the last record of the cluster that had another pair.
+    async fn try_to_settle(
+        &self,
+        administrator: &Administrator,
+        is_changed: bool,
+        differing: &mut Option<Bootstrap>,
+    ) -> Result<bool, OpenError> {
+        let node = &self.gateway.node;
+        if !node.is_leader() && !node.is_caught_up() {
+            return Ok(false);
+        }
+        // Before the upgrade is finalized, release 0.12 may have run again, and have applied another pair.
+        let is_changed = is_changed
+            || administrator.explicit
+                && self.gateway.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
+        if is_changed || self.gateway.policy()?.bootstrap.is_none() {
+            self.bootstrap(administrator).await?;
+        }
+        let Some(applied) = self.gateway.policy()?.bootstrap.clone() else { return Ok(false) };
+        if !administrator.explicit {
+            return Ok(true);
+        }
+        if is_changed && differing.as_ref() == Some(&applied) {
+            return Ok(false);
+        }
+        if self.is_administrator_created() || self.is_pair_of(administrator, &applied).await? {
+            if is_changed {
+                self.remember(&applied).await?;
+            }
+            return Ok(true);
+        }
+        if !is_changed {
+            tracing::warn!(
+                "the administrator's name or password in the settings of this node is not that of the cluster, and has \
+                 no effect: give this node the pair of the others, or set a new one on all nodes"
+            );
+        }
+        *differing = Some(applied);
+        Ok(!is_changed)
+    }
+
+    async fn remember(&self, pair: &Bootstrap) -> Result<(), ErrorReply> {
+        let dir = self.gateway.node.data_dir().clone();
+        let bytes = record::encode(pair)?;
+        let written = host::blocking(move || dir.set_known_administrator(&bytes)).await;
+        written.map_err(|_| errors::closed())?.map_err(storage_failure)
+    }
+
+    async fn bootstrap(&self, administrator: &Administrator) -> Result<(), OpenError> {
+        if !self.gateway.node.is_leader() || !self.is_bootstrap_due(administrator).await? {
+            return Ok(());
+        }
+        let hash = self.gateway.auth.hasher.hash(administrator.password.clone()).await?;
+        let _lock = self.gateway.rules.change_lock.lock().await;
+        // The administrator may get the name of a dropped user.
+        leases::end_orphans(&self.gateway).await?;
+        let user = &administrator.user;
+        let payload = |attempt: &Attempt| {
+            Ok(edit_payload(&attempt.policy, change::bootstrap(&attempt.policy, user, &hash)?))
+        };
+        match self.gateway.write_payload(Authority::Node, None, payload).await {
+            Ok(_) => {}
+            Err(WriteError::Refused(refusal)) => return Err(refusal.into()),
+            Err(WriteError::Failed(error)) => return Err(error.into()),
+        }
+        self.has_applied_administrator.store(true, Ordering::Relaxed);
+        tracing::info!(%user, "configured administrator created or updated");
+        let event = Event::runtime(now_ms(), "administrator_configured", &[("target_user", user)]);
+        let mut reservation = self.gateway.recorder.audit.reserve(1).await;
+        self.gateway.recorder.audit.write(event, reservation.as_mut(), SuppressionKind::Command);
+        Ok(())
+    }
+
+    /// Whether the configured credentials have to be applied.
+    async fn is_bootstrap_due(&self, administrator: &Administrator) -> Result<bool, ErrorReply> {
+        let Some(applied) = self.gateway.policy()?.bootstrap.clone() else { return Ok(true) };
+        if !administrator.explicit {
+            return Ok(false);
+        }
+        Ok(!self.is_pair_of(administrator, &applied).await?)
+    }
+
+    async fn is_pair_of(&self, administrator: &Administrator, pair: &Bootstrap) -> Result<bool, ErrorReply> {
+        let hash = Some(pair.password_hash.clone());
+        Ok(administrator.user == pair.user
+            && self.gateway.auth.hasher.verify(administrator.password.clone(), hash).await?)
+    }
+
+    /// Whether a client could log in with the documented default credentials now.
+    ///
+    /// # Errors
+    /// `SRV-009` when the stored hash is unreadable, `SRV-026` when access records are.
+    pub fn accepts_default_credentials(&self) -> BoxFuture<'_, Result<bool, ErrorReply>> {
+        Box::pin(async move {
+            if !self.gateway.auth.requires_login || !self.gateway.auth.accepts_default_credentials {
+                return Ok(false);
+            }
+            let Administrator { user, password, .. } = Administrator::default();
+            let Some(hash) = self.gateway.policy()?.password_hash(&user).map(str::to_owned) else {
+                return Ok(false);
+            };
+            self.gateway.auth.hasher.verify(password, Some(hash)).await
+        })
+    }
+}
+
+fn storage_failure(error: StorageError) -> ErrorReply {
+    ErrorReply::new(error.code(), error.to_string())
+}

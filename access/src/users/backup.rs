@@ -1,0 +1,174 @@
+//! Users, roles and API tokens on their way into a backup, and back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vaylix_engine::dump::access::{self, Access};
+use vaylix_engine::state::StateView;
+use vaylix_proto::{Code, ErrorReply, Permission, Text};
+
+use super::change::{PolicyUpdate, check_name, check_user_name};
+use crate::core::auth::password::is_usable_hash;
+use crate::core::rbac::grant::{EVERYWHERE, Grant};
+use crate::core::rbac::policy::{ADMIN_ROLE, grants_of, role_record};
+use crate::core::rbac::record::{self, Role, Token, User};
+use crate::core::{Policy, errors};
+
+/// How much of an invalid name an error repeats.
+const SHOWN_NAME_BYTES_MAX: usize = 16;
+
+/// What a restore changes of users, roles and tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccessChanges {
+    /// The users, by name.
+    pub users: NameChanges,
+    /// The roles, by name.
+    pub roles: NameChanges,
+    /// The API tokens, by id.
+    pub tokens: NameChanges,
+    /// The configured administrator, who stays. None if that is the operator, or was dropped.
+    pub configured_administrator: Option<String>,
+}
+
+/// What a restore changes of one kind of records. The names are sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NameChanges {
+    /// Only the backup has them.
+    pub added: Vec<String>,
+    /// They differ.
+    pub changed: Vec<String>,
+    /// Only the cluster has them.
+    pub removed: Vec<String>,
+}
+
+impl NameChanges {
+    fn between<V: PartialEq>(before: &BTreeMap<Text, V>, after: &BTreeMap<Text, V>) -> Self {
+        let mut changes = Self::default();
+        for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+            match (before.get(name), after.get(name)) {
+                (None, _) => changes.added.push(name.to_string()),
+                (_, None) => changes.removed.push(name.to_string()),
+                (old, new) if old != new => changes.changed.push(name.to_string()),
+                _ => {}
+            }
+        }
+        changes
+    }
+}
+
+/// The users, roles and tokens of a state, as a backup has them.
+///
+/// # Errors
+/// `SRV-026` when a record is unreadable.
+pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
+    let records = state.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
+    let Policy { users, roles, tokens, .. } = Policy::decode(state.access_revision(), records)?;
+    let user = |(name, user): (Text, User)| access::User {
+        name: name.into(),
+        password_hash: Some(user.password_hash).filter(|hash| !hash.is_empty()),
+        roles: user.roles,
+        disabled: user.disabled,
+    };
+    let role =
+        |(name, grants): (Text, _)| access::Role { name: name.into(), grants: role_record(&grants).grants };
+    let token = |(id, token): (Text, Token)| {
+        let Token { user, name, sha256, created_at_ms, expires_at_ms } = token;
+        access::Token { id: id.into(), user, name, sha256, created_at_ms, expires_at_ms }
+    };
+    Ok(Access {
+        users: users.into_iter().map(user).collect(),
+        roles: roles.into_iter().map(role).collect(),
+        tokens: tokens.into_iter().map(token).collect(),
+    })
+}
+
+/// Refuses names that no command would create. Those that the cluster has from an earlier release may stay.
+fn check_new_names(access: &Access, present: &Policy) -> Result<(), ErrorReply> {
+    let refuse = |what: &str, name: &str, refusal: ErrorReply| {
+        let start = &name[..name.floor_char_boundary(SHOWN_NAME_BYTES_MAX)];
+        let problem = format!("backup verification failed: the {what} {start:?}: {}", refusal.message);
+        ErrorReply::new(Code::BackupVerificationFailure, problem)
+    };
+    for user in access.users.iter().filter(|user| !present.users.contains_key(&*user.name)) {
+        check_user_name(&user.name).map_err(|refusal| refuse("user", &user.name, refusal))?;
+    }
+    for role in access.roles.iter().filter(|role| !present.roles.contains_key(&*role.name)) {
+        check_name(&role.name).map_err(|refusal| refuse("role", &role.name, refusal))?;
+    }
+    let is_new = |token: &&access::Token| !token.name.is_empty() && !present.tokens.contains_key(&*token.id);
+    for token in access.tokens.iter().filter(is_new) {
+        check_name(&token.name).map_err(|refusal| refuse("token", &token.id, refusal))?;
+    }
+    Ok(())
+}
+
+impl PolicyUpdate<'_> {
+    /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and
+    /// gets the role `admin`: the passwords of the backup's administrators may be lost. The configured
+    /// administrator stays too: probes log in as that user, and a start with the same settings would not bring it back.
+    ///
+    /// A user who exists already keeps the leases, and the sessions if the password stays the same.
+    pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {
+        check_new_names(access, self.policy)?;
+        let (before, next) = (self.policy, &mut self.next);
+        next.roles.clear();
+        for access::Role { name, grants } in &access.roles {
+            next.roles.insert(name.as_str().into(), grants_of(name, Role { grants: grants.clone() })?);
+        }
+        let everything = Grant::new(Permission::Admin, Text::from_static(EVERYWHERE));
+        next.roles.entry(Text::from_static(ADMIN_ROLE)).or_default().insert(everything);
+
+        let configured = before.bootstrap.as_ref().map(|applied| applied.user.as_str());
+        let configured = configured.filter(|name| *name != &**operator && before.users.contains_key(*name));
+        let stays = |name: &str| name == &**operator || Some(name) == configured;
+        next.users.retain(|name, _| stays(name));
+        for access::User { name, password_hash, roles, disabled } in &access.users {
+            if password_hash.as_deref().is_some_and(|hash| !is_usable_hash(hash)) {
+                let problem =
+                    format!("backup verification failed: the password_hash of user {name} is not usable");
+                return Err(ErrorReply::new(Code::BackupVerificationFailure, problem));
+            }
+            if Some(name.as_str()) == configured {
+                continue;
+            }
+            let mut user =
+                before.users.get(name.as_str()).cloned().unwrap_or_else(|| User::new(before.revision()));
+            user.roles.clone_from(roles);
+            if operator != name {
+                let hash = password_hash.as_deref().unwrap_or_default();
+                if user.password_hash != hash {
+                    // It may be another person of that name, whose sessions must not get these rights.
+                    user.created_revision = before.revision() + 1;
+                }
+                user.set_password_hash(hash);
+                user.disabled = *disabled;
+            }
+            next.users.insert(name.as_str().into(), user);
+        }
+        for user in next.users.values_mut() {
+            user.roles.retain(|role| next.roles.contains_key(role.as_str()));
+        }
+        next.users.get_mut(operator).ok_or_else(errors::login_required)?.roles.insert(ADMIN_ROLE.to_owned());
+
+        let token = |token: &access::Token| {
+            let access::Token { id, user, name, sha256, created_at_ms, expires_at_ms } = token.clone();
+            (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms })
+        };
+        // A token that has ended must not come back with more rights than it ever had.
+        let was_admin = |name: &str| {
+            access
+                .users
+                .iter()
+                .any(|user| user.name == name && !user.disabled && user.roles.contains(ADMIN_ROLE))
+        };
+        let may_return = |token: &&access::Token| {
+            !stays(&token.user) || was_admin(&token.user) || before.tokens.contains_key(&*token.id)
+        };
+        next.tokens = access.tokens.iter().filter(may_return).map(token).collect();
+        Ok(AccessChanges {
+            users: NameChanges::between(&before.users, &next.users),
+            roles: NameChanges::between(&before.roles, &next.roles),
+            tokens: NameChanges::between(&before.tokens, &next.tokens),
+            configured_administrator: configured.map(str::to_owned),
+        })
+    }
+}

@@ -1,0 +1,299 @@
+//! Changes of users, tokens, roles and grants: which are allowed, and which records they write.
+//!
+//! A change is computed from one [`Policy`] and is valid only for its revision: if the rules have changed since, the
+//! state refuses it, and it is computed again. This module has no access to a node; it neither waits nor hashes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use vaylix_engine::op::SystemChange;
+use vaylix_engine::state::STAMP_PREFIX;
+use vaylix_proto::permission::{Permission, Permissions};
+use vaylix_proto::{Command, ErrorReply, Text, api_token};
+
+use crate::core::auth::identity::ANONYMOUS;
+use crate::core::rbac::edit::Edit;
+use crate::core::rbac::grant::{EVERYWHERE, Grant, Rights};
+use crate::core::rbac::policy::{ADMIN_ROLE, role_record};
+use crate::core::rbac::record::{
+    self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, TOKEN_PREFIX, Token, USER_PREFIX, User,
+};
+use crate::core::{Policy, errors};
+
+/// API tokens of one user.
+const API_TOKENS_PER_USER_MAX: usize = 32;
+
+/// The edits that a command for users, roles or grants makes in `policy`; none if nothing would change.
+/// `password_hash` is the hash of its password; empty for none.
+///
+/// # Errors
+/// `SRV-017` when the command touches administrators and `actor` is not one; the error of an invalid change; and
+/// `SRV-024` when no administrator would be left.
+pub(crate) fn plan(
+    command: &Command,
+    password_hash: &str,
+    policy: &Policy,
+    actor: &Rights,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let mut update = PolicyUpdate::new(policy);
+    update.execute(command, password_hash, actor)?;
+    update.edits()
+}
+
+/// The rules after a command for roles or grants. Fails like [`plan`].
+pub(crate) fn policy_after(command: &Command, policy: &Policy, actor: &Rights) -> Result<Policy, ErrorReply> {
+    let mut update = PolicyUpdate::new(policy);
+    update.execute(command, "", actor)?;
+    Ok(update.next)
+}
+
+/// Whether the command concerns the role `admin`, another role with the admin permission, that permission,
+/// or a user who holds such a role. Without this check, user and role administrators could make
+/// themselves administrators.
+fn touches_administrators(command: &Command, policy: &Policy) -> bool {
+    match command {
+        Command::CreateUser { .. } | Command::CreateRole { .. } => false,
+        Command::AlterUserPassword { user, .. } | Command::DropUser { user } => policy.is_privileged(user),
+        Command::DropRole { role } => policy.is_admin_role(role),
+        Command::GrantRole { role, user } | Command::RevokeRole { role, user } => {
+            policy.is_admin_role(role) || policy.is_privileged(user)
+        }
+        Command::GrantPermission { permission, role, .. }
+        | Command::RevokePermission { permission, role, .. } => {
+            policy.is_admin_role(role) || Permission::parse(permission) == Some(Permission::Admin)
+        }
+        _ => true,
+    }
+}
+
+/// The edits that apply configured credentials: the role `admin` exists, the named user exists, has this password and
+/// that role and may log in, and the credentials are recorded. No other user is changed.
+///
+/// # Errors
+/// `SRV-025` when a record cannot be written.
+pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Result<Vec<Edit>, ErrorReply> {
+    let mut update = PolicyUpdate::new(policy);
+    if !policy.roles.contains_key(ADMIN_ROLE) {
+        let everything = Permissions::OF_ADMIN
+            .iter()
+            .map(|permission| Grant::new(permission, Text::from_static(EVERYWHERE)));
+        update.next.roles.insert(Text::from_static(ADMIN_ROLE), everything.collect());
+    }
+    if !policy.users.contains_key(user) {
+        update.create_user(user, password_hash)?;
+    }
+    let administrator = update.user(user)?;
+    administrator.set_password_hash(password_hash);
+    administrator.roles.insert(ADMIN_ROLE.to_owned());
+    administrator.disabled = false;
+    let bootstrap = Bootstrap { user: user.to_string(), password_hash: password_hash.to_owned() };
+    let mut edits = update.edits()?;
+    edits.push(Edit { key: BOOTSTRAP_KEY.to_owned(), record: Some(record::encode(&bootstrap)?) });
+    Ok(edits)
+}
+
+/// Longest name of a new user or role, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// Checks the name of a new user or role: it must be readable in logs and lists. Existing names are not checked.
+pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
+    if name.is_empty()
+        || name.len() > NAME_BYTES_MAX
+        || name.contains(char::is_control)
+        || name.trim() != name
+    {
+        return Err(errors::membership(format_args!(
+            "a name has 1 to {NAME_BYTES_MAX} bytes, no control characters, and no blanks at its ends"
+        )));
+    }
+    if api_token::redact(name) != name {
+        return Err(errors::membership("a name must not contain an API token: lists and backups show it"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_user_name(name: &str) -> Result<(), ErrorReply> {
+    if name == ANONYMOUS {
+        return Err(errors::membership(format_args!("{ANONYMOUS} is the name of clients without a login")));
+    }
+    check_name(name)
+}
+
+fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
+    Permission::parse(name).ok_or_else(|| errors::unknown_permission(name))
+}
+
+/// The next policy, and the one that it is made from.
+pub(crate) struct PolicyUpdate<'a> {
+    pub(super) policy: &'a Policy,
+    pub(super) next: Policy,
+}
+
+impl<'a> PolicyUpdate<'a> {
+    pub(crate) fn new(policy: &'a Policy) -> Self {
+        Self { policy, next: policy.clone() }
+    }
+
+    /// Adds the change of a command; see [`plan`].
+    pub(super) fn execute(
+        &mut self,
+        command: &Command,
+        password_hash: &str,
+        actor: &Rights,
+    ) -> Result<(), ErrorReply> {
+        if touches_administrators(command, &self.next) && !actor.allow_everywhere(Permission::Admin.into()) {
+            return Err(errors::denied());
+        }
+        self.apply(command, password_hash)
+    }
+
+    /// Adds a token, and removes the expired ones of its user.
+    pub(super) fn add_token(&mut self, id: &Text, token: Token, actor: &Rights) -> Result<(), ErrorReply> {
+        self.check_tokens_of(&token.user, actor)?;
+        self.user(&token.user.as_str().into())?;
+        if !token.name.is_empty() {
+            check_name(&token.name)?;
+        }
+        let tokens = &mut self.next.tokens;
+        tokens.retain(|_, other| other.user != token.user || !other.has_expired(token.created_at_ms));
+        if tokens.values().filter(|other| other.user == token.user).count() >= API_TOKENS_PER_USER_MAX {
+            return Err(errors::quota_exceeded(format_args!(
+                "a user has at most {API_TOKENS_PER_USER_MAX} API tokens; revoke one"
+            )));
+        }
+        if tokens.insert(id.clone(), token).is_some() { Err(errors::contended()) } else { Ok(()) }
+    }
+
+    /// Removes a token, and returns it.
+    pub(super) fn remove_token(&mut self, id: &str, actor: &Rights) -> Result<Option<Token>, ErrorReply> {
+        let removed = self.next.tokens.remove(id);
+        removed.map(|token| self.check_tokens_of(&token.user, actor).map(|()| token)).transpose()
+    }
+
+    /// Without this check, `user_admin` could log in as an administrator.
+    fn check_tokens_of(&self, user: &str, actor: &Rights) -> Result<(), ErrorReply> {
+        let is_allowed = !self.next.is_privileged(user) || actor.allow_everywhere(Permission::Admin.into());
+        if is_allowed { Ok(()) } else { Err(errors::denied()) }
+    }
+
+    fn apply(&mut self, command: &Command, password_hash: &str) -> Result<(), ErrorReply> {
+        match command {
+            Command::CreateUser { user, .. } => {
+                check_user_name(user)?;
+                self.create_user(user, password_hash)?;
+            }
+            Command::AlterUserPassword { user, .. } => {
+                self.user(user)?.set_password_hash(password_hash);
+            }
+            Command::DropUser { user } => {
+                self.user(user)?;
+                self.next.users.remove(user);
+                self.next.tokens.retain(|_, token| *user != token.user);
+            }
+            Command::CreateRole { role } => {
+                check_name(role)?;
+                if self.next.roles.contains_key(role) {
+                    return Err(errors::role_exists(role));
+                }
+                self.next.roles.insert(role.clone(), BTreeSet::new());
+            }
+            Command::DropRole { role } => self.drop_role(role)?,
+            Command::GrantRole { role, user } => {
+                self.role(role)?;
+                self.user(user)?.roles.insert(role.to_string());
+            }
+            Command::RevokeRole { role, user } => {
+                self.user(user)?.roles.remove(&**role);
+            }
+            Command::GrantPermission { permission, pattern, role } => {
+                let permission = parse_permission(permission)?;
+                self.role(role)?.insert(Grant::new(permission, pattern.clone()));
+            }
+            Command::RevokePermission { permission, pattern, role } => {
+                let permission = parse_permission(permission)?;
+                if role == ADMIN_ROLE && permission == Permission::Admin && pattern == EVERYWHERE {
+                    return Err(errors::protected_role());
+                }
+                self.role(role)?.remove(&Grant::new(permission, pattern.clone()));
+            }
+            _ => return Err(errors::unsupported()),
+        }
+        Ok(())
+    }
+
+    /// An existing user, to be changed.
+    fn user(&mut self, name: &Text) -> Result<&mut User, ErrorReply> {
+        self.next.users.get_mut(name).ok_or_else(|| errors::no_such_user(name))
+    }
+
+    /// The grants of an existing role, to be changed.
+    fn role(&mut self, name: &Text) -> Result<&mut BTreeSet<Grant>, ErrorReply> {
+        self.next.roles.get_mut(name).ok_or_else(|| errors::no_such_role(name))
+    }
+
+    fn create_user(&mut self, name: &Text, password_hash: &str) -> Result<(), ErrorReply> {
+        if self.next.users.contains_key(name) {
+            return Err(errors::user_exists(name));
+        }
+        let user = User { password_hash: password_hash.to_owned(), ..User::new(self.policy.revision()) };
+        self.next.users.insert(name.clone(), user);
+        Ok(())
+    }
+
+    fn drop_role(&mut self, name: &Text) -> Result<(), ErrorReply> {
+        if name == ADMIN_ROLE {
+            return Err(errors::protected_role());
+        }
+        self.role(name)?;
+        self.next.roles.remove(name);
+        for user in self.next.users.values_mut() {
+            user.roles.remove(&**name);
+        }
+        Ok(())
+    }
+
+    /// The records that have changed.
+    ///
+    /// # Errors
+    /// `SRV-024` when no administrator would be left.
+    pub(crate) fn edits(&self) -> Result<Vec<Edit>, ErrorReply> {
+        if self.policy.has_administrator() && !self.next.has_administrator() {
+            return Err(errors::last_admin());
+        }
+        let mut edits = differences(USER_PREFIX, &self.policy.users, &self.next.users, User::clone)?;
+        edits.extend(differences(ROLE_PREFIX, &self.policy.roles, &self.next.roles, role_record)?);
+        edits.extend(differences(TOKEN_PREFIX, &self.policy.tokens, &self.next.tokens, Token::clone)?);
+        edits.extend(self.stamps());
+        Ok(edits)
+    }
+
+    /// A user's stamp has the last revision before the user could read more keys. Changes of other users then
+    /// hide no revision, also when the node no longer has the earlier rules.
+    fn stamps(&self) -> impl Iterator<Item = Edit> {
+        let stamp = |name, record| Edit { key: format!("{STAMP_PREFIX}{name}"), record };
+        let gaining =
+            self.next.users.keys().filter(|name| self.next.exceeds(self.policy, name, Permission::Read));
+        let dropped = self.policy.users.keys().filter(|name| !self.next.users.contains_key(*name));
+        gaining
+            .map(move |name| stamp(name, Some(Vec::new())))
+            .chain(dropped.map(move |name| stamp(name, None)))
+    }
+}
+
+/// The edits that turn the records `before` into those `after`.
+fn differences<V: PartialEq, R: Serialize>(
+    prefix: &str,
+    before: &BTreeMap<Text, V>,
+    after: &BTreeMap<Text, V>,
+    to_record: fn(&V) -> R,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let names: BTreeSet<&Text> = before.keys().chain(after.keys()).collect();
+    let edit = |name: &Text| {
+        let record = after.get(name).map(|value| record::encode(&to_record(value))).transpose()?;
+        Ok(Edit { key: format!("{prefix}{name}"), record })
+    };
+    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(edit).collect()
+}
+
+#[cfg(test)]
+mod tests;

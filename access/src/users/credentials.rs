@@ -1,0 +1,274 @@
+//! Credentials for applications: creates, lists and revokes API tokens, and makes users without a password.
+
+use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
+
+use super::Users;
+use super::change::PolicyUpdate;
+use crate::core::auth::api_token;
+use crate::core::auth::secret::Secret;
+use crate::core::entries::comma_list;
+use crate::core::rbac::record::Token;
+use crate::core::request::authorization::check_not_by_token;
+use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, errors, size_limits};
+
+/// An API token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenView {
+    /// Its id.
+    pub id: String,
+    /// The user whose rights it has.
+    pub user: String,
+    /// What its creator calls it.
+    pub name: String,
+    /// When it was created, in unix milliseconds.
+    pub created_at_ms: u64,
+    /// When it expires, in unix milliseconds.
+    pub expires_at_ms: Option<u64>,
+    /// Whether that time has come, by the time of the log.
+    pub has_expired: bool,
+    /// In a list: its last use on this node, in unix milliseconds; none if the node knows of none.
+    pub last_used_at_ms: Option<u64>,
+}
+
+/// What a client wants of a new API token.
+#[derive(Clone, Debug)]
+pub struct TokenRequest {
+    /// The user whose rights it has.
+    pub user: Text,
+    /// What its creator calls it; may be empty.
+    pub name: String,
+    /// How long it is valid, in milliseconds; none for ever.
+    pub ttl_ms: Option<u64>,
+}
+
+/// A new API token. Has no `Debug`: it is a secret.
+pub struct NewToken {
+    /// What lists show of it.
+    pub view: TokenView,
+    /// What clients send. No node keeps it.
+    pub text: Secret,
+}
+
+impl TokenView {
+    fn of(id: &str, token: &Token, now_ms: u64) -> Self {
+        Self {
+            id: id.to_owned(),
+            user: token.user.clone(),
+            name: token.name.clone(),
+            created_at_ms: token.created_at_ms,
+            expires_at_ms: token.expires_at_ms,
+            has_expired: token.has_expired(now_ms),
+            last_used_at_ms: None,
+        }
+    }
+}
+
+impl Users {
+    /// Creates an API token.
+    pub fn create_token<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        request: TokenRequest,
+    ) -> CallFuture<'a, NewToken> {
+        Box::pin(async move {
+            let (id, record, new) = self.new_token(&request)?;
+            let details = [("name", &*request.name), ("target_token", &id), ("target_user", &request.user)];
+            let operation = Operation::audited(OperationKind::CreateToken, "token_create", &details);
+            let operation = operation.of_user(Some(request.user));
+            let context = caller.authorize_operation(&operation).await?;
+            let created = async {
+                self.check_token_rate(caller)?;
+                change_rules(caller, &operation, |update, actor| {
+                    check_not_by_token(actor)?;
+                    update.add_token(&id, record.clone(), actor.rights())
+                })
+                .await
+            };
+            let created = context.conclude(created.await);
+            caller.or_leader(created).await.map(|()| new)
+        })
+    }
+
+    /// Creates a user without a password, a role of the same name with these permissions and patterns, and an
+    /// API token: all or nothing.
+    pub fn create_application<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        request: TokenRequest,
+        grants: Vec<(Text, Text)>,
+    ) -> CallFuture<'a, NewToken> {
+        Box::pin(async move {
+            let (id, record, new) = self.new_token(&request)?;
+            let name = request.user;
+            let listed =
+                comma_list(grants.iter().map(|(permission, pattern)| format!("{permission} on {pattern}")));
+            let details =
+                [("grants", &*listed), ("role", &name), ("target_token", &id), ("target_user", &name)];
+            let operation =
+                Operation::audited(OperationKind::CreateApplication, "rbac_create_application", &details);
+            let grant =
+                |(permission, pattern)| Command::GrantPermission { permission, pattern, role: name.clone() };
+            let mut commands = vec![
+                Command::CreateUser { user: name.clone(), password: Text::new() },
+                Command::CreateRole { role: name.clone() },
+                Command::GrantRole { role: name.clone(), user: name.clone() },
+            ];
+            commands.extend(grants.into_iter().map(grant));
+            let limits = self.gateway.limits().clone();
+            let created = operate_on_rules(caller, operation, |update, actor| {
+                if !actor.rights().allow_everywhere(Permission::RoleAdmin.into()) {
+                    return Err(errors::denied());
+                }
+                check_not_by_token(actor)?;
+                for command in &commands {
+                    size_limits::check(command, &limits)?;
+                    update.execute(command, "", actor.rights())?;
+                }
+                update.add_token(&id, record.clone(), actor.rights())
+            });
+            created.await.map(|()| new)
+        })
+    }
+
+    /// Revokes an API token, and returns it; none if there is no such token.
+    pub fn revoke_token<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        id: String,
+    ) -> CallFuture<'a, Option<TokenView>> {
+        Box::pin(async move {
+            let user = self.gateway.policy()?.tokens.get(&*id).map(|token| Text::from(&*token.user));
+            let details = [("target_token", &*id), ("target_user", user.as_deref().unwrap_or_default())];
+            let operation = Operation::audited(OperationKind::RevokeToken, "token_revoke", &details);
+            let operation = operation.of_user(user);
+            let context = caller.authorize_operation(&operation).await?;
+            let removed = change_rules(caller, &operation, |update, actor| {
+                // The thief of a token could otherwise revoke its replacement.
+                let is_other = actor.token_id().is_some_and(|own| *own != *id);
+                if is_other && !actor.rights().allow_everywhere(Permission::UserAdmin.into()) {
+                    return Err(errors::denied());
+                }
+                // Such a token is in a page, and each visitor could end the flags of all others.
+                if actor.token_id().is_some() && actor.rights().only_evaluate() {
+                    return Err(errors::denied());
+                }
+                update.remove_token(&id, actor.rights())
+            });
+            let removed = removed.await;
+            let reply = if matches!(removed, Ok(None)) { Reply::NotFound } else { Reply::Ok };
+            let removed = caller.or_leader(context.conclude_as(reply, removed.map_err(Into::into))).await?;
+            Ok(removed.map(|token| TokenView::of(&id, &token, self.gateway.now_ms())))
+        })
+    }
+
+    /// The API tokens of a user, by id. Without one: those of all users, or without `user_admin` the caller's
+    /// own.
+    pub fn tokens<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        user: Option<Text>,
+    ) -> CallFuture<'a, Vec<TokenView>> {
+        let user = user.or_else(|| without_user_admin(caller).map(|own| own.user().clone()));
+        caller.operate(
+            Operation::new(OperationKind::ListTokens).of_user(user.clone()),
+            |gateway| async move {
+                let (policy, now_ms) = (gateway.policy_with_users()?, gateway.now_ms());
+                if let Some(unknown) = user.as_ref().filter(|user| !policy.users.contains_key(*user)) {
+                    return Err(errors::no_such_user(unknown).into());
+                }
+                let is_wanted = |token: &Token| user.as_ref().is_none_or(|user| *user == token.user);
+                let tokens = policy.tokens.iter().filter(|(_, token)| is_wanted(token));
+                let view = |(id, token): (&Text, &Token)| {
+                    let last_ms = gateway.recorder.token_uses.last_ms(id);
+                    // An idle connection learns of the expiry only with its next request.
+                    let last_used_at_ms =
+                        last_ms.map(|at_ms| at_ms.min(token.expires_at_ms.unwrap_or(u64::MAX)));
+                    TokenView { last_used_at_ms, ..TokenView::of(id, token, now_ms) }
+                };
+                Ok(tokens.map(view).collect())
+            },
+        )
+    }
+
+    /// Creates a user who logs in with API tokens or certificates only.
+    pub fn create_without_password<'a>(&'a self, caller: &'a mut Caller, user: Text) -> CallFuture<'a, ()> {
+        let operation = Operation::audited(
+            OperationKind::CreateUser,
+            "rbac_create_user",
+            &[("password", "none"), ("target_user", &user)],
+        );
+        let command = Command::CreateUser { user, password: Text::new() };
+        operate_on_rules(caller, operation, move |update, actor| update.execute(&command, "", actor.rights()))
+    }
+
+    /// Makes such a user of one with a password.
+    pub fn remove_password<'a>(&'a self, caller: &'a mut Caller, user: Text) -> CallFuture<'a, ()> {
+        let operation = Operation::audited(
+            OperationKind::RemovePassword,
+            "rbac_alter_user_password",
+            &[("password", "none"), ("target_user", &user)],
+        );
+        let command = Command::AlterUserPassword { user, password: Text::new() };
+        operate_on_rules(caller, operation, move |update, actor| {
+            check_not_by_token(actor)?;
+            update.execute(&command, "", actor.rights())
+        })
+    }
+
+    /// Each change of the rules has all writes in flight authorized again. So users who need no permission
+    /// for it create tokens at a limited rate.
+    fn check_token_rate(&self, caller: &Caller) -> Result<(), ErrorReply> {
+        let creations = &self.token_creations;
+        let is_allowed = without_user_admin(caller).is_none_or(|own| creations.take(own.user()));
+        if is_allowed { Ok(()) } else { Err(errors::tokens_too_fast()) }
+    }
+
+    /// The id and the record of a new token, and what its creator gets.
+    fn new_token(&self, request: &TokenRequest) -> Result<(Text, Token, NewToken), ErrorReply> {
+        let (id, text) = api_token::generate()?;
+        let now_ms = self.gateway.now_ms();
+        let record = Token {
+            user: request.user.to_string(),
+            name: request.name.clone(),
+            sha256: api_token::digest(text.expose()),
+            created_at_ms: now_ms,
+            expires_at_ms: request.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)),
+        };
+        let view = TokenView::of(&id, &record, now_ms);
+        Ok((id, record, NewToken { view, text }))
+    }
+}
+
+/// Has an operation authorized, changes the access rules, and has it audited.
+fn operate_on_rules<'a>(
+    caller: &'a mut Caller,
+    operation: Operation,
+    change: impl Fn(&mut PolicyUpdate<'_>, &Identity) -> Result<(), ErrorReply> + Send + Sync + 'a,
+) -> CallFuture<'a, ()> {
+    Box::pin(async move {
+        let context = caller.authorize_operation(&operation).await?;
+        let changed = context.conclude(change_rules(caller, &operation, change).await);
+        caller.or_leader(changed).await
+    })
+}
+
+/// Changes the access rules in one step, for an operation that those rules allow.
+pub(crate) async fn change_rules<T>(
+    caller: &mut Caller,
+    operation: &Operation,
+    change: impl Fn(&mut PolicyUpdate<'_>, &Identity) -> Result<T, ErrorReply>,
+) -> Result<T, ErrorReply> {
+    let gateway = &caller.gateway;
+    let plan = |attempt: &Attempt| {
+        drop(gateway.policy_with_users()?);
+        let mut update = PolicyUpdate::new(&attempt.policy);
+        let result = change(&mut update, attempt.identity()?)?;
+        Ok((result, update.edits()?))
+    };
+    gateway.edit_rules(Authority::Operation(&mut caller.client, operation), plan).await
+}
+
+/// The identity of a caller who manages no other users.
+fn without_user_admin(caller: &Caller) -> Option<&Identity> {
+    caller.client.identity().filter(|own| !own.rights().allow_everywhere(Permission::UserAdmin.into()))
+}

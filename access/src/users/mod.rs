@@ -1,0 +1,125 @@
+//! Users, roles, API tokens and sessions, as administrators list and change them. The core enforces them.
+
+pub(crate) mod administrator;
+pub(crate) mod backup;
+pub(crate) mod change;
+pub(crate) mod credentials;
+pub(crate) mod show;
+pub(crate) mod views;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use arc_swap::Guard;
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, api_token};
+
+use self::change::policy_after;
+use crate::core::auth::password;
+use crate::core::auth::secret::Secret;
+use crate::core::auth::session::{self, SessionChoice, SessionView};
+use crate::core::leases::lost_grants::{self, LostKeys};
+use crate::core::limits::rate_limit::{Buckets, Rate};
+use crate::core::request::admission::AuthorizedCommand;
+use crate::core::{Authority, CallFuture, Caller, Gateway, Operation, errors};
+
+/// How fast a user without `user_admin` may create API tokens.
+const TOKEN_CREATIONS: Rate = Rate { per_second: 1, burst: 64 };
+
+/// Lists and changes users, roles, API tokens and sessions.
+#[derive(Clone)]
+pub struct Users {
+    gateway: Gateway,
+    /// Limits how fast each user creates API tokens for itself.
+    token_creations: Arc<Buckets>,
+    /// Whether this process has created the configured administrator, or has set its password.
+    has_applied_administrator: Arc<AtomicBool>,
+}
+
+impl Users {
+    pub(crate) fn new(gateway: Gateway) -> Self {
+        let token_creations = Arc::new(Buckets::new(TOKEN_CREATIONS));
+        Self { gateway, token_creations, has_applied_administrator: Arc::default() }
+    }
+
+    /// The connections, streams and tokens, by id.
+    pub fn sessions<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, Vec<SessionView>> {
+        caller.operate(Operation::new(OperationKind::ListSessions), |gateway| async {
+            Ok(session::list(gateway))
+        })
+    }
+
+    /// Makes these sessions log in again, and returns their number.
+    pub fn end_sessions<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        choice: SessionChoice,
+    ) -> CallFuture<'a, usize> {
+        caller.operate(choice.operation(), |gateway| async move { Ok(session::end(gateway, &choice)) })
+    }
+
+    /// The keys that this change of roles or grants would delete. It needs the permission to list the roles.
+    pub fn keys_lost_by<'a>(&'a self, caller: &'a mut Caller, command: Command) -> CallFuture<'a, LostKeys> {
+        Box::pin(async move {
+            self.roles(caller).await?;
+            let before = Guard::into_inner(self.gateway.policy()?);
+            let after = policy_after(&command, &before, caller.logged_in()?.rights())?;
+            let root = self.gateway.root().await?;
+            Ok(self.gateway.long_reads.run(move || lost_grants::keys(root, before, after)).await?)
+        })
+    }
+
+    /// Executes a change of users, roles or grants.
+    ///
+    /// # Errors
+    /// The reason why the change is invalid, or why it did not become durable.
+    pub(crate) async fn change(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+        self.gateway.policy_with_users()?;
+        let password_hash = self.new_password_hash(&authorized).await?;
+        let command = authorized.command.clone();
+        self.gateway
+            .edit_rules(Authority::Command(&mut authorized), |attempt| {
+                Ok((
+                    Reply::Ok,
+                    change::plan(&command, &password_hash, &attempt.policy, attempt.identity()?.rights())?,
+                ))
+            })
+            .await
+    }
+
+    /// The hash of the password that the command sets; empty for commands that set none. The cheap refusals
+    /// come first, so that a command that cannot succeed costs no hashing.
+    async fn new_password_hash(&self, authorized: &AuthorizedCommand) -> Result<String, ErrorReply> {
+        let (Command::CreateUser { password, .. } | Command::AlterUserPassword { password, .. }) =
+            &authorized.command
+        else {
+            return Ok(String::new());
+        };
+        if api_token::id_of(password).is_some() {
+            return Err(errors::token_as_password());
+        }
+        if let Some(missing) = password::weakness(password) {
+            return Err(errors::weak_password(missing));
+        }
+        self.gateway.view(true).await?;
+        if let Some(identity) = &authorized.identity {
+            change::plan(
+                &authorized.command,
+                "not hashed yet",
+                &*self.gateway.policy_with_users()?,
+                identity.rights(),
+            )?;
+        }
+        let actor = authorized.identity.as_ref().map(|identity| identity.user().clone());
+        let _place = self.gateway.auth.hasher.queue_change(actor.unwrap_or_default()).await?;
+        // A repeated change must not displace the previous password.
+        if let Command::AlterUserPassword { user, .. } = &authorized.command {
+            let present = self.gateway.policy()?.password_hash(user).map(str::to_owned);
+            if let Some(hash) = present
+                && self.gateway.auth.hasher.verify(Secret::from(&**password), Some(hash.clone())).await?
+            {
+                return Ok(hash);
+            }
+        }
+        self.gateway.auth.hasher.hash(Secret::from(&**password)).await
+    }
+}
