@@ -18,11 +18,11 @@ pub(crate) type Answer = Result<Committed, ProposeError>;
 /// The answer to a change that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The reply.
+    /// The reply to the client; always `Ok` for a change of etcd's data model.
     pub reply: Reply,
     /// The revision of the state after the change; 0 at feature level 0.
     pub revision: u64,
-    /// Whether it has changed a key, a lease or a queue. The repetition of a numbered write has not.
+    /// Whether the write changed a key, a lease or a queue. `false` for a repeated numbered write.
     pub has_changed: bool,
     /// The keys that a `DEL` of several keys has not found, if it has found others.
     pub absent_keys: Option<Box<vaylix_engine::state::AbsentKeys>>,
@@ -40,7 +40,7 @@ impl Committed {
 
 #[derive(Debug, Default)]
 struct Buffer {
-    /// Whether the answers are there, or will never be.
+    /// Set when the worker has answered, or has dropped the job without an answer.
     is_final: bool,
     answers: SmallVec<[Option<Answer>; 1]>,
     wakers: SmallVec<[Waker; 1]>,
@@ -83,7 +83,7 @@ impl Future for Pending {
     }
 }
 
-/// The worker's end. The callers are woken when it is dropped.
+/// The worker's end of the answer buffer. Dropping it wakes the callers.
 #[derive(Default)]
 pub(crate) struct Answers(Arc<Mutex<Buffer>>);
 

@@ -22,7 +22,7 @@ use crate::limits::{
 pub struct Config {
     /// The data directory; created when missing.
     pub data_dir: PathBuf,
-    /// The same, if the caller has it open already.
+    /// The handle of `data_dir`, if the caller has already opened the directory.
     pub held: Option<DataDir>,
     /// The key-encryption key that the keyring is wrapped under; `None` when it is not wrapped. Must be what the keyring
     /// was made with.
@@ -43,32 +43,34 @@ pub struct Config {
     pub pitr: Retention,
     /// Memory for the latest changes of keys, from which watches are served; 0: there are no watches.
     pub watch_history_bytes: usize,
-    /// Whether snapshots keep that history, so that it survives a restart.
+    /// Whether snapshots include the watch history, so that it survives a restart.
     pub has_durable_history: bool,
     /// The interval between sweeps for expired keys.
     pub sweep_interval: Duration,
-    /// How often the engine worker lets other tasks run before it closes a batch.
+    /// The maximum number of times that the engine worker yields before it closes a batch.
     pub gather_yields: u32,
     /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown.
     pub stuck_timeout: Duration,
-    /// The election timing.
+    /// The heartbeat interval and the election timeouts.
     pub timing: Timing,
     /// The cluster that the node is a member of; `None` for a standalone node.
     pub cluster: Option<ClusterConfig>,
     /// Where the start reports its progress.
     pub progress: ProgressTracker,
-    /// Asked before this node forms a new cluster; `None`: that begins empty.
+    /// The source of the initial state if this node forms a new cluster. With `None`, the cluster begins
+    /// empty.
     pub origin: Option<Origin>,
 }
 
 /// How a new cluster begins.
 #[derive(Clone)]
 pub struct Origin {
-    /// Whether it begins with a restored state. Then no other seed forms an empty cluster with this node.
+    /// Whether the cluster begins with a restored state. If so, no other seed forms an empty cluster with
+    /// this node.
     pub restores: bool,
     /// Whether the operator has chosen a time or a cluster to restore. Then no other seed restores the newest state.
     pub is_chosen: bool,
-    /// Returns that state, or `None` for the empty one. No cluster is formed before it returns.
+    /// Returns the initial state, or `None` for an empty state. No cluster is formed before it returns.
     pub state: Arc<dyn Fn() -> BoxFuture<'static, Option<StateView>> + Send + Sync>,
 }
 
@@ -77,12 +79,12 @@ pub struct Origin {
 pub struct ClusterConfig {
     /// The name of this node, chosen by the operator.
     pub name: String,
-    /// Its address for clients and peers, `host:port`.
+    /// The address of this node for clients and peers, `host:port`.
     pub address: String,
-    /// The address of its control plane, `host:port`, if it has one. Reported to peers that ask.
+    /// The address of this node's control plane, `host:port`, if any. Reported to peers that ask.
     pub admin_address: Option<String>,
-    /// All nodes from which the cluster is bootstrapped, this one included. Once it exists, only addresses to ask for
-    /// it.
+    /// All nodes from which the cluster is bootstrapped, this one included. Once the cluster exists, the
+    /// seeds are only addresses at which to find it.
     pub seeds: Vec<Seed>,
     /// Whether this node, if it has no log, asks an existing cluster to add it.
     pub joins: bool,
@@ -91,33 +93,33 @@ pub struct ClusterConfig {
     pub founding_file: Option<PathBuf>,
     /// Which disks a write waits for.
     pub acknowledge: Acknowledge,
-    /// How long a write waits for them.
+    /// How long a write waits for the disks that `acknowledge` requires.
     pub acknowledge_timeout: Duration,
-    /// The nodes compare their states after this many log entries; after
-    /// [`STATE_CHECK_INTERVAL_MAX`](crate::limits::STATE_CHECK_INTERVAL_MAX) also after fewer.
+    /// The nodes compare their states after this many log entries, or after fewer once
+    /// [`STATE_CHECK_INTERVAL_MAX`](crate::limits::STATE_CHECK_INTERVAL_MAX) has passed.
     pub state_check_entries: u64,
 }
 
-/// A node in the list of the operator.
+/// A node that the operator has listed for the bootstrap of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seed {
-    /// Its name.
+    /// The seed's own [`ClusterConfig::name`].
     pub name: String,
-    /// Its address, `host:port`.
+    /// The address at which peers reach the seed, `host:port`.
     pub address: String,
 }
 
 /// Which disks must have a write before it is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Acknowledge {
-    /// Those of a majority of the voters: what Raft calls committed.
+    /// The disks of a majority of the voters: what Raft calls committed.
     #[default]
     Majority,
-    /// Those of all voters.
+    /// The disks of all voters.
     All,
 }
 
-/// Election timing. A cluster of one elects itself at once, whatever it says.
+/// Election timing. A cluster of one elects itself at once, regardless of these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The interval between the heartbeats of a leader.
@@ -135,8 +137,8 @@ impl Timing {
         self.election_min * 3 / 4
     }
 
-    /// The same for openraft, which does not know that a leader is lost: less than the time that passes before an election
-    /// begins then.
+    /// The leader lease within openraft. openraft is not told that a leader is lost, so this lease must
+    /// expire before an early election begins.
     pub(crate) fn raft_lease(self) -> Duration {
         (self.heartbeat * 3 / 4).max(Duration::from_millis(2))
     }

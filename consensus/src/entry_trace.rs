@@ -18,17 +18,17 @@ pub(crate) struct EntryTraces {
     entries: Mutex<Vec<Weak<TracedEntry>>>,
 }
 
-/// An entry that is traced as long as this lives.
+/// A proposed entry. Dropping this value ends the tracing of the entry.
 pub(crate) struct TracedEntry {
     /// The address of these bytes identifies the entry when the log gets it.
     bytes: Bytes,
-    /// Known once the log has it.
+    /// Set when the entry is appended to the log.
     index: OnceLock<u64>,
     span: Span,
 }
 
 impl EntryTraces {
-    /// An entry with these bytes is about to be proposed within `span`. `None` if that is not traced.
+    /// Registers an entry that is about to be proposed within `span`. `None` if the span is disabled.
     pub(crate) fn begin(&self, bytes: &Bytes, span: &Span) -> Option<Arc<TracedEntry>> {
         if span.is_disabled() {
             return None;
@@ -42,7 +42,7 @@ impl EntryTraces {
         Some(entry)
     }
 
-    /// The log gets the entry with these bytes under this index. Returns the span of its proposal, if it is traced.
+    /// Records the log index of the entry with these bytes. Returns the span of its proposal, if traced.
     pub(crate) fn appended(&self, bytes: &Bytes, index: u64) -> Option<Span> {
         let entry = self.find(|entry| std::ptr::eq(entry.bytes.as_ptr(), bytes.as_ptr()))?;
         entry.index.get_or_init(|| index);
@@ -70,7 +70,6 @@ impl EntryTraces {
 mod tests {
     use super::*;
 
-    /// Lets every span exist.
     struct AlwaysEnabled;
 
     impl tracing::Subscriber for AlwaysEnabled {

@@ -10,21 +10,21 @@ use crate::identity::NodeId;
 /// Where the leader is, as far as this node knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// The leader.
+    /// The leader's id in the membership.
     pub node: NodeId,
-    /// Its name, or its id if it has none.
+    /// The leader's name, or its id if it has no name.
     pub name: String,
-    /// Its address as the membership holds it; empty in a cluster of one.
+    /// The leader's address in the membership; empty in a cluster of one.
     pub address: String,
 }
 
 /// Why a proposal was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It was executed and failed, as it does on every node. Nothing changed.
+    /// The change was executed and failed, as it does on every node. Nothing changed.
     #[error(transparent)]
     Failed(#[from] ApplyError),
-    /// It was authorized under an access revision that is not current. Nothing changed: authorize it again.
+    /// The change was authorized under an outdated access revision. Nothing changed: authorize it again.
     #[error("permissions changed during the request")]
     Stale,
     /// This node does not lead. Nothing changed: ask the leader.
@@ -36,35 +36,37 @@ pub enum ProposeError {
     /// The node is stopping. Nothing changed.
     #[error("the node is stopping")]
     Closed,
-    /// It does not fit in one log entry. Nothing changed.
+    /// The change does not fit in one log entry. Nothing changed.
     #[error("the change has {bytes} bytes, more than the maximum of {bytes_max} for a log entry")]
     TooLarge {
         /// Encoded size.
         bytes: usize,
-        /// The bound.
+        /// The maximum encoded size of a log entry.
         bytes_max: usize,
     },
     /// This node leads, but too few others answer for it to take writes. Nothing changed.
     #[error("no majority of the nodes answers")]
     NoQuorum,
-    /// It is committed and applied, but not all voters have it in time, as the configuration asks for.
+    /// The change is committed and applied. The configuration requires all voters to store it, and not all
+    /// did so in time.
     #[error("replication of entry {sequence} to all nodes timed out; a majority has it")]
     NotReplicatedToAll {
-        /// The number of its log entry.
+        /// The index of the log entry that holds the change.
         sequence: u64,
     },
-    /// The disk has no space for it. Nothing changed; there may be space later.
+    /// The disk has no space for the change. Nothing changed; there may be space later.
     #[error("{0}")]
     NoSpace(String),
-    /// Not all nodes of the cluster can execute it yet, or the operator has not finalized their upgrade. Nothing changed.
+    /// Not all nodes can execute the change yet, or the operator has not finalized their upgrade. Nothing
+    /// changed.
     #[error(
         "this needs feature level {needed}, and the cluster has level {current}: when all nodes run this release, run \
          vaylixctl upgrade finalize"
     )]
     FeatureNotActive {
-        /// The level that it needs.
+        /// The feature level that the change needs.
         needed: FeatureLevel,
-        /// That of the cluster.
+        /// The feature level of the cluster.
         current: FeatureLevel,
     },
     /// The node stopped or lost its leadership during the write: it may or may not have happened.
@@ -89,7 +91,7 @@ impl ProposeError {
     }
 }
 
-/// Why a linearizable read was refused. It never gets a stale answer instead.
+/// Why a linearizable read was refused. Such a read never gets a stale answer instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This node does not lead: ask the leader.
@@ -104,7 +106,7 @@ pub enum ReadError {
     /// The state of this node is known to differ from that of its cluster, and is being repaired: ask another node.
     #[error("this node is quarantined: its state diverged")]
     Quarantined,
-    /// This node was removed from its cluster, and its state grows old: ask another node.
+    /// This node was removed from its cluster, and gets no more updates: ask another node.
     #[error("this node was removed from its cluster")]
     Removed,
     /// The operator has paused this node, and it lacks what a linearizable read has to see.
@@ -133,16 +135,16 @@ pub enum MembershipError {
     /// This is a standalone node.
     #[error("this node is not part of a cluster")]
     Alone,
-    /// Only the leader can do it.
+    /// The request needs the leader, and this node does not lead.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if one is known.
         leader: Option<LeaderHint>,
     },
-    /// It cannot be done, or not now.
+    /// The change is not possible, or not now.
     #[error("{0}")]
     Refused(String),
-    /// It has not happened yet, and may still happen.
+    /// The change has not happened yet, and may still happen.
     #[error("{0}")]
     OutcomeUnknown(String),
 }

@@ -1,4 +1,4 @@
-//! The jobs that wait for a batch, in the order in which they get into one.
+//! The jobs that wait for a batch, in the order in which the worker takes them.
 //!
 //! Users are served round robin, and so are the callers of each user. Jobs of one caller stay in order. So a user
 //! that floods delays the others by one job in each round, however many connections it has.
@@ -9,7 +9,7 @@ use vaylix_fairness::User;
 
 use crate::job::Job;
 
-/// Empty queues that are kept for reuse.
+/// The maximum number of empty queues that are kept for reuse.
 const SPARE_QUEUES_MAX: usize = 1_024;
 
 /// Jobs by user and caller.
@@ -18,7 +18,7 @@ pub(crate) struct FairQueue {
     queues: HashMap<(User, u64), VecDeque<Job>>,
     /// Users with waiting jobs, the next to be served first.
     users: VecDeque<Callers>,
-    /// Users of whom every caller's next job waits for a later batch.
+    /// Users whose callers are all postponed to a later batch.
     postponed: Vec<Callers>,
     len: usize,
     spare: Vec<VecDeque<Job>>,
@@ -27,7 +27,7 @@ pub(crate) struct FairQueue {
 /// The callers of one user that have waiting jobs.
 struct Callers {
     user: User,
-    /// The next to be served first.
+    /// Callers in the order in which they are served.
     ready: VecDeque<u64>,
     /// Callers whose next job waits for a later batch.
     postponed: Vec<u64>,
@@ -39,12 +39,11 @@ impl FairQueue {
         self.len
     }
 
-    /// Whether none waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Puts a job behind the others of its caller. No caller may be postponed.
+    /// Puts a job behind the others of its caller. Must not be called while any caller is postponed.
     pub(crate) fn push(&mut self, job: Job) {
         let Job { user, caller, .. } = job;
         let queue = self.queues.entry((user, caller)).or_insert_with(|| self.spare.pop().unwrap_or_default());
@@ -58,7 +57,6 @@ impl FairQueue {
         queue.push_back(job);
     }
 
-    /// The job that is next.
     pub(crate) fn peek(&self) -> Option<&Job> {
         let callers = self.users.front()?;
         self.queues.get(&(callers.user, *callers.ready.front()?))?.front()
@@ -116,7 +114,7 @@ mod tests {
     use super::*;
     use crate::proposal::{Change, Payload};
 
-    /// A job of this size, which stands for what it is in the tests.
+    /// The tests identify a job by its size.
     fn job(caller: u64, bytes: usize) -> Job {
         let change = Change::Proposed(Payload::Command(Command::Incr { key: "n".into() }), None);
         Job::of_change(caller, None, change, bytes, tracing::Span::none())

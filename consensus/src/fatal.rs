@@ -20,11 +20,11 @@ pub(crate) fn refuse_data(reason: &str) -> ! {
 
 /// Runs `work`, in which a panic ends the process: the node must not continue with work that is half done.
 pub(crate) fn no_panic<T>(name: &str, work: impl FnOnce() -> T) -> T {
-    // Nothing outlives a panic here, so nothing can see what it left behind.
+    // The process ends on a panic, so no code can observe a broken invariant.
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| end_process(&format!("{name} panicked")))
 }
 
-/// The same for a task.
+/// Awaits `task`, and ends the process if the task panics.
 pub(crate) async fn no_panic_in_task<T>(name: &str, task: impl Future<Output = T>) -> T {
     let mut task = Box::pin(task);
     poll_fn(|context| no_panic(name, || task.as_mut().poll(context))).await

@@ -1,4 +1,5 @@
-//! Faults that tests inject into a node, to show that the tests notice such faults. No other build has any of this.
+//! Faults that tests inject into a node, to show that the tests notice them. Compiled only for tests and the
+//! simulation.
 
 use parking_lot::Mutex;
 use vaylix_engine::op::Batch;
@@ -9,33 +10,33 @@ use crate::host;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "simulation"), expect(unreachable_pub, reason = "only a simulator needs it"))]
 pub enum Fault {
-    /// It does not store its vote.
+    /// The node does not store its vote.
     VoteNotStored,
-    /// As long as it thinks that it leads, it answers reads without a ReadIndex confirmation.
+    /// A node that believes that it leads answers reads without a ReadIndex confirmation.
     ReadsUnconfirmed,
-    /// Its read index is the last applied entry, and not the last committed one.
+    /// The leader uses its applied index as the read index, instead of its commit index.
     ReadIndexApplied,
-    /// It keeps its leadership although it is not ready.
+    /// The leader keeps its leadership although it is not ready.
     UnreadyLeaderStays,
-    /// It is ready without a vote.
+    /// A learner counts as ready.
     LearnerReady,
-    /// It founds a cluster without the founding file.
+    /// The node founds a cluster without the founding file.
     FoundingFileIgnored,
-    /// It does not compare what it has applied with the log of its leader.
+    /// A follower does not compare what it has applied with the log of its leader.
     HistoryUnchecked,
-    /// It counts entries as stored by a follower that has not answered.
+    /// The leader counts entries as stored by a follower that has not answered.
     AppendsUnconfirmed,
-    /// Its heartbeats tell each follower that all of its entries are committed.
+    /// The leader's heartbeats tell each follower that all of its entries are committed.
     UncommittedAnnounced,
-    /// It says that it supports no feature level above the first.
+    /// The node reports that it supports no feature level above the first.
     EarlierRelease,
-    /// It stores a snapshot from the leader and gets no further, as if it had crashed there.
+    /// A follower stores a snapshot from the leader and does not install it, as after a crash in between.
     SnapshotNotInstalled,
-    /// At its start it keeps a log that conflicts with its snapshot.
+    /// At its start, the node keeps a log that conflicts with its snapshot.
     ConflictingLogKept,
-    /// It judges expiry by its own clock when it applies an entry, and that clock is so far ahead.
+    /// The node judges expiry by its own clock when it applies an entry.
     ExpiryByOwnClock {
-        /// Milliseconds.
+        /// How far the node's clock is ahead, in milliseconds.
         ahead_ms: u64,
     },
 }

@@ -12,7 +12,7 @@ pub mod simulated;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::JoinHandle;
 
-/// Runs work that may block its thread, for the disk or for long.
+/// Runs work that may block its thread: disk I/O or a long computation.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     #[cfg(feature = "simulation")]
     if let Some(machine) = simulated::current() {
@@ -46,7 +46,7 @@ pub(crate) fn boot_us() -> i64 {
 /// A random number for ids and timeouts. Keys come from the engine, and are never simulated.
 ///
 /// # Errors
-/// When the operating system has none.
+/// When the operating system provides no random bytes.
 pub fn random() -> Result<u64, getrandom::Error> {
     #[cfg(feature = "simulation")]
     if let Some(machine) = simulated::current() {

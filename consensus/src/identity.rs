@@ -19,7 +19,7 @@ impl NodeId {
         NonZeroU64::new(id).map(Self)
     }
 
-    /// The number.
+    /// The id as it is stored and sent.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0.get()
@@ -41,7 +41,6 @@ impl ClusterId {
     /// Stands for "none yet": the node was started as a cluster member, and has not joined its cluster.
     pub const NONE: Self = Self([0; 16]);
 
-    /// A new cluster.
     pub(crate) fn generate() -> Result<Self, getrandom::Error> {
         let bits = u128::from(host::random()?) << u64::BITS | u128::from(host::random()?);
         Ok(Self(bits.to_be_bytes()))
@@ -53,7 +52,7 @@ impl ClusterId {
         Self(bytes)
     }
 
-    /// As it is stored and sent.
+    /// The id as it is stored and sent.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         self.0
@@ -75,9 +74,9 @@ impl fmt::Debug for ClusterId {
 /// Node and cluster, as one directory holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// This node.
+    /// Drawn at the first start, and never changed.
     pub node: NodeId,
-    /// Its cluster.
+    /// [`ClusterId::NONE`] until the node belongs to a cluster.
     pub cluster: ClusterId,
 }
 

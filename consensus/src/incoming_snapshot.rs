@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
-/// A snapshot from the leader that is being made durable. openraft purges the log that it covers at the same time; the
-/// log must not go first.
+/// A snapshot from the leader that is being made durable. openraft purges the covered log concurrently, and
+/// the purge must wait until the snapshot is on disk.
 #[derive(Default)]
 pub(crate) struct IncomingSnapshot {
     /// The last record of the expected snapshot.
@@ -13,7 +13,7 @@ pub(crate) struct IncomingSnapshot {
     outcome: watch::Sender<StorageOutcome>,
 }
 
-/// What has become of the snapshots to be stored.
+/// The result of storing the incoming snapshots so far.
 #[derive(Clone, Copy, Default)]
 struct StorageOutcome {
     /// The last record of the newest snapshot on disk.
@@ -32,7 +32,6 @@ impl IncomingSnapshot {
         self.outcome.send_modify(|outcome| outcome.stored = outcome.stored.max(record_index));
     }
 
-    /// The snapshot could not be stored.
     pub(crate) fn record_failure(&self) {
         self.outcome.send_modify(|outcome| outcome.failed = true);
     }

@@ -1,7 +1,7 @@
 //! What waits for a batch: one change, or a *burst* of small commands of one caller.
 //!
-//! The worker takes a job into a batch, or refuses it, as a whole. So the commands of a burst are alike in
-//! all that the worker decides by. Each is still an operation of its own, with its own result.
+//! The worker takes a job into a batch, or refuses it, as a whole. So the commands of a burst agree in every
+//! property that the worker checks. Each command is still a separate operation with its own result.
 
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
@@ -17,18 +17,18 @@ use crate::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, QUEUE_UNIT_BYTES, QUEUE
 use crate::proposal::Change;
 
 pub(crate) struct Job {
-    /// The user of the task that has enqueued it.
+    /// The user of the task that enqueued the job.
     pub(crate) user: User,
     /// See [`Proposal::caller`](crate::Proposal::caller).
     pub(crate) caller: u64,
-    /// The access revision that authorized it; `None` for the node's own housekeeping.
+    /// The access revision that authorized the job; `None` for the node's own housekeeping.
     pub(crate) access_revision: Option<u64>,
     content: Content,
     /// Estimated bytes in the log.
     pub(crate) bytes: usize,
-    /// The capacity of the queue that it holds.
+    /// The queue capacity that the job holds, in units of [`QUEUE_UNIT_BYTES`].
     pub(crate) units: u32,
-    /// From here to its answer; disabled if it is not traced.
+    /// Lasts until the job is answered; disabled if the job is not traced.
     pub(crate) span: Span,
     pub(crate) answers: Answers,
 }
@@ -55,7 +55,7 @@ impl<'a> SmallCommand<'a> {
         command: &'a Command,
         write: Option<WriteId>,
     ) -> Option<Self> {
-        // Their operations need more than the command.
+        // These operations need data that the command lacks: a limit for the answer, or the lease's owner.
         if matches!(command, Command::Txn { .. } | Command::GrantLease { .. }) {
             return None;
         }
@@ -79,7 +79,7 @@ pub(crate) fn units(bytes: usize) -> u32 {
 }
 
 impl Job {
-    /// `bytes` are those of the change.
+    /// `bytes` is the estimated size of the change in the log.
     pub(crate) fn of_change(
         caller: u64,
         access_revision: Option<u64>,
@@ -138,7 +138,7 @@ impl Job {
         Some(pending)
     }
 
-    /// The number of its commands, and of its operations in a batch.
+    /// The number of commands in the job. Each becomes one operation of a batch.
     pub(crate) fn commands(&self) -> usize {
         match &self.content {
             Content::Change(_) => 1,

@@ -19,7 +19,7 @@ use crate::limits::KEY_AGE_CHECK_MAX;
 use crate::parts::Parts;
 use crate::snapshots::Snapshots;
 
-/// The age of a key is checked this many times over its life, so a rotation is late by that part of it at most.
+/// The age of a key is checked this many times per maximum age, which bounds how late a rotation is.
 const CHECKS_PER_AGE: u32 = 10;
 const CHECK_MIN: Duration = Duration::from_millis(10);
 

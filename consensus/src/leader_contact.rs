@@ -11,7 +11,7 @@ use tokio::time::Instant;
 pub(crate) enum Loss {
     #[default]
     None,
-    /// A connection from the leader has ended; the rest is being checked.
+    /// A connection from the leader has closed. This node is checking whether the process has ended.
     Suspected,
     /// The leader is lost, unless it has been heard from since.
     Confirmed(Instant),
@@ -20,9 +20,9 @@ pub(crate) enum Loss {
 /// The time of the last message of a leader.
 pub(crate) struct LeaderContact {
     last: Mutex<Instant>,
-    /// `None` before the first one.
+    /// When the first message of a leader arrived; `None` until then.
     first: Mutex<Option<Instant>>,
-    /// When this node last voted for another one.
+    /// When this node last voted for another node.
     last_vote: Mutex<Instant>,
     pub(crate) loss: watch::Sender<Loss>,
 }
@@ -48,7 +48,7 @@ impl LeaderContact {
         self.first.lock().get_or_insert(now);
     }
 
-    /// This node has voted for another one, which needs time to take over.
+    /// Restarts the election timeout after a vote for another node, which needs time to take over.
     pub(crate) fn record_vote(&self) {
         *self.last_vote.lock() = Instant::now();
     }

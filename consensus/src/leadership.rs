@@ -11,9 +11,9 @@
 //! - it is the only voter, so none can have been elected without it;
 //! - it has applied an entry of its own term.
 //!
-//! They close *before* a vote for another node is written and before a membership with a second voter is appended:
-//! there is no time at which they are open and another leader is possible. On a restarted node they are closed, whatever
-//! its files say.
+//! Reads close *before* a vote for another node is written and before a membership with a second voter is
+//! appended. So reads are never open while another leader is possible. A restarted node begins with closed
+//! reads, whatever its files say.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,43 +41,42 @@ pub(crate) struct LeaderId {
 pub enum Consistency {
     /// Everything that any node has acknowledged or shown before the read.
     Linearizable,
-    /// The same on the leader; on every other node what that node has applied.
+    /// `Linearizable` on the leader, and `Local` on every other node.
     LinearizableOnLeader,
     /// What the node has applied, on the leader too.
     Local,
-    /// The same, and also on a former leader that has not caught up with the next one.
+    /// Like `Local`, but also answered by a former leader that has not caught up with its successor.
     Stale,
 }
 
 /// Whether a node may answer a read that begins now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MayRead {
-    /// From what it has applied.
+    /// The node may answer at once, from its applied state.
     Now,
-    /// Once a majority has confirmed that it leads, and it has applied what is committed now.
+    /// A majority must first confirm the node's leadership, and the node must apply what is committed now.
     AfterQuorum,
-    /// Once it has applied what the leader had committed when it was asked.
+    /// The node must first get a read index from the leader, and apply the log up to that index.
     AfterLeader,
-    /// Once it has caught up with the leader that followed its own leadership.
+    /// The node is a former leader, and must first catch up with its successor.
     AfterStepDown,
-    /// Not at all.
     No(NoRead),
 }
 
 /// Why a node answers no reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoRead {
-    /// It starts or stops.
+    /// The node is starting or stopping.
     Closed,
     Quarantined,
     Removed,
-    /// It knows no leader to ask.
+    /// The node knows no leader to ask.
     NoLeader,
-    /// It may lack what was acknowledged before its start.
+    /// The node may lack what was acknowledged before its start.
     NotCaughtUp,
 }
 
-/// What openraft says of the cluster. A standalone node does without.
+/// What openraft reports about the cluster. A standalone node has no such view.
 pub(crate) struct RaftView {
     /// The leader that this node follows, even if it may be gone.
     pub(crate) followed_leader: Box<dyn Fn() -> Option<u64> + Send + Sync>,
@@ -97,8 +96,8 @@ pub(crate) struct LeadershipState {
     facts: Mutex<LeadershipFacts>,
     reads_open: watch::Sender<bool>,
     leadership: watch::Sender<Option<LeaderId>>,
-    /// Since when this node has been a former leader that has not caught up with the next one.
-    /// `is_stale_after_step_down` says whether there is such a time, without waiting for a lock.
+    /// When this node lost its leadership, until it catches up or leads again. `is_stale_after_step_down`
+    /// mirrors whether this is set, for readers that must not wait for a lock.
     stale_since: watch::Sender<Option<Instant>>,
     is_stale_after_step_down: AtomicBool,
     is_quarantined: AtomicBool,
@@ -123,20 +122,18 @@ pub(crate) struct LeadershipState {
     pub(crate) readiness: Readiness,
     /// The number of leadership transfers in progress.
     write_pauses: watch::Sender<usize>,
-    /// Held from the last look at the pauses until openraft has the entry.
+    /// Held from the last check of `write_pauses` until openraft has the entry.
     proposing: tokio::sync::Mutex<()>,
     /// The snapshot from the leader that is being stored.
     pub(crate) incoming_snapshot: IncomingSnapshot,
-    /// The time of the log.
     pub(crate) log_time: LogTime,
     /// The entries in flight, for tracing.
     pub(crate) entry_traces: EntryTraces,
-    /// A fault that a test has injected.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) injected_fault: crate::fault_injection::InjectedFault,
 }
 
-/// Pauses writes for a leadership transfer, as long as it lives.
+/// Pauses writes for a leadership transfer until it is dropped.
 pub(crate) struct WritePause<'a>(&'a LeadershipState);
 
 impl Drop for WritePause<'_> {
@@ -247,7 +244,7 @@ impl LeadershipState {
         self.is_removed.load(Ordering::Acquire)
     }
 
-    /// Records whether this node was removed. Returns whether that is new.
+    /// Records whether this node was removed. Returns whether the value changed.
     pub(crate) fn set_removed(&self, is_removed: bool) -> bool {
         self.is_removed.swap(is_removed, Ordering::AcqRel) != is_removed
     }
@@ -262,7 +259,8 @@ impl LeadershipState {
         self.applied.notify_waiters();
     }
 
-    /// Returns when this record is applied. openraft's metrics would say so only after the sync that it waits for.
+    /// Returns when this record is applied. openraft's metrics are no substitute: they are not updated while
+    /// openraft waits for a sync.
     pub(crate) async fn wait_until_applied(&self, index: u64) {
         loop {
             let changed = self.applied.notified();
@@ -287,8 +285,8 @@ impl LeadershipState {
         self.is_loading.store(is_loading, Ordering::Release);
     }
 
-    /// A leader has reported this commit index. Only the first one decides when this node may answer reads: while clients
-    /// write, each later one is ahead of what is applied here.
+    /// Records the commit index that a leader has reported. Only the first report decides when this node may
+    /// answer reads: while clients write, each later report is ahead of what is applied here.
     pub(crate) fn record_commit_index(&self, index: u64) {
         self.first_commit_index.get_or_init(|| index);
     }
@@ -300,7 +298,8 @@ impl LeadershipState {
             || self.holds_leadership()
     }
 
-    /// The same; `false` for quarantined and removed nodes, and while a snapshot is loaded.
+    /// Whether this node has applied everything acknowledged before its start. Always `false` on a
+    /// quarantined or removed node, and while a snapshot is being loaded.
     pub(crate) fn is_caught_up(&self) -> bool {
         let is_loading = self.is_loading.load(Ordering::Acquire);
         !is_loading && !self.is_quarantined() && !self.is_removed() && self.has_applied_first_commit_index()
@@ -333,7 +332,8 @@ impl LeadershipState {
         self.stale_since.subscribe()
     }
 
-    /// This node has everything that was acknowledged up to some time after `since`, when it lost its leadership.
+    /// Records that this former leader has caught up. `since` is when it lost its leadership: a catch-up that
+    /// belongs to an earlier loss is ignored.
     pub(crate) fn record_catch_up(&self, since: Instant) {
         let _facts = self.facts.lock();
         if *self.stale_since.borrow() == Some(since) {
@@ -378,8 +378,8 @@ impl LeadershipState {
         drop(self.proposing.lock().await);
     }
 
-    /// Returns when no leadership transfer is in progress, usually at once. The result allows one entry: drop it when
-    /// openraft has that.
+    /// Returns when no leadership transfer is in progress, usually at once. The guard allows one entry: drop
+    /// the guard when openraft has the entry.
     pub(crate) async fn wait_until_writable(&self) -> tokio::sync::MutexGuard<'_, ()> {
         loop {
             let allowed = self.proposing.lock().await;
@@ -402,7 +402,7 @@ impl LeadershipState {
         self.update(|facts| facts.voted = Some(vote));
     }
 
-    /// A membership entry was appended, or recovered, or applied. Only a newer one than those seen counts.
+    /// Records a membership entry that was appended, recovered or applied. The highest index wins.
     pub(crate) fn record_membership(&self, index: u64, sole_voter: bool) {
         self.update(|facts| {
             if facts.membership.is_none_or(|(seen, _)| index > seen) {

@@ -2,17 +2,18 @@
 //!
 //! Only the leader counts, and renewals never enter the log: its table lives as long as its leadership.
 //!
-//! - **It counts the time that it has observed.** A tick counts for at most twice its length, so the leader does not count its own
-//!   absence: a process that was frozen finds all leases as it left them.
+//! - **The leader counts only the time that it has observed.** A tick counts for at most twice its length, so
+//!   a process that was frozen finds all leases as it left them.
 //! - **A renewal is confirmed like a linearizable read.** So the leader still led when the renewal arrived, and each later leader gives every lease its
 //!   full TTL from a later time on.
-//! - **It knows a lease by the revision of its grant.** Ids that clients choose come in any order, and come
-//!   back.
-//! - **A lease that has ended here is never renewed**, also while the log does not have its end yet.
+//! - **The table identifies a lease by the revision of its grant.** Ids that clients choose have no order,
+//!   and can be reused.
+//! - **A lease that has expired in the table is never renewed**, even if its end is not in the log yet.
 //!
-//! A lease ends no earlier than its TTL after its owner has sent the last renewal that was confirmed, and with the same leader no
-//! later than half a second and a commit after that. Each change of the leader can add one TTL and a tenth: so not all leases that
-//! no client renews end at once. The leader goes on counting while it waits for a commit.
+//! A lease ends no earlier than its TTL after its owner sent the last confirmed renewal. Under the same
+//! leader, it ends at most half a second and one commit later. Each change of the leader can add one TTL and
+//! up to a tenth more. The tenth keeps unrenewed leases from all ending at once. The leader goes on counting
+//! while it waits for a commit.
 //!
 //! With `RUST_LOG=server.leases=trace` the leader logs each count and each renewal. The fault suite replays these lines.
 
@@ -33,17 +34,18 @@ use crate::parts::Parts;
 use crate::proposal::Change;
 use crate::view::current_state;
 
-/// How often the leader counts. It finds a new lease one tick late and its end one tick late, and each tick counts twice at most:
-/// half a second.
+/// How often the leader counts. It notices a new lease and its expiry up to one tick late each, and a tick
+/// counts double at most. So a lease ends up to half a second late.
 const TICK: Duration = Duration::from_millis(125);
 
 const LOG_TARGET: &str = "server.leases";
 
-/// Leases that one log entry ends, and about how many keys at most: one lease may have more.
+/// The maximum number of leases that one log entry ends, and of their keys. A single lease may exceed the
+/// limit on keys.
 const LEASES_AT_ONCE_MAX: usize = 256;
 const KEYS_AT_ONCE_MAX: usize = 4096;
 
-/// The part of its TTL that a lease gets at most in addition when the leader changes: 1/10.
+/// A new leader extends each lease by up to its TTL divided by this, to spread the expiries.
 const SPREAD_PART: u32 = 10;
 
 pub(crate) struct LeaseKeeper {
@@ -60,11 +62,12 @@ pub(crate) struct Table {
     /// Leases that were granted from this revision on are not known yet.
     next: u64,
     ends: HashMap<u64, Duration>,
-    /// The same, each perhaps earlier than it is by now.
+    /// The deadlines of `ends`, earliest first. Renewals do not update the heap, so a deadline may be too
+    /// early.
     order: BinaryHeap<Reverse<(Duration, u64)>>,
     /// Leases that have ended here and not in the log yet.
     ended: VecDeque<u64>,
-    /// How many of them, from the front, the entry in flight ends.
+    /// How many leases at the front of `ended` the entry in flight ends.
     in_flight: usize,
 }
 
@@ -126,7 +129,7 @@ impl Table {
         }
     }
 
-    /// Forgets the leases of the entry in flight, or leaves them to the next one.
+    /// Forgets the leases of the entry in flight if it was committed. Otherwise the next entry ends them.
     fn end_commit(&mut self, is_committed: bool) {
         let count = std::mem::take(&mut self.in_flight);
         if is_committed {
@@ -161,7 +164,8 @@ impl Table {
     /// Gives a lease its TTL from the time `asked` on. `false` if it has ended.
     fn renew(&mut self, lease: u64, asked: Duration, ttl: Duration) -> bool {
         match self.ends.get_mut(&lease) {
-            // Also if it ended while the renewal was being confirmed: the log entry that ends it may be under way.
+            // The lease may have expired during the confirmation, and the entry that ends it may be in
+            // flight.
             Some(end) if *end <= asked.max(self.observed) => false,
             Some(end) => {
                 *end = (*end).max(asked + ttl);
@@ -218,7 +222,7 @@ impl LeaseKeeper {
             if lease > state.revision() || state.lease_granted_at(lease).is_some() {
                 table.ended.push_back(lease);
             } else {
-                // Its owner has ended it already.
+                // The owner has already ended the lease.
                 table.ends.remove(&lease);
             }
         }
@@ -252,12 +256,12 @@ impl LeaseKeeper {
             return None;
         }
         let mut table = self.table.lock();
-        // Under the lock of the table, which forgets a lease only after the state has.
+        // Read the state under the table's lock: a lease leaves the table only after it has left the state.
         let Some(Lease { ttl_ms, granted: lease, .. }) = self.node.reader.lease(lease) else {
             return Some(false);
         };
         if table.leadership != Some(leadership) {
-            // The tick to come gives it its full TTL.
+            // The next tick gives the lease its full TTL.
             return Some(true);
         }
         let is_renewed = table.renew(lease, asked, Duration::from_millis(ttl_ms));
@@ -275,7 +279,8 @@ impl LeaseKeeper {
     }
 }
 
-/// The first of these leases, by the revisions of their grants, as many as one log entry ends.
+/// The longest prefix of `leases` that one log entry may end. Each lease is named by the revision of its
+/// grant.
 pub(crate) fn for_one_entry(state: &StateView, leases: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut keys = 0;
     let fits = |lease: &u64| {
@@ -287,7 +292,7 @@ pub(crate) fn for_one_entry(state: &StateView, leases: impl Iterator<Item = u64>
     leases.take(LEASES_AT_ONCE_MAX).take_while(fits).collect()
 }
 
-/// A number that differs between neighbouring leases.
+/// A multiplicative hash, so that consecutive leases get different spreads.
 fn scattered(id: u64) -> u32 {
     let [a, b, c, d, ..] = id.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
     u32::from_be_bytes([a, b, c, d])

@@ -11,8 +11,9 @@
 //! - [`raft`] is the only place that knows openraft.
 //! - [`leadership`] decides when reads need no round to the peers.
 //!
-//! Absences: nothing here opens a socket (peers are reached through a [`PeerTransport`]) or touches a file
-//! (the engine does), and nothing knows users or permissions: an access revision is a number here.
+//! Absences: nothing here opens a socket (peers are reached through a [`PeerTransport`]). Only the engine
+//! touches files, except for the [founding file](ClusterConfig::founding_file). Nothing knows users or
+//! permissions: an access revision is a number here.
 
 /// Whether a test has injected this fault into the node with this `LeadershipState`. Always false in the programs.
 macro_rules! has_fault {

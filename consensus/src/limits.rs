@@ -2,23 +2,24 @@
 
 use std::time::Duration;
 
-/// Commands in one log entry, at most.
+/// The maximum number of commands in one log entry.
 pub const BATCH_COMMANDS_MAX: usize = 1_024;
 
 /// Estimated bytes of one log entry at which a batch is full. One write and sync of a few hundred KiB still
 /// costs about as much as one of 4 KiB; beyond that the disk decides. A single larger command goes alone.
 pub const BATCH_BYTES_MAX: usize = 256 * 1024;
 
-/// Commands of one caller that wait as one job, at most. Callers take turns by jobs.
+/// The maximum number of commands of one caller that wait as one job. Callers take turns by jobs.
 pub const BURST_COMMANDS_MAX: usize = 32;
 
-/// Their estimated bytes, at most. A larger command is a job of its own.
+/// The maximum estimated size of a burst. A larger command is a job of its own.
 pub const BURST_BYTES_MAX: usize = 8 * 1024;
 
-/// Encoded bytes of one log entry, at most: what a single command, such as a large transaction, may need.
+/// The maximum encoded size of a log entry. A single command, such as a large transaction, may need this
+/// much.
 pub const ENTRY_BYTES_MAX: usize = 64 << 20;
 
-/// Log entries that a leader has in flight, at most, and messages with entries to one peer.
+/// The maximum number of log entries that a leader has in flight, and of appends in flight to one peer.
 pub const WINDOW_ENTRIES_MAX: usize = 32;
 
 /// What the queue of the engine worker may hold, in units of [`QUEUE_UNIT_BYTES`].
@@ -28,8 +29,8 @@ pub const QUEUE_UNITS_MAX: u32 = 64 * 1024;
 /// queue holds at most [`QUEUE_UNITS_MAX`] commands and about 64 MiB, whichever comes first.
 pub const QUEUE_UNIT_BYTES: usize = 1024;
 
-/// How often the worker lets other tasks run before it closes a batch, at most. With 256 callers, three
-/// yields gave batches of 205 commands on average, and eight of 255. A single caller pays for neither.
+/// The maximum number of times that the worker yields before it closes a batch. With 256 callers, the average
+/// batch has 205 commands with three yields, and 255 with eight. A single caller causes no yield.
 pub const GATHER_YIELDS_DEFAULT: u32 = 8;
 
 /// How long the disk may keep a write waiting before its callers get an unknown outcome, unless configured otherwise.
@@ -44,13 +45,14 @@ pub const WATCH_HISTORY_BYTES_DEFAULT: usize = 64 << 20;
 /// Age at which a storage key is replaced, unless configured otherwise: 90 days.
 pub const KEY_AGE_MAX_DEFAULT: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
-/// How often the age of the storage key is checked, at least. A rotation that failed is retried then.
+/// The longest interval between checks of the storage key's age. A failed rotation is retried at the next
+/// check.
 pub const KEY_AGE_CHECK_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// The least TTL of a lease on a standalone node.
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(1);
 
-/// Keys removed by one sweep entry, at most.
+/// The maximum number of keys that one sweep entry removes.
 pub const SWEEP_KEYS_MAX: u32 = 1_024;
 
 /// Bytes of log entries read from disk in one piece.
@@ -69,7 +71,8 @@ pub const APPLY_INLINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 /// another thread, and sessions read their next requests meanwhile.
 pub const APPLY_INLINE_OPS_MAX: usize = 128;
 
-/// The same in the units of [`Op::work`](vaylix_engine::op::Op::work): a few milliseconds.
+/// The maximum [work](vaylix_engine::op::Op::work) of an entry that is applied on an asynchronous task: a few
+/// milliseconds.
 pub const APPLY_INLINE_WORK_MAX: usize = vaylix_engine::op::WORK_MAX / 25;
 
 /// Bytes of an entry that is sent to the peers while this node writes it. Encoding it blocks other work, so a larger
@@ -111,7 +114,8 @@ pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(15);
 /// How long an interrupted snapshot transfer can resume: both sides keep what they have of the snapshot for this time.
 pub const SNAPSHOT_RESUME_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// How long a node refuses snapshots after one that it could not store, so that the leader does not send them in vain.
+/// How long a node refuses snapshots after it failed to store one, so that the leader does not send them in
+/// vain.
 pub const SNAPSHOT_REFUSED_FOR: Duration = Duration::from_secs(10);
 
 /// How long the installation of a received snapshot may take.

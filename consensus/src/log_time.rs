@@ -1,4 +1,4 @@
-//! The time of the log: by it keys expire, whatever the wall clocks say.
+//! The time of the log, which decides when keys expire, whatever the wall clocks say.
 //!
 //! It follows elapsed time and approaches the wall clock slowly. For a stamp, let `E` be the last stamp plus the time that
 //! has passed since, `W` the wall clock, and `d` the time that has passed:
@@ -10,9 +10,9 @@
 //! So a clock that jumps ahead ends no lock, and a clock that was ahead and is corrected does not stop expiry: until the
 //! difference is gone, a TTL lasts a tenth longer.
 //!
-//! - Every node keeps this time, and a new leader continues with its own. A stamp moves the time of a follower only
-//!   ahead: one that is behind may have arrived late. The follower then asks the leader whether the log has slowed
-//!   down (`raft::cluster::time_sync`).
+//! - Every node keeps this time, and a new leader continues with its own. A stamp only moves a follower's
+//!   time forward, because an older stamp may just have arrived late. After an old stamp, the follower asks
+//!   the leader whether the log has slowed down (`raft::cluster::time_sync`).
 //! - A node that has just started does not know the time of the log, since its last stamp may be old. A standalone node
 //!   takes its clock, but never less than the last stamp. A cluster member asks the others.
 //! - On each node this time never goes back. Where it would, it stands still.
@@ -31,14 +31,15 @@ use crate::clock;
 use crate::host::{self, boot_us};
 use crate::leadership::LeadershipState;
 
-/// The parts of the elapsed time by which a stamp may approach a wall clock that is behind or ahead.
+/// Divisors of the elapsed time. They bound how far a stamp moves towards a wall clock that is behind or
+/// ahead.
 const SLOWER_PART: i64 = 10;
 const FASTER_PART: i64 = 100;
 
 const MICROS_PER_MILLI: i64 = 1_000;
 
-/// A stamp that is further behind the time of a follower is a reason to compare that with the leader's.
-/// A follower can be this far ahead unnoticed, and as the next leader it ends keys that much early.
+/// A follower compares its time with the leader's when it applies a stamp that is older than this. So a
+/// follower can be this far ahead unnoticed, and as the next leader it expires keys that much early.
 const STAMP_AGE_MAX_US: i64 = 20_000;
 
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,7 +57,8 @@ pub(crate) struct LogTime {
     /// The last stamp that this node gave, milliseconds.
     own_stamp_ms: AtomicU64,
     known: watch::Sender<bool>,
-    /// Notified by a stamp that is old, or of a log that has slowed down.
+    /// Notified when an applied stamp is older than [`STAMP_AGE_MAX_US`]: the entry came late, or the log has
+    /// slowed down.
     old_stamp: Notify,
 }
 
@@ -96,7 +98,7 @@ impl LogTime {
         let correction = (wall_us - expected).clamp(-passed / SLOWER_PART, passed / FASTER_PART);
         *stamped_at = boot_us;
         self.set(boot_us, expected + correction);
-        // It may not be below a time that a reader has seen.
+        // The stamp must not be earlier than a time that a reader has seen.
         let stamp_ms = to_millis(self.at(boot_us));
         self.own_stamp_ms.store(stamp_ms, Ordering::Release);
         stamp_ms
@@ -104,9 +106,9 @@ impl LogTime {
 
     /// An entry with this stamp has been applied. `is_own`: this process has proposed it.
     pub(crate) fn record_applied(&self, stamp_ms: u64, is_own: bool) {
-        // A later time is that of the state, which came from another node.
+        // A stamp above `own_stamp_ms` was taken from the state, so it came from another node.
         if is_own && stamp_ms <= self.own_stamp_ms.load(Ordering::Acquire) {
-            // This node knows when it gave the stamp, which was earlier.
+            // `stamp` has already set the time, when the entry was proposed.
             return;
         }
         let (boot_us, stamp_us) = (boot_us(), to_micros(stamp_ms));

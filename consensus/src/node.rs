@@ -46,7 +46,7 @@ use crate::transport::{ForwardHandler, ForwardTarget, NoPeers, PeerTransport, Un
 use crate::view::{View, current_state};
 use crate::worker::Worker;
 
-/// How often a read asks whether it may be answered.
+/// How many times one read may call `may_read` before it fails as unconfirmed.
 const READ_ATTEMPTS_MAX: usize = 3;
 
 /// A running node. Clones share it.
@@ -65,7 +65,6 @@ struct Inner {
     snapshots: Arc<Snapshots>,
     keys: Arc<KeyRotator>,
     leases: Arc<LeaseKeeper>,
-    /// The least TTL of a lease.
     lease_ttl_min: Duration,
     /// Taken by the first shutdown.
     worker: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
@@ -94,7 +93,7 @@ impl Node {
         Self::start_clustered(config, Arc::new(NoPeers))
     }
 
-    /// The same with a transport to reach peers.
+    /// Like [`Node::start`], with a transport to reach peers.
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -139,7 +138,7 @@ impl Node {
             lock: tokio::sync::Mutex::default(),
         });
         let leases = Arc::new(LeaseKeeper { node: node.clone(), table: Mutex::default() });
-        // Its owner must be able to find the next leader in that time.
+        // The owner of a lease must be able to find the next leader within the TTL.
         let failover = if cluster.is_some() { 2 * config.timing.election_max } else { Duration::ZERO };
         let lease_ttl_min = failover.max(LEASE_TTL_MIN);
         background.extend([
@@ -196,14 +195,13 @@ impl Node {
         let records = wal.read(from, last.saturating_add(1), bytes_max);
         let is_found =
             records.as_ref().is_ok_and(|found| found.first().is_some_and(|first| first.id.index == from));
-        // After the read, which a purge may have overtaken.
+        // Checked after the read, because a purge may run concurrently.
         if !is_found && wal.purged().is_some_and(|purged| purged.index >= from) {
             return Ok(None);
         }
         records.map(Some)
     }
 
-    /// Injects a fault into this node.
     #[cfg(test)]
     pub(crate) fn inject(&self, fault: crate::fault_injection::Fault) {
         self.0.node.leadership_state.injected_fault.inject(fault);
@@ -228,14 +226,14 @@ impl Node {
         Box::pin(self.0.node.queue.submit(proposal))
     }
 
-    /// The same as [`submit`](Self::submit), if it need not wait. `None`: nothing has happened.
+    /// Like [`submit`](Self::submit), but never waits. `None`: nothing was enqueued.
     pub fn try_submit(&self, proposal: Proposal) -> Option<Pending> {
         self.0.node.queue.try_submit(proposal)
     }
 
-    /// The same for a small command that is not traced, at less cost: those of one caller that follow each
-    /// other reach the worker together. The arguments are those of a [`Proposal`]. `None` also for any other
-    /// command.
+    /// A cheaper [`try_submit`](Self::try_submit) for a small command that is not traced. Consecutive
+    /// commands of one caller reach the worker as one job. The arguments are the fields of a [`Proposal`].
+    /// Also returns `None` if the command is not small.
     pub fn try_submit_small(
         &self,
         caller: u64,
@@ -259,7 +257,7 @@ impl Node {
     pub fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<View, ReadError>> {
         Box::pin(async move {
             let leadership_state = &self.0.node.leadership_state;
-            // The answer may change while this node waits. Then it asks again, with a bound.
+            // The result of `may_read` can change while this node waits, so ask again after a wait.
             for _ in 0..READ_ATTEMPTS_MAX {
                 let cluster = self.0.cluster.as_ref().ok_or(ReadError::Closed);
                 match leadership_state.may_read(consistency) {
@@ -301,7 +299,7 @@ impl Node {
     /// Ends the leases and writers of the users that are gone, in as many log entries as that takes.
     ///
     /// # Errors
-    /// [`ProposeError`]; some of them may have ended.
+    /// [`ProposeError`]; some leases and writers may have ended.
     pub fn end_holdings(
         &self,
         is_gone: fn(&StateView, &str) -> bool,
@@ -312,7 +310,7 @@ impl Node {
                 let not_leader = || ProposeError::NotLeader { leader: self.leader() };
                 let leadership = leadership_state.may_write().ok_or_else(not_leader)?;
                 let state = current_state(reader).await.ok_or(ProposeError::Closed)?;
-                // Below that level, writers end only when they are idle.
+                // Below `FeatureLevel::BUDGETS`, writers end only when they are idle.
                 let can_end =
                     |usage: &Usage| usage.leases > 0 || state.feature_level() >= FeatureLevel::BUDGETS;
                 let mut owners = state.usage_by_owner().into_iter();
@@ -333,7 +331,7 @@ impl Node {
     /// Ends the leases that these revisions have granted, in as many log entries as that takes.
     ///
     /// # Errors
-    /// [`ProposeError`]; some of them may have ended.
+    /// [`ProposeError`]; some leases may have ended.
     pub fn end_grants<'a>(&'a self, mut grants: &'a [u64]) -> BoxFuture<'a, Result<(), ProposeError>> {
         Box::pin(async move {
             let Parts { leadership_state, reader, queue, .. } = &*self.0.node;
@@ -377,13 +375,14 @@ impl Node {
         self.0.leases.time_left(lease)
     }
 
-    /// The least TTL of a lease: twice the longest election timeout.
+    /// The minimum TTL of a lease: [`LEASE_TTL_MIN`], and in a cluster at least twice the maximum election
+    /// timeout.
     #[must_use]
     pub fn lease_ttl_min(&self) -> Duration {
         self.0.lease_ttl_min
     }
 
-    /// The same, if that needs no waiting.
+    /// Like [`read`](Self::read), but returns `None` if the read would have to wait or would fail.
     #[must_use]
     pub fn try_read(&self, consistency: Consistency) -> Option<View> {
         (self.0.node.leadership_state.may_read(consistency) == MayRead::Now).then(|| self.local())
@@ -428,8 +427,8 @@ impl Node {
         self.0.node.has_remembered_state && !self.is_removed() && !self.is_quarantined()
     }
 
-    /// Whether the passwords and permissions of users that this node knows are current, as far as it can tell. It
-    /// cannot tell while its log has changes of them and no leader has reported whether those are committed.
+    /// Whether this node's passwords and permissions are known to be current. If the start found unapplied
+    /// changes of them in the log, this is `false` until they are applied or the node has caught up.
     #[must_use]
     pub fn has_current_access_rules(&self) -> bool {
         let leadership_state = &self.0.node.leadership_state;
@@ -451,7 +450,7 @@ impl Node {
         self.0.node.leadership_state.is_quarantined()
     }
 
-    /// Returns when [`Node::is_quarantined`] is not `imposed`; never when the node has ended.
+    /// Returns when [`Node::is_quarantined`] differs from `imposed`. Never returns once the node has ended.
     pub fn quarantine_changed(&self, imposed: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut watch = self.0.node.applied_state.quarantine.watch();
@@ -497,7 +496,7 @@ impl Node {
         Box::pin(async move { self.0.cluster.as_ref()?.changed_members(known).await })
     }
 
-    /// Tells members that ask that this node has seen the archive of its cluster at this location.
+    /// Records that this node has seen the cluster's archive at `location`. Other members can ask for that.
     pub fn announce_archive(&self, location: &str) {
         if let Some(cluster) = &self.0.cluster {
             cluster.announce_archive(location);
@@ -517,7 +516,7 @@ impl Node {
         Box::pin(async move { self.0.cluster.as_ref()?.forward_target().await })
     }
 
-    /// Has `leader` execute a request of a client, and returns its response.
+    /// Sends a client's request to `leader` for execution, and returns the response.
     ///
     /// # Errors
     /// [`Unreachable`] without a response; the request may have been executed.
@@ -535,7 +534,7 @@ impl Node {
         })
     }
 
-    /// Has another member answer a request that changes nothing.
+    /// Sends a read-only request to another member, and returns the response.
     ///
     /// # Errors
     /// [`Unreachable`] without a response in time, and as soon as the member is silent.
@@ -552,14 +551,15 @@ impl Node {
         })
     }
 
-    /// Has this leader tell its followers at once what is committed.
+    /// Sends this leader's commit index to its followers at once.
     pub fn announce_commit(&self) {
         if let Some(cluster) = &self.0.cluster {
             cluster.announce_commit();
         }
     }
 
-    /// The names of the members that do not confirm soon that they have applied what this leader has.
+    /// The names of the members that do not confirm in time that they have reached this leader's applied
+    /// index.
     pub fn members_behind(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             let Some(cluster) = &self.0.cluster else { return Vec::new() };
@@ -581,7 +581,7 @@ impl Node {
         })
     }
 
-    /// Has this node execute the requests that followers forward, while it leads.
+    /// Sets the handler that executes forwarded requests while this node leads.
     pub fn set_forward_handler(&self, handler: ForwardHandler) {
         if let Some(cluster) = &self.0.cluster {
             cluster.set_forward_handler(handler);
@@ -686,16 +686,16 @@ impl Node {
         self.0.node.leadership_state.readiness.set_audit_check(is_failing);
     }
 
-    /// Sets whether this node is drained. A drained node is no transfer target, and becomes a candidate only if the
-    /// cluster has no leader for long. A restart ends it.
+    /// Sets whether this node is drained. A drained node is no transfer target, and becomes a candidate only
+    /// if the cluster has no leader for long. A restart clears the setting.
     pub fn set_drained(&self, drained: bool) {
         if let Some(cluster) = &self.0.cluster {
             cluster.set_drained(drained);
         }
     }
 
-    /// Has this follower store the log without applying it, until [`Node::resume_replication`] or until that would harm
-    /// the cluster. A restart ends it.
+    /// Pauses this follower: it stores the log without applying it. The pause ends with
+    /// [`Node::resume_replication`], with a restart, or when it would harm the cluster.
     ///
     /// # Errors
     /// [`MembershipError`] on a leader and on a standalone node.
@@ -741,7 +741,7 @@ impl Node {
         View::now(&self.0.node.reader, &self.0.node.leadership_state.log_time)
     }
 
-    /// The identity of this node.
+    /// The ids of this node and its cluster. Never waits for the disk.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.0.node.log_store.identity()
@@ -753,7 +753,7 @@ impl Node {
         &self.0.node.dir
     }
 
-    /// The status of this node.
+    /// The current role, log positions and counters of this node. Asks no peer.
     #[must_use]
     pub fn status(&self) -> Status {
         let inner = &*self.0;
@@ -768,7 +768,8 @@ impl Node {
         let mut wal = inner.node.wal.stats();
         wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
         let commit_index = inner.cluster.as_ref().map_or(0, Cluster::commit_index);
-        // A guard within the literal would live while it waits for the keyring, and the worker needs these locks.
+        // Copied first: a guard in the struct literal would be held during the wait for the keyring, and the
+        // worker needs these locks.
         let (batches, sweeps) = (*inner.node.batches.lock(), *inner.node.sweeps.lock());
         Status {
             identity: self.identity(),

@@ -24,11 +24,11 @@ use crate::raft::offline::{RaftContent, cluster_of, write_restored};
 pub struct Restored {
     /// The last log entry in the new directory; later entries continue its numbering.
     pub sequence: u64,
-    /// The time of the last change in it, in ms since 1970; 0 when there is none.
+    /// The time of the last restored change, in ms since 1970; 0 when there is none.
     pub time_ms: u64,
     /// The last log entry of the snapshot that the restore began with; 0 when it began without one.
     pub base_sequence: u64,
-    /// Log entries applied on top.
+    /// The number of log entries applied on top of the base snapshot.
     pub replayed_entries: u64,
 }
 

@@ -1,9 +1,9 @@
 //! When the leader proposes an entry although earlier ones are in flight, or further commands are expected.
 //!
-//! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share
-//! the time on the network, but not the work: the leader syncs each entry separately, and so does a follower
-//! that keeps up. So the leader proposes an entry each time that the work for one can be done. Nearby nodes get
-//! one large entry at a time: there the round trip is short, and shorter than the work.
+//! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can overlap
+//! on the network, but their work cannot: the leader syncs each entry separately, and so does a follower that
+//! keeps up. So the interval between proposals is the work of one entry. Nearby nodes get one large entry at
+//! a time, because their round trip is shorter than the work.
 //!
 //! The work is the commit time minus the round trip of heartbeats, which touch no disk. If entries queue up
 //! at a follower, commits take longer and the leader slows down. None of this matters for safety.
@@ -15,19 +15,20 @@ use crate::limits::{BATCH_COMMANDS_MAX, BURST_COMMANDS_MAX, WINDOW_ENTRIES_MAX};
 /// The resolution of the timers.
 pub(crate) const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// A shorter round trip can be the waiting of a busy machine for its processors.
+/// Nodes count as distant from this round trip on. A shorter one may be scheduling delay on a busy machine.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
 
-/// openraft handles no acknowledgement while it waits for the leader's disk, so that disk gets one part in so
-/// many of the time.
+/// The interval between proposals is at least this many times the leader's own write. openraft handles no
+/// acknowledgement while it waits for the leader's disk.
 const DISK_PARTS: u32 = 2;
 
-/// Fewer commands that arrive together say more about the pauses of their callers than about the processor.
+/// The minimum number of commands in a sample. A smaller sample measures the callers' pauses, not the
+/// processor.
 const ARRIVALS_MIN: u32 = 8;
 
 const SAMPLES: usize = 8;
 
-/// The shortest of the last few times. A single delay does not change it; a lasting one does.
+/// The minimum of the last [`SAMPLES`] durations. It ignores a single delay, and follows a lasting one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RecentMinimum {
     samples: [Option<Duration>; SAMPLES],
@@ -61,23 +62,25 @@ impl Pace {
         self.own_write.record(own_write);
     }
 
-    /// So many commands have arrived while the worker let other tasks run for this time.
+    /// Records that `count` commands arrived while the worker yielded for `time`.
     pub(crate) fn record_arrivals(&mut self, count: usize, time: Duration) {
         if let Ok(count @ ARRIVALS_MIN..) = u32::try_from(count) {
             self.command.record(time / count);
         }
     }
 
-    /// An entry has taken longer than its callers wait. No entry is proposed ahead until the next one has shown
-    /// how long a commit takes now.
+    /// Discards the commit times after an entry has timed out. Nothing is proposed ahead until the next
+    /// commit has been measured.
     pub(crate) fn forget(&mut self) {
         self.commit = RecentMinimum::default();
     }
 
-    /// How many commands make an entry that waits for no others: as many as the processor serves during one
-    /// write of the disk. Two groups of callers then keep both busy; on a slower disk, they share one sync.
+    /// The number of commands at which a batch is closed without waiting: as many as the processor serves
+    /// during one disk write. Two groups of callers then keep processor and disk busy; on a slower disk, they
+    /// share one sync.
     ///
-    /// A multiple of that would feed itself: a larger entry takes longer to write, until one has all callers.
+    /// A multiple of this number would cause a feedback loop: a larger entry takes longer to write, which
+    /// raises the number, until one entry holds all callers.
     pub(crate) fn enough(&self) -> usize {
         let times = self.own_write.get().zip(self.command.get());
         let served = times.and_then(|(write, command)| write.as_nanos().checked_div(command.as_nanos()));

@@ -29,7 +29,8 @@ pub(crate) struct Parts {
     pub(crate) log_store: LogStore,
     pub(crate) peers: Arc<PeerReplicators>,
     pub(crate) recovery: Recovery,
-    /// Users, passwords and permissions are current only when the log is applied up to this entry; `None` if they are.
+    /// Users, passwords and permissions are current only when the log is applied up to this entry; `None` if
+    /// they were current at the start.
     pub(crate) newer_access: Option<u64>,
     /// Whether the start has applied the log up to the commit that the node had remembered.
     pub(crate) has_remembered_state: bool,

@@ -24,25 +24,26 @@ pub struct Proposal {
     /// The caller, as a number; 0 is the node itself. Changes of one caller enter the log in the order in which they
     /// were submitted; callers are served round robin.
     pub caller: u64,
-    /// The access revision under which it was authorized. If the state has a newer one, the answer is
-    /// [`ProposeError::Stale`] and nothing happened: authorize it again.
+    /// The access revision under which the change was authorized. If the state has a newer one, the answer is
+    /// [`ProposeError::Stale`] and nothing happened: authorize the change again.
     pub access_revision: u64,
-    /// The change.
+    /// What to change. Commands that are not about keys are refused.
     pub payload: Payload,
-    /// Which write of its client it is, if that numbers its writes. Only for commands and transactions.
+    /// The id of the write, if the client numbers its writes. Only for commands, transactions and lease
+    /// grants.
     pub write: Option<WriteId>,
-    /// Only for changes of keys, and only if one of them may have history.
+    /// Set only for a change of keys of which at least one may have history.
     pub author: Option<Arc<Author>>,
 }
 
 /// Who makes a change, and why: see [`Op::Attributed`].
 #[derive(Debug)]
 pub struct Author {
-    /// The user.
+    /// The user who makes the change.
     pub user: Text,
     /// The id of the user's API token; empty for other logins.
     pub token: Text,
-    /// Why; may be empty.
+    /// The reason for the change; may be empty.
     pub message: Text,
 }
 
@@ -61,7 +62,7 @@ pub enum Payload {
     },
     /// A transaction with conditions ([`Command::Txn`]); the limit is as in [`Payload::Transaction`].
     Txn {
-        /// The transaction.
+        /// A [`Command::Txn`].
         command: Command,
         /// See [`Payload::Transaction`].
         answer_bytes_max: usize,
@@ -79,14 +80,14 @@ pub enum Payload {
     RegisterWriter {
         /// The id that the client has drawn.
         writer: u64,
-        /// The user.
+        /// The user who owns the writer.
         owner: String,
     },
     /// Grants a lease. Answered with its id.
     GrantLease {
-        /// How long it lives without a renewal, in milliseconds.
+        /// How long the lease lives without a renewal, in milliseconds.
         ttl_ms: u64,
-        /// The user.
+        /// The user who owns the lease.
         owner: String,
     },
     /// A change of etcd's data model. Answered in [`Committed::etcd`](crate::Committed::etcd).
@@ -95,7 +96,7 @@ pub enum Payload {
     Apply {
         /// What must not have changed.
         guard: Guard<'static>,
-        /// The changes.
+        /// The keys to set or delete.
         writes: Arc<Vec<KeyWrite<'static>>>,
     },
     /// See [`Op::Forget`].
@@ -130,7 +131,8 @@ pub(crate) enum Change {
     Activate(FeatureLevel),
     /// See [`Op::EndLeases`]. Valid only under the leadership that has counted their time: a later leader may renew them.
     EndLeases(Vec<u64>, LeaderId),
-    /// The same for [`Op::EndGrants`].
+    /// See [`Op::EndGrants`]. Valid only under the leadership that decided to end the leases: a later leader
+    /// may renew them.
     EndGrants(Vec<u64>, LeaderId),
     /// See [`Op::EndWriters`].
     EndWriters(String),
@@ -168,7 +170,8 @@ impl Change {
         }
     }
 
-    /// Ends the leases that these revisions have granted. Below level 4 they are their ids.
+    /// Ends the leases that these revisions have granted. Below level 4, a lease's id is the revision of its
+    /// grant.
     pub(crate) fn end_grants(grants: Vec<u64>, level: FeatureLevel, counted_by: LeaderId) -> Self {
         if level >= FeatureLevel::ETCD {
             Self::EndGrants(grants, counted_by)
@@ -205,7 +208,7 @@ impl Change {
         }
     }
 
-    /// Whether it may enter the log at this feature level and under this leadership.
+    /// Checks that the change may enter the log at this feature level and under this leadership.
     pub(crate) fn check(&self, current: FeatureLevel, leadership: LeaderId) -> Result<(), ProposeError> {
         match self {
             Self::EndLeases(_, counted_by) | Self::EndGrants(_, counted_by) if *counted_by != leadership => {
@@ -220,7 +223,7 @@ impl Change {
         }
     }
 
-    /// Whether it serves to make the state smaller, so that it may use the last free space.
+    /// Whether the change serves to shrink the state, and so may use the last free disk space.
     pub(crate) fn frees_space(&self) -> bool {
         match self {
             Self::Proposed(Payload::Command(command) | Payload::Txn { command, .. }, _) => {
@@ -251,8 +254,8 @@ impl Change {
         }
     }
 
-    /// Whether further entries may be proposed before it is applied: it changes neither the access rules nor
-    /// the feature level, and its [work](Self::work) is small or known.
+    /// Whether further entries may be proposed before this change is applied. True if it changes neither the
+    /// access rules nor the feature level, and its [work](Self::work) is small or known.
     pub(crate) fn may_be_followed(&self) -> bool {
         match self {
             Self::Proposed(
@@ -288,7 +291,7 @@ impl Change {
         }
     }
 
-    /// Its estimated size in the log.
+    /// The estimated size of the change in the log.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Proposed(Payload::Restore(entries), _) => restore_bytes(entries),
@@ -299,7 +302,7 @@ impl Change {
 }
 
 impl Payload {
-    /// Its operation in the log; none if it has a command that is not about keys.
+    /// The log operation of this payload; `None` if one of its commands is not about keys.
     #[must_use]
     pub fn op(&self) -> Option<Op<'_>> {
         Some(match self {

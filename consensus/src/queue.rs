@@ -5,8 +5,8 @@
 //! queue is bounded by bytes and by count at once, and a flood waits at its source. Of each user, one command at a time
 //! waits for capacity, so users get it in turns.
 //!
-//! A small command joins the last job of its caller while the worker has not taken that. So the commands that
-//! a connection has read at once reach the worker as one [job](crate::job).
+//! A small command joins the last job of its caller if the worker has not taken that job yet. So the commands
+//! that a connection has read at once reach the worker as one [job](crate::job).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -45,7 +45,7 @@ struct Shared {
 #[derive(Default)]
 struct Enqueued {
     jobs: VecDeque<Job>,
-    /// The number of commands in them.
+    /// The number of commands in `jobs`.
     commands: usize,
     is_closed: bool,
     /// The worker, while it waits for a job.
@@ -55,9 +55,10 @@ struct Enqueued {
 /// The callers' end.
 pub(crate) struct Queue {
     shared: Arc<Shared>,
-    /// The one place of each user among those who wait for capacity.
+    /// One permit per user, so that only one command of each user waits for capacity.
     waiting: Rooms,
-    /// The number of the next restore in parts. It begins with the time, so that no number repeats after a restart.
+    /// The id of the next restore in parts. Seeded from the wall clock, so that no id repeats after a
+    /// restart.
     next_restore: AtomicU64,
     /// Held by the restore that is being prepared: a second one would discard what the first has prepared.
     restore_lock: Arc<tokio::sync::Mutex<()>>,
@@ -130,7 +131,8 @@ impl Queue {
         Some(self.send(permits, &span, caller, Some(access_revision), change, bytes))
     }
 
-    /// The same for a small command.
+    /// Enqueues a small command if there is capacity now, if possible in the last job of its caller. `None`:
+    /// nothing has happened.
     pub(crate) fn try_submit_small(&self, command: &SmallCommand<'_>) -> Option<Pending> {
         let permits = self.shared.capacity.try_acquire_many(units(command.bytes)).ok()?;
         let mut enqueued = self.enter(permits)?;
@@ -149,7 +151,7 @@ impl Queue {
     /// Counts a command that is about to be enqueued. `None` if the queue is closed.
     fn enter(&self, permits: SemaphorePermit<'_>) -> Option<MutexGuard<'_, Enqueued>> {
         let mut enqueued = Some(self.shared.enqueued.lock()).filter(|enqueued| !enqueued.is_closed)?;
-        // The worker releases them when it has answered.
+        // The worker releases the permits when it has answered.
         permits.forget();
         enqueued.commands += 1;
         Some(enqueued)
@@ -238,8 +240,8 @@ pub struct RestoreSession {
 }
 
 impl RestoreSession {
-    /// Writes the next entries to the log and sets them aside; returns when they are durable. About
-    /// [`RESTORE_PART_BYTES_MAX`](crate::limits::RESTORE_PART_BYTES_MAX) at once is a good measure.
+    /// Writes the next entries to the log and stages them; returns when they are durable. Pass about
+    /// [`RESTORE_PART_BYTES_MAX`](crate::limits::RESTORE_PART_BYTES_MAX) per call.
     ///
     /// # Errors
     /// [`ProposeError`]; the restore cannot be committed then.
@@ -300,7 +302,7 @@ impl RestoreSession {
             if self.parts == 0 {
                 return Ok(());
             }
-            // The first part of another restore replaces everything that is set aside, and this one is empty.
+            // The first part of a new restore replaces all staged entries, so an empty part frees them.
             let restore = self.queue.next_restore.fetch_add(1, Ordering::Relaxed);
             let change = Change::RestorePart { restore, part: 0, entries: Arc::default() };
             self.queue.commit(change).await.map(|_| ())
@@ -346,7 +348,6 @@ impl Jobs {
         self.0.enqueued.lock().commands
     }
 
-    /// All jobs that are there.
     pub(crate) fn take_all(&mut self) -> VecDeque<Job> {
         let mut enqueued = self.0.enqueued.lock();
         enqueued.commands = 0;
@@ -366,7 +367,7 @@ impl Jobs {
 }
 
 impl Drop for Jobs {
-    /// No caller waits for a worker that is gone.
+    /// Drops the enqueued jobs, so that no caller waits for a worker that is gone.
     fn drop(&mut self) {
         self.close();
         drop(self.take_all());

@@ -13,18 +13,18 @@ use crate::raft::applied_state::AppliedState;
 /// Why a node is not ready, even if it is in touch with its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Its disk returns errors or hangs.
+    /// The node's disk returns errors or hangs.
     DiskFailing,
-    /// Its disk has no space for the log, the vote, or the snapshot of the leader.
+    /// The node's disk has no space for the log, the vote, or the snapshot of the leader.
     DiskFull,
-    /// It is a learner, or the change that gives it a vote is not committed yet.
+    /// The node is a learner, or its promotion to a voter is not committed yet.
     NoVote,
-    /// Its audit log cannot be written, so it refuses logins.
+    /// The node cannot write its audit log, so it refuses logins.
     AuditFailing,
 }
 
 impl Obstacle {
-    /// Its name in health reports.
+    /// The name of the obstacle in health reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -42,7 +42,7 @@ impl Obstacle {
     }
 }
 
-/// What the rule needs to know besides the condition of the disk.
+/// What [`obstacle`] needs to know besides the condition of the disk.
 #[derive(Default)]
 pub(crate) struct Readiness {
     /// Whether this node votes in each configuration of the last applied membership.

@@ -3,8 +3,8 @@
 //! The state is viewed in O(1) and written on a separate thread, so writes continue meanwhile. A snapshot that fails,
 //! as on a full disk, costs nothing but the attempt: the log is complete without it.
 //!
-//! Only a snapshot lets the log be deleted, and it needs space beside that log. So one is taken while it
-//! still fits.
+//! The log can be purged only after a snapshot, which needs space beside the log. So a snapshot is taken
+//! while it still fits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +22,14 @@ use crate::raft::applied_state::{Stored, View};
 use crate::raft::{self, codec};
 use crate::throttle::{self, Throttle};
 
-/// How long the background waits after a failed attempt.
+/// How long the background task waits after a failed snapshot.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How long it waits, while the disk is too full for writes, before it tries again to free space.
+/// The interval between attempts to free space while the disk is too full for writes.
 const SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How often the free space is checked while little is left or a follower is paused, and otherwise.
+/// Bounds of the interval between checks of the free space. The minimum applies while little space is left or
+/// a follower is paused.
 const SPACE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const SPACE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -40,28 +41,29 @@ const LOG_BYTES_PER_MS_MAX: u64 = 500_000;
 /// once.
 const SPACE_MARGIN_BYTES: u64 = 4 << 20;
 
-/// On a disk that stays short of space, the log between two snapshots is at least this part of their size.
+/// On a disk that stays short of space, the log between two snapshots is at least the snapshot size divided
+/// by this.
 const LOG_PART_MIN: u64 = 8;
 
 /// How long a snapshot waits for the active segment to be closed and for its entries to be applied.
 const ROTATION_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How long openraft may take to purge the log before this module checks whether openraft can.
+/// How long to wait for openraft to purge the log before checking whether a stuck append blocks it.
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The least log for which a snapshot is worth its while, even if the disk is full.
+/// The minimum log size that justifies a snapshot, even if the disk is full.
 pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
 
-/// A clean stop leaves log of at most this part of the snapshot's size to the next start, which takes about half as
-/// long again at most.
+/// A clean stop takes no snapshot if the log to replay is at most the snapshot size divided by this. The
+/// replay then lengthens the next start by about half at most.
 const REPLAYED_PART: u64 = 10;
 
 /// What happens to the snapshots and the log that are kept only for point-in-time recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PitrHistory {
-    /// They are kept as long as configured.
+    /// Kept as long as configured.
     Kept,
-    /// They are deleted to free space on a full disk.
+    /// Deleted to free space on a full disk.
     Dropped,
 }
 
@@ -87,7 +89,7 @@ impl Snapshots {
             Some(ticks) => ticks.tick().await,
             None => std::future::pending().await,
         };
-        // An earlier process may have stopped before it took one that was due.
+        // An earlier process may have stopped before it took a snapshot that was due.
         self.node.applied_state.snapshot_due.notify_one();
         loop {
             let was_asked = tokio::select! {
@@ -100,7 +102,7 @@ impl Snapshots {
             if was_asked && !self.is_due() {
                 continue;
             }
-            // Before each attempt: space can be freed while that fails.
+            // Measured before each attempt, to notice space that is freed while the attempt fails.
             let mut usable = self.usable_bytes().await;
             while let Err(error) = self.take().await {
                 let SnapshotError::Storage(error) = error else { return };
@@ -122,9 +124,9 @@ impl Snapshots {
         }
     }
 
-    /// Pauses between two attempts. With `lacks_space` it returns early, with `true`, when space has been
-    /// freed since there was `earlier`: the log of a follower that lags behind would take all of it within a
-    /// second.
+    /// Pauses between two attempts. With `lacks_space`, returns `true` as soon as the usable space has grown,
+    /// since the call or since the measurement `earlier`. The log of a lagging follower would fill the freed
+    /// space within a second.
     async fn pause(&self, lacks_space: bool, earlier: Option<u64>) -> bool {
         let (begun, before) = (Instant::now(), self.usable_bytes().await.into_iter().chain(earlier).min());
         while begun.elapsed() < SPACE_RETRY_AFTER {
@@ -163,8 +165,8 @@ impl Snapshots {
         self.node.applied_state.stored().map_or(0, |stored| stored.info.size_bytes)
     }
 
-    /// The space that the next snapshot should find. At most, it holds the last one and the log since then;
-    /// half as much again as the last one is for the log that is written meanwhile.
+    /// The free space that the next snapshot needs. Its size is at most that of the last snapshot plus the
+    /// log since. Half the size of the last snapshot is added for the log that is written meanwhile.
     fn needed_bytes(&self) -> u64 {
         self.stored_bytes() * 3 / 2 + self.node.applied_state.log_bytes_since_snapshot() + SPACE_MARGIN_BYTES
     }
@@ -180,7 +182,7 @@ impl Snapshots {
         (space.total_bytes > 0).then_some(space.free_bytes)
     }
 
-    /// The same with the space that the log has allocated ahead, and gives back when it closes its segment.
+    /// The free space plus the space that the log has preallocated, and releases when it closes its segment.
     async fn usable_bytes(&self) -> Option<u64> {
         let reserved = self.node.wal.stats().available_bytes.saturating_sub(SPACE_MARGIN_BYTES);
         Some(self.free_bytes().await? + reserved)
@@ -190,7 +192,8 @@ impl Snapshots {
         self.usable_bytes().await.is_some_and(|usable| usable < self.needed_bytes())
     }
 
-    /// Returns when a snapshot is worth its while, may fit, and may not fit much longer.
+    /// Returns when there is enough log to justify a snapshot, and the disk still has room for one but soon
+    /// may not.
     async fn wait_until_space_runs_short(&self) {
         let mut pause = SPACE_CHECK_INTERVAL_MIN;
         loop {
@@ -216,7 +219,7 @@ impl Snapshots {
         let pause = &self.node.applied_state.apply_pause;
         loop {
             pause.wait_until_active().await;
-            // At most, the next snapshot holds the last one and the whole log.
+            // The next snapshot is at most as large as the last snapshot plus the whole log.
             let needed = self.stored_bytes() + self.node.wal.stats().size_bytes;
             if self.free_bytes().await.is_some_and(|free| free < needed) {
                 pause.end("the disk runs short");
@@ -225,8 +228,8 @@ impl Snapshots {
         }
     }
 
-    /// Lets the log begin behind damage that was found while it was read for a follower, which then gets a snapshot.
-    /// Runs until the node stops.
+    /// Moves the start of the log past damage that was found during a read for a follower. The follower then
+    /// gets a snapshot. Runs until the node stops.
     pub(crate) async fn skip_damaged_log(self: Arc<Self>) {
         loop {
             let damaged = self.node.applied_state.damaged_log.wait_for_report().await;
@@ -391,8 +394,8 @@ impl Snapshots {
         }
     }
 
-    /// Tells openraft what was purged without it: it has to know before this node can lead and read those
-    /// entries.
+    /// Tells openraft about purges that bypassed it. Otherwise it could try to read purged entries once this
+    /// node leads.
     async fn report_purge(&self) -> Result<(), SnapshotError> {
         let mut reported = None;
         while let Some(purged) = self.node.wal.purged().filter(|purged| Some(*purged) != reported) {
@@ -422,14 +425,14 @@ impl Snapshots {
         raft::purge(&self.node.raft, up_to.unwrap_or(0).min(needed_after)).await
     }
 
-    /// Purges the log where openraft cannot, because it waits for an append: a follower asks for space first,
-    /// but some file systems report the lack of it only at the sync.
+    /// Purges the log directly while a stuck append blocks openraft. A follower reserves space before it
+    /// appends, but some file systems report a full disk only at the sync.
     async fn purge_without_openraft(&self) -> Result<(), SnapshotError> {
         if !self.is_log_space_low() || !self.node.wal.is_stuck() || raft::is_leader(&self.node.raft) {
             return Ok(());
         }
         self.purge_covered().await?;
-        // Entries that were applied after the snapshot may be what keeps its last segment.
+        // Entries that were applied after the snapshot may keep the last covered segment from being deleted.
         let Some(view) = self.view().await? else { return Ok(()) };
         if self.node.wal.is_stuck() && !self.node.applied_state.is_stored(view.record_index()) {
             self.store(&view, true).await?;
@@ -453,8 +456,8 @@ impl Snapshots {
         Ok(blocking(move || wal.purge_to(covered)).await??)
     }
 
-    /// Deletes older snapshots that are not to be kept. Returns the record after which the others need the log; `None`
-    /// when that is not known, so that nothing of the log may be purged.
+    /// Deletes the older snapshots that `retention` does not keep. Returns the record after which the
+    /// remaining snapshots need the log. `None`: that record is not known, and no log may be purged.
     async fn retain(&self, retention: Retention) -> Result<Option<u64>, SnapshotError> {
         let (dir, wal) = (self.node.dir.clone(), self.node.wal.clone());
         let now_ms = host::wall_ms();

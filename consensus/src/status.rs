@@ -33,7 +33,7 @@ pub struct Status {
     pub identity: Identity,
     /// The role of this node.
     pub role: Role,
-    /// Why this node is no voter that can write.
+    /// Why this node is not ready; `None` for a voter that can write.
     pub obstacle: Option<Obstacle>,
     /// The term of the last vote.
     pub term: u64,
@@ -69,7 +69,7 @@ pub struct Status {
     pub time_ms: u64,
     /// The wall clock of this node minus the time of the log, in milliseconds.
     pub clock_offset_ms: i64,
-    /// The log.
+    /// The counters and the condition of the write-ahead log.
     pub wal: wal::Stats,
     /// The snapshot on disk.
     pub snapshot: Option<SnapshotStatus>,
@@ -88,8 +88,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// How many of the entries that this node knows of its state lacks. The node gets the commit index with each
-    /// heartbeat, even if it gets the entries themselves late.
+    /// How many entries this node knows of and has not applied. Each heartbeat brings the commit index, so
+    /// this includes entries that have not arrived yet.
     #[must_use]
     pub fn lag_entries(&self) -> u64 {
         self.last_index.max(self.commit_index).saturating_sub(self.applied_index)
@@ -109,15 +109,17 @@ pub struct ClusterStatus {
     pub has_quorum: bool,
     /// Time since the last contact with a leader; `None` before the first one, and on a leader.
     pub since_leader_contact: Option<Duration>,
-    /// Whether it follows a leader that it has not heard from lately, and which is therefore not named.
+    /// Whether this node follows a leader that it has not heard from lately. [`Status::leader`] is `None`
+    /// then.
     pub is_leader_silent: bool,
     /// Counters of requests to other nodes since the start.
     pub calls: PeerCounts,
     /// Compressed bytes received of a snapshot from the leader, while one is being received.
     pub incoming_bytes: Option<u64>,
-    /// Whether its state is known to differ from that of a majority: it serves no client until its state is repaired.
+    /// Whether this node's state is known to differ from that of a majority. The node serves no client until
+    /// its state is repaired.
     pub is_quarantined: bool,
-    /// Whether it was removed from its cluster.
+    /// Whether this node was removed from its cluster.
     pub is_removed: bool,
     /// Whether the operator has paused replication here: the log is stored and not applied.
     pub is_paused: bool,
@@ -132,24 +134,25 @@ pub struct ClusterStatus {
 pub struct SlowDisk {
     /// How long a sync takes on average.
     pub sync_time: Duration,
-    /// A minimum election timeout that suits it.
+    /// A minimum election timeout that suits this disk.
     pub election_timeout_min: Duration,
 }
 
 /// One member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The id that the member drew at its first start.
     pub node: NodeId,
-    /// Its name; its id if the name is not known.
+    /// The member's name, or its id if the name is not known.
     pub name: String,
-    /// Its address, `host:port`.
+    /// The member's address, `host:port`.
     pub address: String,
-    /// Whether it has a vote.
+    /// `false` for a learner.
     pub voter: bool,
     /// On a leader: the last entry that the member is known to have.
     pub matched_index: Option<u64>,
-    /// On a leader: time since the member's last response.
+    /// Time since the member's last response: to heartbeats on a leader, and to pre-votes while no leader is
+    /// known.
     pub since_last_contact: Option<Duration>,
     /// On a leader: whether the member has reported a full or failing disk.
     pub has_bad_disk: bool,
@@ -158,7 +161,7 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// Its progress, as a leader reports it.
+    /// The member's progress, as a leader reports it.
     #[must_use]
     pub fn report(&self) -> MemberReport {
         let Self { node, matched_index, since_last_contact, has_bad_disk, secret_count, .. } = *self;
@@ -169,24 +172,24 @@ impl MemberStatus {
 /// The release of a member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRelease {
-    /// Its name.
+    /// The member's name, or its id if it has no name.
     pub name: String,
-    /// Its id.
+    /// The id that the member drew at its first start.
     pub node: Option<NodeId>,
-    /// Its release; `None` if it does not answer.
+    /// The version that the member runs; `None` if it does not answer.
     pub release: Option<String>,
-    /// The highest feature level that it supports; `None` if it does not answer.
+    /// The highest feature level that the member supports; `None` if it does not answer.
     pub supported: Option<FeatureLevel>,
 }
 
 /// What a leader reports to its followers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderReport {
-    /// The address of its control plane, if it has one.
+    /// The address of the leader's control plane, if it has one.
     pub admin_address: Option<String>,
     /// The progress of the members, the leader included. Empty from an earlier release.
     pub members: Vec<MemberReport>,
-    /// How full its store is. `None` from an earlier release.
+    /// How full the leader's store is. `None` from an earlier release.
     pub fill: Option<Fill>,
 }
 
@@ -206,13 +209,13 @@ pub struct Fill {
 /// A member, as the membership lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedMember {
-    /// Its id. A node that replaces it under the same name has another one.
+    /// The member's id. A replacement under the same name has a different id.
     pub node: NodeId,
-    /// Its name.
+    /// The name that the operator gave the member.
     pub name: String,
-    /// Its address, `host:port`.
+    /// The member's address, `host:port`.
     pub address: String,
-    /// Whether it has a vote.
+    /// `false` for a learner.
     pub voter: bool,
 }
 
@@ -234,13 +237,13 @@ pub struct MemberReport {
 /// How far a node has caught up with its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It does not belong to a cluster yet.
+    /// The node does not belong to a cluster yet.
     Bootstrap,
-    /// It is applying what it missed.
+    /// The node is applying what it missed.
     CatchingUp,
-    /// It has what the leader says is committed.
+    /// The node has what the leader says is committed.
     Streaming,
-    /// It has lost contact with the leader.
+    /// The node has lost contact with the leader.
     Stale,
 }
 
@@ -249,7 +252,7 @@ pub enum Phase {
 pub struct StateCheckCounts {
     /// Checks in the log that matched the state of this node.
     pub agreed: u64,
-    /// The entry of the last of them; 0 before the first.
+    /// The log index of the last check that matched; 0 before the first.
     pub agreed_index: u64,
     /// Checks that did not match.
     pub diverged: u64,
@@ -266,7 +269,7 @@ pub struct PeerCounts {
     pub heartbeats_failed: u64,
     /// AppendEntries requests that were not answered.
     pub appends_failed: u64,
-    /// Latency of those that were answered, the disk sync of the other node included.
+    /// Latency of the answered AppendEntries requests, the disk sync of the peer included.
     pub append_times: DurationHistogram,
     /// Connections that were opened.
     pub connections: Connections,
@@ -281,14 +284,14 @@ impl PeerCounts {
     }
 }
 
-/// The snapshot on disk, by this process or an earlier one.
+/// The snapshot on disk, written by this process or an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
-    /// The last log entry it covers.
+    /// The last log entry that the snapshot covers.
     pub index: u64,
-    /// Its size on disk.
+    /// The size of the snapshot on disk.
     pub size_bytes: u64,
-    /// When it was taken, unix milliseconds.
+    /// When the snapshot was taken, unix milliseconds.
     pub taken_ms: u64,
 }
 
@@ -297,15 +300,15 @@ pub struct SnapshotStatus {
 pub struct SnapshotCounts {
     /// Snapshots that were written.
     pub taken: u64,
-    /// How long the writing of the last one took.
+    /// How long it took to write the last snapshot.
     pub last_duration: Option<Duration>,
-    /// How long the writing of each took.
+    /// How long it took to write each snapshot.
     pub durations: DurationHistogram,
-    /// Bytes on disk of all of them, deleted ones included.
+    /// The total size of all written snapshots, deleted ones included.
     pub bytes: u64,
     /// Attempts that failed; the log stays complete.
     pub failed: u64,
-    /// When the last of them failed, unix milliseconds.
+    /// When an attempt last failed, unix milliseconds.
     pub last_failed_ms: Option<u64>,
 }
 
@@ -314,7 +317,7 @@ pub struct SnapshotCounts {
 pub struct KeyStatus {
     /// The id of the key that encrypts what is written now: a UUID as text.
     pub active_id: String,
-    /// When it was made, unix milliseconds.
+    /// When the active key was created, unix milliseconds.
     pub active_created_ms: u64,
     /// How many keys there are, the active one included.
     pub count: usize,
@@ -327,11 +330,11 @@ pub struct KeyStatus {
 pub struct BatchStatus {
     /// Log entries proposed.
     pub batches: u64,
-    /// Commands in them.
+    /// Commands in all proposed entries.
     pub commands: u64,
-    /// Bytes in them.
+    /// Encoded bytes of all proposed entries.
     pub bytes: u64,
-    /// Most commands in one.
+    /// The largest number of commands in one entry.
     pub commands_max: u64,
     /// The distribution of commands per entry.
     pub sizes: SizeHistogram,
@@ -367,9 +370,9 @@ pub struct Recovery {
     pub duration: Duration,
     /// The last log entry that came with the snapshot; 0 without one.
     pub snapshot_index: u64,
-    /// Log entries applied on top of it.
+    /// Log entries applied on top of the snapshot.
     pub replayed_entries: u64,
-    /// Their bytes on disk.
+    /// The size of the replayed entries on disk.
     pub replayed_bytes: u64,
     /// What was found in the log.
     pub wal: wal::Recovery,

@@ -2,9 +2,9 @@
 //!
 //! Each entry removes a bounded number of keys, so that a mass expiry never holds up other writes for long.
 //!
-//! In a cluster, linearizable reads go by what the log has ended. So the leader looks for expired keys often enough that
-//! a key ends at most [`DEADLINE_INTERVAL`] and one commit late. A standalone node goes by the time now, and sweeps only to
-//! free memory.
+//! In a cluster, linearizable reads see a key until the log has expired it. So the leader checks often enough
+//! that a key expires at most [`DEADLINE_INTERVAL`] and one commit late. A standalone node judges expiry by
+//! the current time, and sweeps only to free memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::view::current_state;
 /// How often a leader compares the next deadline with the time.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long after its time a change may stay in its history.
+/// How long a change may stay in the key history after its deadline.
 const HISTORY_DELAY_MS: u64 = 1000;
 
 /// Looks for expired keys at every interval. Only a leader proposes. Runs until the node stops.
@@ -50,7 +50,7 @@ pub(crate) async fn run(node: Arc<Parts>, interval: Duration, in_cluster: bool) 
 async fn is_due(node: &Parts) -> bool {
     let now_ms = node.reader.now(node.leadership_state.log_time.now_ms());
     let Some(state) = current_state(&node.reader).await else { return false };
-    // One entry then drops the changes of a whole second, however many revisions that had.
+    // With the delay, one entry drops the changes of a whole second, however many revisions they span.
     let history_ms = state.key_history().first_deadline_ms().map(|at| at.saturating_add(HISTORY_DELAY_MS));
     state.first_deadline_ms().into_iter().chain(history_ms).any(|deadline_ms| deadline_ms <= now_ms)
 }

@@ -31,13 +31,12 @@ const BURST: Duration = Duration::from_millis(1);
 /// While the process serves requests, a pause is this many times as long as the work before it.
 const PAUSE_FACTOR: f64 = 7.0;
 
-/// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// How often a thread checks whether the process serves requests.
 const WINDOW: Duration = Duration::from_millis(20);
 
-/// The process serves requests when everything but background work takes this part of a core.
+/// The process counts as serving when its CPU use without background work reaches this fraction of a core.
 const SERVING_MIN: f64 = 0.1;
 
 /// CPU time that the background work of this process has taken, in nanoseconds.
@@ -151,13 +150,13 @@ impl Throttle {
             burst_begun: Cell::new(Instant::now()),
             accounted: Cell::new(cpu_time(ClockId::ThreadCPUTime)),
             window: Cell::new(CpuSample::take()),
-            // Not known yet, and a few pauses do no harm.
+            // Assumed until the first measurement: a few needless pauses do no harm.
             is_serving: Cell::new(true),
         }
     }
 
-    /// To be called after every small piece of the work, the smaller the better: pauses when it is time to. `factor`,
-    /// from 0 to 1, scales the pauses: 0 when the work must come to its end.
+    /// Pauses the thread if a pause is due. Call it after every small piece of the work. `factor`, from 0 to
+    /// 1, scales the pauses: pass 0 when the work is urgent.
     pub fn pause_if_busy(&self, factor: f64) {
         if self.burst_begun.get().elapsed() < BURST {
             return;
@@ -169,7 +168,7 @@ impl Throttle {
         self.burst_begun.set(Instant::now());
     }
 
-    /// How long to pause after what was worked since the last time.
+    /// How long to pause for the work that was done since the last call.
     fn due_pause(&self, factor: f64) -> Duration {
         let worked = self.record_cpu_time();
         let (now, before) = (CpuSample::take(), self.window.get());
@@ -192,7 +191,6 @@ impl Throttle {
     }
 }
 
-/// The CPU time by one of its clocks.
 fn cpu_time(clock: ClockId) -> Duration {
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }
@@ -254,14 +252,14 @@ mod tests {
     #[test]
     fn work_pauses_several_times_as_long_as_it_runs() {
         let throttle = Throttle::begin();
-        // As long as this test takes it does not look again whether the process serves.
+        // A sample in the future keeps `is_serving` set for the whole test.
         throttle.window.set(CpuSample { at: Instant::now() + 10 * PATIENCE, ..throttle.window.get() });
         let begun = Instant::now();
         let end = cpu_time(ClockId::ThreadCPUTime) + Duration::from_millis(40);
         while cpu_time(ClockId::ThreadCPUTime) < end {
             throttle.pause_if_busy(1.0);
         }
-        // It cannot be quicker than its pauses allow, however fast the machine.
+        // The pauses set a lower bound, however fast the machine is.
         assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
     }
 

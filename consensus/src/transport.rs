@@ -40,9 +40,9 @@ pub enum PeerCall {
 /// A peer as the membership or the operator names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
-    /// Its id; `None` for any node at this address.
+    /// The id that the peer must have; `None` for any node at this address.
     pub node: Option<NodeId>,
-    /// Where it listens, `host:port`.
+    /// Where the peer listens, `host:port`.
     pub address: String,
 }
 
@@ -50,7 +50,7 @@ pub struct Peer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error("peer unreachable: {reason}")]
 pub struct Unreachable {
-    /// Why, for operators.
+    /// The cause, as text for operators.
     pub reason: String,
     /// The code with which the peer refused; `None` if it did not answer.
     pub code: Option<Code>,
@@ -64,8 +64,8 @@ impl Unreachable {
         Self { reason: reason.to_string(), code: None, is_unsent: false }
     }
 
-    /// Whether a node that knows the cluster secret, and was not asked for by its id, refused because it belongs to another
-    /// cluster: it refuses for no other reason with this code.
+    /// Whether the peer refused because it belongs to another cluster. Valid only if the peer knows the
+    /// cluster secret and was not addressed by its id: the code then has no other cause.
     pub(crate) fn is_of_another_cluster(&self) -> bool {
         self.code == Some(Code::InvalidArguments)
     }
@@ -80,7 +80,7 @@ impl From<ErrorReply> for Unreachable {
 /// A future of a transport that opens connections.
 pub type PreconnectFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
-/// A future that a transport hands out.
+/// The future of [`PeerTransport::call`]: the body of the peer's response.
 pub type PeerResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, Unreachable>> + Send + 'a>>;
 
 /// Answers requests that followers pass on to this node as the leader. Their bodies are opaque to the consensus layer.
@@ -94,13 +94,13 @@ pub struct ForwardTarget {
 }
 
 impl ForwardTarget {
-    /// Where it listens for other nodes.
+    /// Where the leader listens for other nodes.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.peer.address
     }
 
-    /// Whether it executes commands. Release 0.11 executes only operations of the control plane.
+    /// Whether the leader executes commands. Release 0.11 executes only operations of the control plane.
     #[must_use]
     pub fn takes_commands(&self) -> bool {
         self.takes_commands
@@ -109,9 +109,9 @@ impl ForwardTarget {
 
 /// Carries calls to peers and brings back their answers. Bodies are opaque to it.
 ///
-/// Calls of different kinds do not wait for each other: a large append or snapshot never delays a vote or a heartbeat.
-/// The peer should get appends in the order of the calls, and answer one after the other: the leader has to
-/// send those again that overtake others.
+/// Calls of different kinds do not wait for each other: a large append or snapshot never delays a vote or a
+/// heartbeat. The peer should get appends in the order of the calls, and answer them in that order. The
+/// leader has to resend an append that arrives out of order.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Delivers `body` to `peer` and returns its answer, within `timeout` of now.
     fn call<'a>(
@@ -154,9 +154,9 @@ pub trait PeerTransport: Send + Sync + 'static {
 /// Counters of connections to peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connections {
-    /// All of them.
+    /// All connections that were opened, including the reopened ones.
     pub opened: u64,
-    /// Those that replaced a lost one.
+    /// Connections that replaced a lost connection.
     pub reopened: u64,
 }
 
@@ -179,8 +179,8 @@ pub struct NodeIdentity {
     /// All zero before the node belongs to a cluster.
     #[serde(with = "serde_bytes")]
     cluster: [u8; 16],
-    /// Whether it handles the appends of a connection in the order of their arrival, so that a leader may
-    /// send several at a time. Releases up to 0.11 do not send it.
+    /// Whether the node handles the appends of a connection in the order of their arrival, so that a leader
+    /// may send several at a time. Releases up to 0.11 do not send this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) takes_window: bool,
 }

@@ -10,7 +10,7 @@ use crate::log_time::LogTime;
 /// A view does not freeze the state: ask its reader for a root when several reads must agree.
 #[derive(Clone)]
 pub struct View {
-    /// The state.
+    /// The live state, which later writes still change.
     pub reader: Reader,
     /// Unix milliseconds, never before a write that is visible.
     pub now_ms: u64,
@@ -22,8 +22,9 @@ impl View {
         Self { now_ms: reader.now(log_time.now_ms()), reader: reader.clone() }
     }
 
-    /// The same, but no key has ended that the log has not ended. All nodes agree on that, so a key that is missing here
-    /// does not reappear after a change of leader. The sweeper sees to it that the log passes each deadline soon.
+    /// A view in which a key has expired only if the log has passed its deadline. All nodes agree on the log,
+    /// so a key that is missing here does not reappear after a change of leader. The sweeper moves the log
+    /// past each deadline soon.
     pub(crate) fn decided(reader: &Reader, log_time: &LogTime) -> Self {
         Self { now_ms: reader.decided_now(log_time.now_ms()), reader: reader.clone() }
     }

@@ -14,7 +14,8 @@ use crate::leadership::LeaderId;
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::raft_status::EntryOutcome;
 
-/// No entry follows those that have this much [work](vaylix_engine::op::Op::work) together.
+/// Nothing is proposed ahead once the entries in flight have this much [work](vaylix_engine::op::Op::work)
+/// together.
 const WINDOW_WORK_MAX: usize = WORK_MAX / 10;
 
 /// An entry that has been proposed.
@@ -25,15 +26,15 @@ pub(crate) struct InFlight {
     pub(crate) traced: Option<Arc<TracedEntry>>,
     pub(crate) outcome: BoxFuture<'static, EntryOutcome>,
     pub(crate) leadership: LeaderId,
-    /// How many of its first operations activate a feature level, and belong to no job.
+    /// The number of leading operations that activate a feature level, and belong to no job.
     pub(crate) activations: usize,
     pub(crate) proposed_at: Instant,
-    /// When its callers stop waiting.
+    /// When the callers of the entry stop waiting.
     pub(crate) deadline: Instant,
-    /// What it takes in the log.
+    /// The size of the entry in the log.
     pub(crate) record_bytes: u64,
     pub(crate) work: usize,
-    /// How long after it the next entry may be proposed; `None`: not before it is applied.
+    /// The minimum time until the next proposal; `None` if this entry must be applied first.
     pub(crate) interval: Option<Duration>,
 }
 
@@ -70,12 +71,13 @@ impl Window {
         self.0.front().is_some_and(|oldest| oldest.jobs.is_empty())
     }
 
-    /// What the entries take in the log. Some may be written already.
+    /// The log space that the entries in flight need. Some may be written already.
     pub(crate) fn record_bytes(&self) -> u64 {
         self.0.iter().map(|entry| entry.record_bytes).sum()
     }
 
-    /// When another entry may follow these, and under which leadership; `None` if one has to end first.
+    /// When the next entry may be proposed, and under which leadership; `None` if an entry in flight must end
+    /// first.
     pub(crate) fn next_turn(&self) -> Option<(Instant, LeaderId)> {
         let newest = self.0.back()?;
         let turn = newest.proposed_at + newest.interval?;

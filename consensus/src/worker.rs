@@ -1,35 +1,36 @@
 //! The engine worker: turns many commands into few log entries.
 //!
-//! An entry costs one sync of the disk whatever it holds, so the commands that arrive while one is in flight
-//! form the next, larger one. Callers that were just answered are likely to have something next: before it
-//! closes a batch the worker lets other tasks run, a few times at most, until as many commands are there as
-//! were answered and as were waiting. A single caller never waits for others. A standalone node with a fast disk
-//! closes the batch sooner ([`Pace::enough`]), and reads the other commands while the disk writes it.
+//! An entry costs one sync of the disk whatever it holds, so the commands that arrive while an entry is in
+//! flight form the next, larger entry. Callers that were just answered are likely to send more. So the worker
+//! yields a few times at most before it closes a batch, until it has one new command for each that it
+//! answered. A single caller never waits for others. A standalone node with a fast disk closes the batch
+//! sooner ([`Pace::enough`]), and reads the other commands while the disk writes the batch.
 //!
 //! Between distant nodes a commit is mostly time on the network. There the worker *proposes ahead*: it keeps
 //! a [`Window`] of entries in flight, at the rate that [`Pace`] sets.
 //!
 //! # Invariants, and why they hold with several entries in flight
-//! The worker decides by the applied state, which lacks the entries in flight. So no entry follows one that
-//! can change what the worker decides by ([`Job::may_be_followed`]).
+//! The worker checks commands against the applied state, which lacks the entries in flight. So an entry that
+//! can affect those checks is applied before the next entry is proposed ([`Job::may_be_followed`]).
 //!
 //! - **Commands of one caller enter the log in the order in which they were enqueued; callers are served
 //!   round robin.** One task takes the batches and hands each to openraft before it takes the next, and
 //!   openraft appends in that order. A leader commits an entry only with all its earlier ones.
 //! - **Every command gets one answer, and a reply only from the application of its own entry.** Each entry in
-//!   the window owns its jobs and its response from openraft, and leaves the window oldest first. When the
-//!   leadership ends, or its own timeout, its outcome is unknown. While the oldest entry is overdue, none is
-//!   proposed, and new commands are refused.
+//!   the window owns its jobs and its response from openraft, and leaves the window oldest first. An entry's
+//!   outcome is unknown if the leadership ends or the entry times out. While the oldest entry is overdue,
+//!   nothing is proposed, and new commands are refused.
 //! - **Timestamps never go back.** Each is the later of the time of the log and the time of the state. Both
 //!   only advance, and entries are stamped in the order of the log.
 //! - **A command authorized under another access revision than the current one never enters the log.**
 //!   Nothing follows a change of the access rules until it is applied. So the applied revision is also that
 //!   at the end of the log.
-//! - **No entry has an operation above the feature level of the cluster.** The same holds for an activation,
-//!   and for the first entry of a new cluster, which may contain one.
-//! - **An entry has at most one operation that can use its whole budget, and others that together can use one
-//!   more. Cheap commands pass the costly ones of other callers.** Nothing follows entries that together can
-//!   use a tenth of a budget, so a cheap command finds little more than one entry's work ahead of it.
+//! - **No entry has an operation above the feature level of the cluster.** Nothing follows an activation
+//!   until it is applied. Nor does anything follow the first entry of a new cluster, which may contain an
+//!   activation.
+//! - **An entry has at most one operation that can use a whole budget. Its other operations share a second
+//!   budget. Cheap commands overtake the costly commands of other callers.** Nothing follows entries that
+//!   together can use a tenth of a budget, so a cheap command waits for little more than one entry's work.
 //! - **No entry is proposed that the log has no space for.** An entry that the log has accepted cannot be
 //!   taken back. So the worker first asks for space: for the new entry and for all in flight, written or not.
 //!   If there is none, it rejects the commands that do not free any. On a disk that is nearly full it does
@@ -75,7 +76,7 @@ pub(crate) struct Worker {
     pub(crate) cluster: Option<ClusterConfig>,
     /// This node as a cluster member; `None` for a standalone node.
     pub(crate) member: Option<Cluster>,
-    /// How often other tasks may run before a batch is closed.
+    /// The maximum number of yields before a batch is closed.
     pub(crate) gather_yields: u32,
     /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown. At this
     /// interval the worker also checks whether it is the disk that the write waits for.
@@ -83,7 +84,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Serves until `stop` resolves, then what is still enqueued, then ends.
+    /// Serves until `stop` resolves, then drains the queue and returns.
     pub(crate) async fn run(mut self, stop: oneshot::Receiver<()>) {
         let mut stop = StopSignal { receiver: stop, is_received: false };
         let mut waiting = FairQueue::default();
@@ -119,7 +120,8 @@ impl Worker {
                     },
                 }
             }
-            // In a cluster an entry costs every node's processor, so fewer entries pay more than the overlap.
+            // In a cluster, each entry costs CPU time on every node. Fewer entries then gain more than
+            // overlapping the disk write with reading commands.
             let enough = if self.member.is_some() { BATCH_COMMANDS_MAX } else { pace.enough() };
             self.gather(&mut waiting, expected.min(enough), &mut pace).await;
             let revision = self.node.reader.access_revision();
@@ -132,7 +134,7 @@ impl Worker {
         }
     }
 
-    /// Waits while entries are in flight, and answers the callers whose time is over.
+    /// Waits while entries are in flight, and answers the callers of entries that time out.
     async fn next_event(
         &mut self,
         window: &mut Window,
@@ -164,8 +166,8 @@ impl Worker {
         }
     }
 
-    /// When the next entry may be proposed ahead. `None` also where it would have to wait for something: the
-    /// worker answers no entry meanwhile.
+    /// When the next entry may be proposed ahead. Also `None` if proposing would have to wait, because the
+    /// worker could answer no entry meanwhile.
     fn next_turn(&self, window: &Window) -> Option<Instant> {
         let (turn, leadership) = window.next_turn()?;
         let Parts { leadership_state, wal, .. } = &*self.node;
@@ -177,7 +179,8 @@ impl Worker {
         (may_write && wal.has_space(bytes, Purpose::Write)).then_some(turn)
     }
 
-    /// The timeout of an entry is over. On a standalone node its callers wait on, unless the disk fails.
+    /// Handles the timeout of an entry. On a standalone node its callers keep waiting, unless the disk
+    /// returns errors.
     fn expire(&self, entry: &mut InFlight) {
         if self.node.wal.is_stuck() || self.cluster.is_some() {
             self.fail(std::mem::take(&mut entry.jobs), &ProposeError::OutcomeUnknown);
@@ -215,7 +218,7 @@ impl Worker {
     /// Moves what has arrived into `waiting`, letting other tasks run in between until `enough` commands are
     /// there.
     async fn gather(&mut self, waiting: &mut FairQueue, enough: usize, pace: &mut Pace) {
-        // All of them: the caller to be served next may have come last.
+        // Take all jobs: the caller to be served next may have enqueued last.
         self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
         let count_before = waiting.len();
         if count_before >= enough {
@@ -263,9 +266,9 @@ impl Worker {
         batch
     }
 
-    /// Encodes the entry and makes sure that it can be proposed. Answers the jobs that cannot be part of it, and leaves the
-    /// others in `jobs`; an error is the answer to those. The entries in flight take `promised_bytes` of the
-    /// log.
+    /// Encodes the entry and checks that it can be proposed. Refused jobs are answered and removed from
+    /// `jobs`. On an error, the caller must answer the remaining jobs with it. `promised_bytes` is the log
+    /// space of the entries in flight.
     async fn prepare(
         &self,
         jobs: &mut Vec<Job>,
@@ -375,7 +378,7 @@ impl Worker {
         Some(level).filter(|level| *level > FeatureLevel::BASE)
     }
 
-    /// Answers and removes the jobs that have a refusal. Fails if none is left.
+    /// Answers and removes the jobs for which `refusal` returns an error. Fails if no job is left.
     fn refuse(
         &self,
         jobs: &mut Vec<Job>,
@@ -428,8 +431,8 @@ impl Worker {
         }
     }
 
-    /// The same for an entry that makes the state smaller. A snapshot in progress may hold the last space and free it
-    /// when it fails, so this waits for its end.
+    /// Reserves log space for an entry that shrinks the state. A snapshot in progress may hold the last space
+    /// and free it when it fails. So after a refusal, this waits for the snapshot and tries again.
     async fn reserve_log_space_for_deletes(&self, bytes: u64) -> Result<(), ProposeError> {
         let refused = match self.reserve_log_space(bytes, Purpose::Free).await {
             Err(refused @ ProposeError::NoSpace(_)) => refused,
@@ -499,7 +502,7 @@ fn finish(span: &Span, answer: &Answer) {
     span.in_scope(|| ());
 }
 
-/// Returns at this time; never without one.
+/// Sleeps until `time`, or for ever if it is `None`.
 async fn wait_until(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
@@ -531,10 +534,10 @@ impl StopSignal {
 /// An entry that may be proposed.
 struct Prepared<'a> {
     leadership: LeaderId,
-    /// The feature level that its first operation activates.
+    /// The feature level that the first operation of the entry activates.
     activated: Option<FeatureLevel>,
     body: EntryBody,
-    /// A leadership transfer waits for it.
+    /// A leadership transfer waits until this guard is dropped.
     allowed: MutexGuard<'a, ()>,
 }
 

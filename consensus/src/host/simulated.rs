@@ -30,7 +30,7 @@ pub trait Machine: Send + Sync {
     /// Returns after the time that the disk takes for so many syncs.
     fn wait_for_syncs(&self, count: u64) -> BoxFuture<'_, ()>;
 
-    /// How long the next half of the application of an entry takes.
+    /// The next delay in applying an entry. Each entry has two: before and after it becomes visible.
     fn apply_time(&self) -> Duration;
 
     /// The node has ended its process. It has logged why.
@@ -67,7 +67,7 @@ pub(crate) async fn run_inline<T>(machine: Arc<dyn Machine>, work: impl FnOnce()
     result
 }
 
-/// Takes the time before an entry becomes visible, or the time after that until it counts as applied.
+/// Simulates the delay before an entry becomes visible, or from then until it counts as applied.
 pub(crate) async fn spend_apply_time() {
     let time = current().map_or(Duration::ZERO, |machine| machine.apply_time());
     if !time.is_zero() {
@@ -85,7 +85,7 @@ pub(crate) struct LogDriver {
 }
 
 impl LogDriver {
-    /// Makes `config` that of a log without a thread, if this machine is simulated.
+    /// On a simulated machine, configures the log to run without a thread and returns its driver.
     pub(crate) fn attach(config: &mut wal::Config) -> Option<Self> {
         let driver = Self { machine: current()?, work: Arc::default() };
         let work = Arc::clone(&driver.work);

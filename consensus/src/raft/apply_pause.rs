@@ -26,7 +26,6 @@ impl ApplyPause {
         *self.0.borrow()
     }
 
-    /// Returns when there is a pause.
     pub(crate) async fn wait_until_active(&self) {
         let mut pause = self.0.subscribe();
         pause.wait_for(|is_active| *is_active).await.expect("the sender lives as long as this");

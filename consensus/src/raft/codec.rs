@@ -43,12 +43,12 @@ pub(crate) enum BadRecord {
     Batch { index: u64, source: DecodeError },
 }
 
-/// The engine's number of a log position of openraft.
+/// Converts openraft's index, from 0, to the engine's sequence, from 1.
 pub(crate) fn sequence(index: u64) -> Sequence {
     Sequence::new(index + 1).expect("an index is below u64::MAX, so its successor is not zero")
 }
 
-/// openraft's index of a log position of the engine.
+/// Converts the engine's record index, from 1, to openraft's index, from 0.
 pub(crate) fn raft_index(record_index: u64) -> u64 {
     record_index.checked_sub(1).expect("records are numbered from 1")
 }
@@ -93,7 +93,7 @@ pub(crate) fn to_record(entry: Entry, now_ms: u64) -> Record {
     Record { id: record_id(&entry.log_id), time_ms, body }
 }
 
-/// Bytes of what an entry carries for the state.
+/// The size of the entry's encoded batch; 0 for blank and membership entries.
 pub(crate) fn body_len(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(body) => body.bytes.len(),
@@ -115,7 +115,6 @@ pub(crate) fn lacks_content(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(body) if body.bytes.is_empty())
 }
 
-/// Reads a record back.
 pub(crate) fn to_entry(record: Record) -> Result<Entry, BadRecord> {
     let index = record.id.index;
     let payload = match record.body.split_first() {
@@ -151,7 +150,8 @@ pub(crate) fn record_batch(record: &Record) -> Result<Option<Batch<'_>>, BadReco
     }
 }
 
-/// Describes a snapshot. Two at the same position are the same, so the position names it.
+/// The metadata of a snapshot. Snapshots at the same log position are equal, so the position serves as the
+/// id.
 pub(crate) fn snapshot_meta(last: LogId<u64>, membership: StoredMembership<u64, Member>) -> Meta {
     let snapshot_id = format!("{}-{}-{}", last.leader_id.term, last.leader_id.node_id, last.index);
     Meta { last_log_id: Some(last), last_membership: membership, snapshot_id }

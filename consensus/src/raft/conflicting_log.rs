@@ -4,14 +4,14 @@
 //! After a crash in between, openraft only purges what the snapshot covers, and only if the log ends with a
 //! lower id. Entries would survive that the cluster has replaced.
 //!
-//! The snapshot ends with a committed entry. If the log has another one there, or ends earlier, then all that
-//! it has is either in the snapshot or can never be committed (Raft thesis §5.1).
+//! The snapshot ends with a committed entry. If the log has a different entry at that index, or ends earlier,
+//! then each of its entries is either in the snapshot or can never be committed (Raft thesis §5.1).
 
 use vaylix_engine::error::StorageError;
 use vaylix_engine::wal::{RecordId, Recovery, Wal};
 
-/// Makes the log begin after `snapshot`, the last entry of the snapshot, if it conflicts with it. Updates
-/// `found` accordingly.
+/// Deletes the log if it conflicts with `snapshot`, the last entry of the snapshot. The log then begins after
+/// that entry, and `found` is updated.
 pub(super) fn delete(wal: &Wal, found: &mut Recovery, snapshot: RecordId) -> Result<(), StorageError> {
     let Some(last) = found.last else { return Ok(()) };
     let conflicts = if last.index < snapshot.index {
@@ -57,7 +57,8 @@ mod tests {
 
     const SNAPSHOT: RecordId = RecordId { term: 3, leader: 1, index: 4 };
 
-    /// The terms of the entries that are left of a log with these terms, and whether it was purged.
+    /// Starts on a log with these terms. Returns the terms of the remaining entries, and whether the log was
+    /// purged.
     fn after_a_start(terms: &[u64]) -> (Vec<u64>, bool) {
         let temp = TempDir::new().unwrap();
         let dir = DataDir::open_or_create(temp.path()).unwrap();

@@ -1,14 +1,13 @@
 //! Damage in the log that this leader finds while it reads entries for a follower.
 //!
-//! openraft stops on any error of the log. But the state has what these entries did, so the follower can get a snapshot
-//! instead. From then on the log begins behind the damage for openraft, which therefore sends a snapshot. The files stay:
-//! point-in-time recovery may need what is before the damage.
+//! openraft stops on any error of the log. But the damaged entries are already applied, so the follower can
+//! get a snapshot instead. openraft is told that the log begins after the damage, and therefore sends a
+//! snapshot. The files stay: point-in-time recovery may need the entries before the damage.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-/// The damaged part of the log.
 #[derive(Debug, Default)]
 pub(crate) struct DamagedLog {
     /// The last record of the damaged part; 0 while there is none.

@@ -5,8 +5,9 @@
 //! - The node's own vote is read back as *not committed*. openraft takes a committed vote of its own as leadership and
 //!   would resume it at once after a restart, serving reads before it knows what was committed meanwhile. An
 //!   uncommitted one is merely a promise not to vote twice: the node must win a new election first.
-//! - So a vote is written only when it is for another node or term, and not again when that node has won. The vote for
-//!   this node itself is written while the others are asked for theirs ([`LogStore::store_candidate_vote`]).
+//! - So a vote is written only when its node or term changes, and not again when the candidate has won. This
+//!   node writes its vote for itself while it asks the others for their votes
+//!   ([`LogStore::store_candidate_vote`]).
 //! - The entries to apply after a start can be as large as the log. Their content stays on disk until they are applied
 //!   ([`codec::without_content`]).
 
@@ -50,14 +51,14 @@ pub(crate) struct LogStore {
 struct Shared {
     dir: DataDir,
     keyring: Arc<Keyring>,
-    /// Locked while it is written, which takes as long as the disk does.
+    /// The lock is held while the vote is written and synced.
     hard_state: Mutex<HardState>,
-    /// The identity in it, for callers that do not wait for the disk.
+    /// A copy of the identity in `hard_state`, for callers that must not wait for the disk.
     identity: Mutex<Identity>,
     leadership_state: Arc<LeadershipState>,
     /// The replicators of the peers, on a cluster member.
     replicators: OnceLock<Arc<PeerReplicators>>,
-    /// The last storage error; openraft keeps only its text.
+    /// Why the vote could not be stored. openraft keeps only the text of the error.
     vote_error: Mutex<Option<vaylix_engine::StorageError>>,
     /// For openraft the log begins after this record: something before it is damaged.
     unknown_up_to: Option<RecordId>,
@@ -96,8 +97,8 @@ impl LogStore {
         assert!(self.shared.replicators.set(replicators).is_ok(), "a node has one set of peers");
     }
 
-    /// How to send entries while they are written here: the replicators, the leadership, and the entry before them.
-    /// `None` unless they are commands that this leader proposes, and not too large.
+    /// What is needed to send `entries` in parallel with the local write: the replicators, the leadership and
+    /// the previous log id. `None` unless the entries are this leader's own batches, and not too large.
     fn parallel_append(&self, entries: &[Entry]) -> Option<(&PeerReplicators, LeaderId, LogId<u64>)> {
         let replicators = self.shared.replicators.get()?;
         let leadership = self.shared.leadership_state.may_write()?;
@@ -116,7 +117,8 @@ impl LogStore {
         self.shared.unread.lock().take();
     }
 
-    /// An entry without its content, if openraft is starting and asks for one alone: it needs the log id only.
+    /// A blank entry with the right log id, if openraft is starting and asks for a single entry. openraft
+    /// needs only the id then.
     fn log_id_only(&self, from: u64, to: u64) -> Option<Entry> {
         let id = self.shared.unread.lock().as_ref()?.id_of(codec::sequence(from).get())?;
         (from + 1 == to).then(|| Entry { log_id: codec::log_id(&id), payload: EntryPayload::Blank })
@@ -138,9 +140,9 @@ impl LogStore {
         self.shared.hard_state.lock().store(&self.shared.dir, &self.shared.keyring)
     }
 
-    /// Stores the vote of this node for itself in an election that openraft has not started yet, so that openraft need
-    /// not wait for it. The vote counts only when openraft asks for it. `false` if this node has voted since `previous`,
-    /// or the vote could not be stored.
+    /// Stores this node's vote for itself before openraft starts the election, so that openraft need not wait
+    /// for the disk. The vote counts only once openraft saves it too. `false` if this node has voted since
+    /// `previous`, or the vote could not be stored.
     pub(crate) async fn store_candidate_vote(&self, previous: Vote<u64>, vote: Vote<u64>) -> bool {
         let stored = self.blocking(move |store| {
             let mut hard_state = store.shared.hard_state.lock();
@@ -200,7 +202,7 @@ impl LogStore {
         self.shared.replicators.get().map_or(0, |replicators| replicators.applied_state.damaged_log.up_to())
     }
 
-    /// Whether a follower can get a snapshot instead of the record `index`, which cannot be read.
+    /// Reports that the record `index` cannot be read. Returns whether a follower can get a snapshot instead.
     fn report_damage(&self, index: u64, error: &StorageError<u64>) -> bool {
         let Some(replicators) = self.shared.replicators.get() else { return false };
         let applied_state = &replicators.applied_state;
@@ -311,7 +313,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// Entries for a follower. Without entries openraft asks again, until it knows that the log begins later.
+    /// Entries for a follower; none if they are damaged. openraft then asks again, until it learns that the
+    /// log begins after the damage.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>> {
         match self.read_entries(start, end).await {
             Err(error) if self.report_damage(codec::sequence(start).get(), &error) => Ok(Vec::new()),
@@ -349,7 +352,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
         let vote = *vote;
-        // First: from here on another leader may be elected with the vote of this node.
+        // Before the write: from here on another leader may be elected with the vote of this node.
         self.shared.leadership_state.record_vote(LeaderId::from(vote.leader_id));
         self.blocking(move |store| {
             let mut hard_state = store.shared.hard_state.lock();

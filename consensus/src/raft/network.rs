@@ -42,11 +42,12 @@ use crate::leadership::LeaderId;
 use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
 use crate::transport::{Peer, PeerCall, PeerTransport};
 
-/// Pauses before a peer that could not be reached is tried again: they double from the first to the second.
+/// The backoff for an unreachable peer doubles from `BACKOFF_MIN` to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(320);
 
-/// Bytes per second of the slowest link that a cluster can live with. A large message gets that much more time.
+/// The speed of the slowest supported link. The timeout of a message grows by its transfer time at this
+/// speed.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1 << 20;
 
 /// Makes the [`RaftPeer`]s.
@@ -77,7 +78,7 @@ pub(crate) struct PeerReplicators {
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) votes: Arc<VoteResponses>,
     replicators: Mutex<BTreeMap<Peer, Arc<PeerReplicator>>>,
-    /// The peers that take several messages with entries at a time.
+    /// The peers that accept several appends in flight.
     windowed: Mutex<HashSet<u64>>,
 }
 
@@ -116,8 +117,7 @@ impl PeerReplicators {
         Self { transport, appends, commit_notifier, applied_state, votes, replicators, windowed }
     }
 
-    /// Whether the node takes several messages with entries at a time, as far as the last connection has
-    /// shown.
+    /// Whether `node` accepts several appends in flight, as it reported on its last connection.
     pub(crate) fn takes_window(&self, node: u64) -> bool {
         self.windowed.lock().contains(&node)
     }
@@ -197,7 +197,7 @@ impl PeerReplicators {
 }
 
 impl PeerReplicator {
-    /// A span within that of one of the `count` proposals up to `last`, if one is traced.
+    /// A child span of a traced proposal among the `count` entries up to `last`; disabled if none is traced.
     fn replication_span(&self, last: Option<LogId<u64>>, count: usize) -> Span {
         let Some(last) = last.map(|last| last.index) else { return Span::none() };
         let indexes = (last + 1).saturating_sub(count as u64)..=last;
@@ -256,11 +256,12 @@ impl PeerReplicator {
         let mut unsent = Some(request);
         loop {
             if let Some(answer) = self.append_state.lock().take_answer(key) {
-                // The messages had an older commit index.
+                // The appends that carried these entries had an older commit index.
                 self.commit_index.set_commit_index(committed);
                 return Ok(answer);
             }
-            // Also if it has other entries: the request follows no message that may fail.
+            // Wait even for an append with other entries: the request must not follow one that may still
+            // fail.
             match poll_fn(|context| self.append_state.lock().poll_oldest(context)).await {
                 Some((sent, answer)) if unsent.is_none() && sent == key => return answer,
                 Some((sent, answer @ Ok(AppendEntriesResponse::HigherVote(_)))) if sent.vote == key.vote => {
@@ -276,7 +277,7 @@ impl PeerReplicator {
         }
     }
 
-    /// Begins to send a request of openraft. That goes on if openraft stops waiting.
+    /// Sends a request of openraft in a separate task, which continues if openraft stops waiting.
     fn send(self: &Arc<Self>, request: AppendEntriesRequest<TypeConfig>, time_max: Duration) {
         self.commit_index.mark_sent(codec::record_index(request.leader_commit));
         let (key, count) = (AppendKey::of(&request), request.entries.len());
@@ -304,8 +305,7 @@ impl PeerReplicator {
         is_new_commit: bool,
         time_max: Duration,
     ) -> AppendAnswer {
-        // openraft has found no entries to send. The error makes it look again whether the log begins later
-        // now.
+        // openraft could read no entries to send. The error makes it check again where the log begins.
         let next = request.prev_log_id.map_or(1, |id| codec::sequence(id.index).next().get());
         if next <= self.applied_state.damaged_log.up_to() {
             return Err(unreachable("the log of this leader is damaged there").into());
@@ -315,14 +315,15 @@ impl PeerReplicator {
             let append_state = self.append_state.lock();
             (append_state.has_previous(AppendKey::of(request)), append_state.has_just_answered())
         };
-        // In both cases openraft takes an earlier response for one of this moment. Nothing relies on its
-        // clocks.
+        // The first two branches answer openraft from an earlier acknowledgement, which it takes for a
+        // current one. That is safe because nothing relies on openraft's clocks.
         if has_previous && has_just_answered {
             // The commit index can go with the next entry or heartbeat.
             self.commit_index.set_commit_index(committed);
         } else if has_previous && is_new_commit {
-            // The peer is far away. openraft would report no acknowledgement for a round trip if it waited,
-            // and reads would wait for a heartbeat with the commit index.
+            // The peer is distant, so send the commit index in the background. Waiting would hold up
+            // openraft's acknowledgements for a round trip. Not sending would make reads wait for the next
+            // heartbeat.
             self.commit_index.mark_sent(committed);
             let (sender, body) = (Arc::clone(self), encode(request));
             tokio::spawn(async move {

@@ -22,7 +22,7 @@ use crate::error::StartError;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
 
-/// The content of files that a node wrote.
+/// Decodes the Raft parts of log records, snapshot headers and the vote for the engine.
 pub struct RaftContent;
 
 impl Content for RaftContent {

@@ -1,9 +1,9 @@
 //! Forms a new cluster: an empty one, or one that begins with a restored state.
 //!
-//! A restored state becomes a snapshot whose membership has all seeds as voters. It ends with an entry of term
-//! 0 and of no node, as the first entry of an empty cluster does. So every leader has a later term, whatever vote
-//! a crash leaves, and the snapshot on disk is the one step that forms the cluster. The other seeds have no
-//! log and no membership: they vote for this node, and get the snapshot from it.
+//! A restored state becomes a snapshot whose membership has all seeds as voters. Its last log id has term 0
+//! and node 0, like the first entry of an empty cluster. So every leader has a later term, whatever vote a
+//! crash leaves, and storing the snapshot forms the cluster atomically. The other seeds have no log and no
+//! membership: they vote for this node, and get the snapshot from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

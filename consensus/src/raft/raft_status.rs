@@ -36,7 +36,7 @@ pub(crate) struct RaftStatus {
 }
 
 impl RaftStatus {
-    /// The same for a node that was removed, and has not received the entry that says so.
+    /// Drops `node` from the members. A removed node may not have received the entry that removes it.
     pub(crate) fn without_removed(mut self, node: NodeId) -> Self {
         self.members.retain(|listed| listed.node != node.get());
         self.voters = self.members.iter().filter(|listed| listed.voter).count();
@@ -177,7 +177,7 @@ pub(crate) async fn report_snapshot(raft: &Raft, record_index: u64) -> Result<()
     loop {
         raft.trigger().snapshot().await.map_err(|_stopped| SnapshotError::Closed)?;
         let known = metrics.wait_for(|metrics| metrics.snapshot.is_some_and(|id| id.index >= index));
-        // openraft ignores the trigger while it is busy with an earlier one, which may know less.
+        // openraft ignores the trigger while it handles an earlier one, which may report an older snapshot.
         if let Ok(known) = timeout(REPORT_RETRY_AFTER, known).await {
             return known.map(drop).map_err(|_stopped| SnapshotError::Closed);
         }

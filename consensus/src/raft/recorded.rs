@@ -15,7 +15,7 @@ impl Recorded {
         Self(lines.lines().map(|line| line.split_once(": ").expect("a line has a name")).collect())
     }
 
-    /// This message is encoded as it was recorded, and reads back from what was recorded.
+    /// Asserts that `message` encodes to the recorded bytes, and that those bytes survive a round trip.
     pub(crate) fn check<T: Serialize + DeserializeOwned>(&mut self, name: &str, message: &T) {
         let encoded = rmp_serde::to_vec_named(message).unwrap();
         let recorded = self.bytes(name, &encoded);
@@ -31,7 +31,7 @@ impl Recorded {
         (0..digits.len()).step_by(2).map(byte).collect()
     }
 
-    /// Every recorded message was compared.
+    /// Asserts that every recorded message was compared.
     pub(crate) fn finish(self) {
         assert!(self.0.is_empty(), "recorded, and not compared: {:?}", self.0.keys());
     }

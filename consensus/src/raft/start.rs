@@ -147,7 +147,8 @@ async fn elect_single_node(
             raft.trigger().elect().await.map_err(consensus)?;
         }
     } else if is_alone {
-        // Removed members may have had a say in the end of the log: it is applied once this node is elected.
+        // The log may end with entries from when there were other voters. They are applied once this node is
+        // elected.
         raft.trigger().elect().await.map_err(consensus)?;
     } else {
         return Err(StartError::ClusterMember);
@@ -169,7 +170,7 @@ fn raft_config(timing: Timing) -> openraft::Config {
         cluster_name: "vaylix".to_owned(),
         heartbeat_interval: millis(timing.heartbeat),
         election_timeout_min: millis(timing.election_min),
-        // A node on its own accepts any settings, and openraft draws from this range.
+        // A standalone node accepts any timing, but openraft needs a non-empty range to draw from.
         election_timeout_max: millis(timing.election_max).max(millis(timing.election_min).saturating_add(1)),
         max_payload_entries: REPLICATED_ENTRIES_MAX,
         // Snapshots and purges are decided here, by bytes and segments rather than by entries.
@@ -179,8 +180,8 @@ fn raft_config(timing: Timing) -> openraft::Config {
     }
 }
 
-/// The same for a cluster member, whose elections and heartbeats are driven from outside openraft (see
-/// [`super::cluster`]).
+/// openraft's configuration for a cluster member, whose elections and heartbeats are driven from outside
+/// openraft (see [`super::cluster`]).
 ///
 /// openraft's heartbeat interval bounds how long it waits for an append here, and how often it runs its own timers. Its
 /// election timeout is its [lease](Timing::raft_lease).
@@ -246,7 +247,8 @@ fn open(config: Config) -> Result<Opened, StartError> {
     applied_state.reader().history().set_durable(config.has_durable_history);
     let snapshot_index = applied_state.applied_record_index();
     tracker.begin("reading the log");
-    // A snapshot may free space. On a follower nothing else triggers one: it does not check for space before it writes.
+    // A snapshot may free space. A follower needs this callback: unlike the leader's worker, it does not ask
+    // for a snapshot when the log has no space.
     let snapshot_due = applied_state.snapshot_due.clone();
     let log_config = wal::Config { on_disk_full: Arc::new(move || snapshot_due.notify_one()), ..config.wal };
     let (wal, mut found) = Wal::open_if(&dir, log_config, keyring.clone(), covered, |found| {
@@ -374,8 +376,9 @@ fn replay(
     Ok(())
 }
 
-/// The entry up to which the log must be applied before users and permissions are current; `None` if they are. Each
-/// batch has the access revision under which it was authorized, so the last batch covers all before it.
+/// The entry up to which the log must be applied before users and permissions are current; `None` if they are
+/// current already. Each batch has the access revision under which it was authorized, so only the last batch
+/// needs checking.
 fn newer_access(
     wal: &Wal,
     applied_state: &AppliedState,
@@ -470,7 +473,7 @@ mod tests {
             open(config.clone()).unwrap();
         let vote = hard_state.vote.unwrap().leader_id;
         assert_eq!(vote.node_id, hard_state.identity.node.get(), "it was the leader when it stopped");
-        // Earlier releases also store that it won.
+        // Earlier releases store the vote as committed once the node has won.
         hard_state.vote = Some(openraft::Vote::new_committed(vote.term, vote.node_id));
         assert_eq!(applied_state.applied_record_index(), applied, "it knows everything");
         assert!(!leadership_state.are_reads_open(), "but not that no other node leads");

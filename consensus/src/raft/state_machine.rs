@@ -35,7 +35,7 @@ impl StateMachine {
         Self { applied_state, wal, reported: Arc::new(Mutex::new(reported)) }
     }
 
-    /// A span within that of the entry's proposal, if that is traced.
+    /// A child span of the entry's proposal; disabled if the proposal is not traced.
     fn apply_span(&self, entry: &Entry) -> Span {
         let index = entry.log_id.index;
         let Some(within) = self.applied_state.leadership_state().entry_traces.span_in(index..=index) else {
@@ -47,10 +47,10 @@ impl StateMachine {
     }
 }
 
-/// Reads the content of entries that was left in the log, in pieces.
+/// Reads back, in chunks, the content that [`codec::without_content`] has left in the log.
 struct LogContent<'a> {
     wal: &'a Wal,
-    /// Entries that were read together with the last one.
+    /// The entries that were read ahead.
     entries: VecDeque<Entry>,
 }
 
@@ -149,8 +149,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Reports snapshots to openraft that this crate has stored by itself: that way a full disk costs a snapshot and not
-/// the node. Takes one itself only when there is no new one to report.
+/// Reports to openraft the snapshots that this crate has already stored. A full disk then fails one snapshot,
+/// and does not stop the node. The builder stores a snapshot itself only if there is no new one to report.
 pub(crate) struct Builder {
     applied_state: Arc<AppliedState>,
     reported: Arc<Mutex<Option<LogId<u64>>>>,

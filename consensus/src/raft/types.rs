@@ -17,13 +17,13 @@ openraft::declare_raft_types!(
 /// A member of the cluster, as the membership in the log names it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its address for clients and peers, `host:port`; empty for a standalone node.
+    /// The address for clients and peers, `host:port`; empty for a standalone node.
     pub(crate) addr: String,
-    /// Its name, chosen by the operator; empty for a node that was never part of a cluster.
+    /// The name that the operator chose; empty for a node that was never part of a cluster.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) name: String,
-    /// The highest feature level that it supported when it formed the cluster with others. Releases up to 0.12
-    /// neither write nor read it.
+    /// The highest feature level that a founding member supported at the bootstrap. Releases up to 0.12
+    /// neither write nor read this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) founding_level: Option<u8>,
 }
@@ -65,11 +65,11 @@ fn bytes_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Erro
 /// The results of the operations of one entry, in their order, each with the revision of the state after it. Empty for
 /// entries without operations.
 ///
-/// openraft wants it serialisable; it never leaves the process, so both directions refuse.
+/// openraft requires serde for this type. The results never leave the process, so both directions return an
+/// error.
 #[derive(Debug, Default)]
 pub(crate) struct Applied(pub(crate) Vec<OpResult>);
 
-/// What has become of one operation.
 #[derive(Debug)]
 pub(crate) struct OpResult {
     pub(crate) outcome: Outcome,

@@ -1,4 +1,4 @@
-//! A node whose state is wrong, and how it comes to the right one.
+//! Quarantine and repair of a diverged state, and the bookkeeping of snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ fn set_key(index: u64, key: &'static str, value: &str) -> Entry {
     )
 }
 
-/// Both are voters.
+/// The first entry: a membership with `ME` and `LEADER` as voters.
 fn bootstrap() -> Entry {
     let nodes = BTreeMap::from([(ME, Member::default()), (LEADER, Member::default())]);
     let membership = Membership::new(vec![BTreeSet::from([ME, LEADER])], nodes);
@@ -95,7 +95,7 @@ fn reader(log: &[Entry]) -> impl Fn(u64, u64) -> Result<Vec<Entry>, openraft::St
     }
 }
 
-/// A right node and a wrong one, which has a snapshot of what is wrong, and the log that both have had.
+/// Returns a correct node, a diverged node with a snapshot of its wrong state, and their common log.
 fn divergent() -> (TestNode, TestNode, Vec<Entry>) {
     let (right, wrong) = (TestNode::new(), TestNode::new());
     let mut log = vec![bootstrap(), set(1, "right"), set(2, "right"), entry(3, vec![Op::Mark])];
@@ -120,7 +120,7 @@ fn a_check_quarantines_a_node_whose_state_diverged() {
     assert!(wrong.applied_state.quarantine.is_imposed());
     assert_eq!(wrong.applied_state.quarantine.counts().diverged, 1);
 
-    // Also after a restart, from the wrong snapshot and the same log, mark or no mark.
+    // After a restart from the wrong snapshot, the same log imposes the quarantine again.
     let TestNode { temp, applied_state } = wrong;
     drop(applied_state);
     let again = recover(&temp);
@@ -135,7 +135,7 @@ fn a_check_quarantines_a_node_whose_state_diverged() {
 #[test]
 fn a_repaired_state_replaces_the_wrong_one_in_memory_and_on_disk() {
     let (right, wrong, mut log) = divergent();
-    // The leader's state ends somewhere; this node has gone on meanwhile.
+    // The diverged node applies further entries after the leader has taken the state to send.
     let received = right.root();
     for index in 5..9 {
         log.push(set_key(index, "later", &format!("value {index}")));
@@ -164,7 +164,8 @@ fn a_repaired_state_replaces_the_wrong_one_in_memory_and_on_disk() {
     assert_eq!(again.view().unwrap().root.digest(), right.root().digest());
 }
 
-/// A snapshot that was announced may never come, for its leader is gone. The log behind the one on disk need not wait for it.
+/// An expected snapshot may never arrive if its leader is gone. Purging the log that the snapshot on disk
+/// covers must not wait for it.
 #[tokio::test]
 async fn a_start_knows_which_log_its_snapshot_covers() {
     let node = TestNode::new();
@@ -181,14 +182,14 @@ async fn a_start_knows_which_log_its_snapshot_covers() {
 fn a_received_state_that_does_not_fit_replaces_nothing() {
     let (right, wrong, mut log) = divergent();
     let before = wrong.root().digest();
-    // The log behind it is gone.
+    // The entry that follows the received state is missing from the log.
     let received = right.root();
     log.push(set(5, "more"));
     log.push(set(6, "more"));
     wrong.apply(&log[5..]);
     let refused = wrong.applied_state.repair_state(received, reader(&log[6..]));
     assert!(matches!(refused, Err(StateRepairError::Gap { last: 5 })), "{refused:?}");
-    // It is wrong as well: the check behind it says so.
+    // The received state has diverged too, as the next check in the log shows.
     let other = TestNode::new();
     other.apply(&[bootstrap(), set(1, "right"), set(2, "also wrong"), log[3].clone()]);
     let refused = wrong.applied_state.repair_state(other.root(), reader(&log));

@@ -1,7 +1,8 @@
 //! The appends of one connection, answered in the order of their arrival.
 //!
-//! openraft syncs each request by itself. A leader has up to a window of them in flight, so a follower whose disk
-//! has become slow would take that many syncs to answer the last one. Here the requests that wait become one.
+//! openraft syncs each request separately. A leader has up to a window of requests in flight, so a follower
+//! with a slow disk would need that many syncs to answer the last one. This queue merges the waiting requests
+//! into one.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -14,7 +15,8 @@ use super::rpc_handler::RpcHandler;
 use crate::limits::{LOG_READ_BYTES_MAX, WINDOW_ENTRIES_MAX};
 use crate::transport::{NodeIdentity, PeerCall};
 
-/// Requests that wait. Each entry in flight may be followed by a request with a new commit index.
+/// The maximum number of waiting requests. Each entry in flight may be followed by a request with a new
+/// commit index.
 const WAITING_MAX: usize = 2 * WINDOW_ENTRIES_MAX;
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -22,8 +24,8 @@ type Request = AppendEntriesRequest<TypeConfig>;
 /// Takes the answer to one request.
 type Respond = Box<dyn FnOnce(Result<Bytes, ErrorReply>) + Send>;
 
-/// Takes the [appends](PeerCall::Append) of one connection. Those that it has are still answered after it is
-/// dropped.
+/// Queues the [appends](PeerCall::Append) of one connection. Queued appends are still answered after the
+/// queue is dropped.
 #[derive(Clone)]
 pub struct AppendQueue(mpsc::Sender<(Bytes, Respond)>);
 
@@ -71,9 +73,11 @@ async fn serve(handler: RpcHandler, caller: NodeIdentity, mut receiver: mpsc::Re
     }
 }
 
-/// Adds `next` to `whole`, if the success of the result implies that of both. Returns whether it has.
+/// Merges `next` into `whole`, if success of the merged request implies success of both. Returns whether they
+/// were merged.
 ///
-/// The requests of one leadership are parts of one log. So a follower that has an entry of it has all earlier ones.
+/// The requests of one leadership are parts of one log. So a follower that has an entry of that log has all
+/// earlier entries.
 fn extend(whole: &mut Request, next: &Request) -> bool {
     let last = whole.entries.last().map_or(whole.prev_log_id, |entry| Some(entry.log_id));
     let follows = if next.entries.is_empty() { next.prev_log_id <= last } else { next.prev_log_id == last };
@@ -94,7 +98,8 @@ async fn answer(handler: &RpcHandler, caller: &NodeIdentity, whole: Request, run
     let is_stored =
         run.len() > 1 && matches!(handler.append(whole).await, Ok(Ok(AppendEntriesResponse::Success)));
     for (request, respond) in run {
-        // Any other answer says nothing about the single requests. Repeating an append does no harm.
+        // If the merged request did not succeed, each request needs its own answer. Repeating an append does
+        // no harm.
         let answer =
             if is_stored { Ok(Ok(AppendEntriesResponse::Success)) } else { handler.append(request).await };
         respond(answer.map(|answer| encode(&answer)));

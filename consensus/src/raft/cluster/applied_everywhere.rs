@@ -34,7 +34,7 @@ impl Cluster {
         names
     }
 
-    /// For a member of release 0.13, which does not tell it, this is the last entry that it has stored.
+    /// A member of release 0.13 does not report its applied index. Its match index is used instead.
     async fn applied_index_of(&self, node: u64) -> Option<u64> {
         let stored = || codec::record_index(matched(&self.0.raft.metrics().borrow(), node));
         Some(self.query_member(node).await?.applied_index.unwrap_or_else(stored))

@@ -1,15 +1,17 @@
 //! Discovery and bootstrap: how a node without a log gets into a cluster.
 //!
-//! It asks every seed for its identity, again and again, until one of these holds:
+//! The node polls every seed for its identity until one of these conditions holds:
 //! - All seeds respond, none has a log, all have the same list, and this node's name sorts first: it initializes the
 //!   cluster with all of them as voters. The others learn of it when this node calls them.
-//! - A seed has a log, so a cluster exists. If that has a member with this node's name but another id, this node was
-//!   that member and has lost its disk: it asks the leader to add it under its new id. Otherwise it asks to be added if
-//!   it [joins](crate::ClusterConfig::joins), or waits until an operator adds it with `CLUSTER JOIN`.
+//! - A seed has a log, so a cluster exists. If the cluster has a member with this node's name but another id,
+//!   this node was that member and has lost its disk: it asks the leader to add it under its new id.
+//!   Otherwise it asks to be added if it [joins](crate::ClusterConfig::joins), or waits until an operator
+//!   adds it with `CLUSTER JOIN`.
 //!
-//! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that have joined later are no
-//! seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and founding uses it up. Settings
-//! without one have a weaker guard: the call of a *survivor*, a member of the earlier cluster that is no seed.
+//! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that joined later are
+//! not seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and is deleted once the
+//! cluster exists. Without a configured founding file, a weaker guard remains: a call from a *survivor*, a
+//! member of the earlier cluster that is not a seed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -128,8 +130,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Looks whether a caller is a survivor. An empty node then founds no cluster until it restarts. A node whose cluster
-    /// has never had a key exits, if the caller has a member at this address: the founders have only been quicker.
+    /// Acts on a call from a survivor. An empty node then founds no cluster until it restarts. A node whose
+    /// cluster has never had a key exits if the survivor's cluster has a member at this address: the seeds
+    /// founded a second cluster before the survivor reached them.
     pub(super) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
         let is_seed = self.0.config.seeds.iter().any(|seed| seed.name == caller.name);
         if is_seed || caller.cluster().is_none_or(|other| other == self.0.log_store.identity().cluster) {
@@ -229,9 +232,9 @@ async fn is_member(cluster: &Cluster) -> Option<bool> {
     None
 }
 
-/// Reconciles the membership. A leader that is the only member updates its own name and address, and any leader
-/// finishes an interrupted change. A node that has lost its disk and is no voter yet asks again to replace its former
-/// self: the leader that began that may not have finished it.
+/// Reconciles the membership. A leader that is the only member updates its own name and address, and any
+/// leader finishes an interrupted change. A node that has lost its disk and is not a voter yet asks again to
+/// replace its old id, because an earlier leader may have left the replacement unfinished.
 async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     if cluster.0.leadership_state.may_write().is_some() {
         cluster.update_own_address().await?;
@@ -247,7 +250,7 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
         // The leader that has added this node may have failed before giving it a vote.
         return ask_to_join(cluster, &cluster.listed_leader()?).await;
     }
-    // Without members, it has got a heartbeat of that leader and no entry.
+    // An empty membership means that this node has received a leader's heartbeat, but no entry.
     if is_voter || !(is_replacing || members.is_empty()) {
         return Ok(());
     }
@@ -294,7 +297,7 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     {
         return Err(ClusterError::Survivor(survivor));
     }
-    // The responses arrive in any order. The same seed each time keeps the reason for waiting unchanged.
+    // The responses arrive in any order. Picking the first name keeps the logged reason for waiting stable.
     if let Some((seed, error)) = absent.iter().min_by_key(|(seed, _)| &seed.name) {
         let (name, address, error) = (seed.name.clone(), seed.address.clone(), error.clone());
         return Err(ClusterError::SeedAbsent { name, address, error });
@@ -430,7 +433,7 @@ pub(super) async fn query_node_info(cluster: &Cluster, address: &str) -> Result<
     let peer = Peer { node: None, address: address.to_owned() };
     let pause_end = Instant::now() + CONNECT_PAUSE_MAX;
     let mut answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
-    // The node may have started during a pause of the transport.
+    // The transport may have repeated a cached connection error, and the node may have started since.
     if answer.is_err() && Instant::now() < pause_end {
         sleep_until(pause_end).await;
         answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;

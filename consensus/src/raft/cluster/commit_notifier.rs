@@ -1,9 +1,9 @@
 //! Commit notifications: how followers learn the commit index.
 //!
-//! openraft sends the commit index to every follower at once, in a separate message per entry. While writes come one
-//! after the other the next entry carries it anyway, and on small machines those messages were a part of what a write
-//! cost. So [`RaftPeer`](super::super::network::RaftPeer) holds them back, and [`heartbeat`](super::heartbeat) sends a
-//! heartbeat with the commit index to each follower that has not received it with an entry shortly after.
+//! openraft sends the commit index to every follower at once, in a separate message per entry. Under steady
+//! writes the next entry carries the index anyway, and on small machines the extra messages add to the cost
+//! of a write. So [`RaftPeer`](super::super::network::RaftPeer) holds them back. If no entry carries the
+//! index to a follower soon, [`heartbeat`](super::heartbeat) sends it in a heartbeat.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
 #[derive(Debug, Default)]
 pub(crate) struct CommitNotifier(Mutex<BTreeMap<u64, Arc<PeerCommitIndex>>>);
 
-/// The commit notifications for one peer. Positions are openraft's, as the number of entries up to there; 0 is none.
+/// The commit notifications for one peer. Positions are record indexes, from 1; 0 is none.
 #[derive(Debug, Default)]
 pub(crate) struct PeerCommitIndex {
     committed: watch::Sender<u64>,
@@ -28,19 +28,18 @@ pub(crate) struct PeerCommitIndex {
 }
 
 impl CommitNotifier {
-    /// The commit notifications for this peer.
     pub(crate) fn of(&self, node: u64) -> Arc<PeerCommitIndex> {
         Arc::clone(self.0.lock().entry(node).or_default())
     }
 }
 
 impl PeerCommitIndex {
-    /// Everything up to here is committed, and the peer should know it.
+    /// Records a commit index that the peer should learn.
     pub(crate) fn set_commit_index(&self, committed: u64) {
         self.committed.send_if_modified(|current| advance(current, committed));
     }
 
-    /// A message to the peer says that everything up to here is committed.
+    /// Records that a message has carried this commit index to the peer.
     pub(crate) fn mark_sent(&self, committed: u64) {
         self.sent.send_if_modified(|current| advance(current, committed));
     }

@@ -20,7 +20,7 @@ const MARGIN: u32 = 2;
 const STEP_MS: u64 = 100;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Fewer syncs in an interval say little.
+/// The minimum number of syncs for a meaningful average.
 const SYNCS_MIN: u64 = 3;
 /// How often the warning is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);

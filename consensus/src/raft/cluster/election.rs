@@ -5,10 +5,10 @@
 //! leader whenever a partitioned node comes back. The election timeout is random and new each time, so two candidates
 //! that split the vote do not do so again. It is cut short when the process of the leader has ended (`leader_loss`).
 //!
-//! A drained node becomes a candidate too if there has been no leader for long: it may be the only one with all
-//! committed entries, and then the others can elect no other node. It [hands over](super::handover) as soon as another node
-//! can take it. A node with a diverged state does the same after a still longer time: its log is correct, and the
-//! others receive the end of it before this node steps down again.
+//! A drained node becomes a candidate too if there has been no leader for long: it may be the only node with
+//! all committed entries, and then no other node can be elected. It [hands over](super::handover) as soon as
+//! another node can lead. A node with a diverged state becomes a candidate after a still longer time. Its log
+//! is correct, and it replicates the end of that log before it steps down again.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ use crate::transport::PeerCall;
 /// A drained node becomes a candidate after this many maximum election timeouts without a leader.
 const DRAINED_CANDIDATE_AFTER: u32 = 5;
 
-/// A node with a diverged state does so after this many.
+/// A node with a diverged state becomes a candidate after this many maximum election timeouts without a
+/// leader.
 const DIVERGED_CANDIDATE_AFTER: u32 = 2 * DRAINED_CANDIDATE_AFTER;
 
 /// Starts an election whenever one is due. Runs until the node stops.
@@ -88,8 +89,9 @@ pub(super) async fn run(cluster: Cluster) {
             continue;
         }
         let voted_before = inner.leadership_state.last_vote();
-        // Another candidate may get this node's vote during the pre-vote, or a slow disk may only then finish storing
-        // that vote. An election in the next term would depose it, and the two would go on deposing each other.
+        // Another candidate may get this node's vote during the pre-vote, or a slow disk may only then finish
+        // storing that vote. An election in the next term would depose that candidate, and the two nodes
+        // would keep deposing each other.
         let is_still_due = || {
             inner.leadership_state.last_vote() == voted_before
                 && cluster.contact().election_timeout_began() <= last_attempt
@@ -100,7 +102,8 @@ pub(super) async fn run(cluster: Cluster) {
                 return;
             }
             if candidate_after > 0 {
-                // It may give up its leadership before the next check. The other nodes then try first.
+                // A drained or diverged node may win and step down before the next check. Restart its delay,
+                // so that the other nodes try first.
                 last_led = Instant::now();
             }
         }
@@ -170,7 +173,6 @@ async fn run_pre_vote(cluster: &Cluster) -> bool {
     }
 }
 
-/// A random election timeout.
 fn random_election_timeout(timing: Timing) -> Duration {
     let spread = timing.election_max.saturating_sub(timing.election_min);
     // Without random numbers all nodes use the minimum; then only chance keeps them from splitting the vote.

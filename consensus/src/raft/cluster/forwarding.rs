@@ -1,4 +1,4 @@
-//! What a follower learns from the leader for its clients, and the requests that it has the leader execute.
+//! How a follower queries the leader for its clients, and forwards their requests to it.
 
 use std::convert::Infallible;
 use std::sync::OnceLock;
@@ -17,7 +17,7 @@ use crate::identity::NodeId;
 use crate::status::LeaderReport;
 use crate::transport::{ForwardHandler, ForwardTarget, Peer, PeerCall, Unreachable};
 
-/// A leader is silent after so many intervals without a message.
+/// A leader counts as silent after this many heartbeat intervals without a message.
 const HEARTBEATS_MISSED_MAX: u32 = 2;
 
 /// How many leaders in a row a node asks, if each is replaced before it answers.
@@ -70,8 +70,9 @@ impl Cluster {
         }
     }
 
-    /// The leader, if it is another node that executes forwarded requests. Asks it once in a term, and while
-    /// it is silent: the outcome of a request to a leader that hangs would be unknown.
+    /// The leader, if it is another node that executes forwarded requests. The answer is cached for the term.
+    /// A silent leader is asked again, because a request to a leader that hangs would have an unknown
+    /// outcome.
     pub(crate) async fn forward_target(&self) -> Option<ForwardTarget> {
         let leader = self.leader()?;
         let current_term = || self.0.raft.server_metrics().borrow().vote.leader_id.term;
@@ -105,13 +106,13 @@ impl Cluster {
         }
     }
 
-    /// Has the next request ask this node again what it executes: it may have ended, and may come back as
+    /// Drops the cached forward target if it is `node`. That node may have stopped, and may come back as
     /// another release.
     pub(super) fn forget_forward_target(&self, node: NodeId) {
         self.0.forwarding.target.lock().take_if(|(_, target)| target.peer.node == Some(node));
     }
 
-    /// Has the leader execute a request, and returns its response.
+    /// Sends a request to the leader for execution, and returns the response.
     pub(crate) async fn forward(
         &self,
         leader: &ForwardTarget,
@@ -130,7 +131,7 @@ impl Cluster {
         response
     }
 
-    /// Has the handler of forwarded requests on any member answer a request that changes nothing.
+    /// Sends a read-only request to the forward handler of any member, and returns the response.
     pub(crate) async fn ask_member(
         &self,
         node: NodeId,
@@ -145,8 +146,9 @@ impl Cluster {
         }
     }
 
-    /// Returns when the leader has been replaced and is silent. One that has handed its leadership over still
-    /// answers, and only it knows the outcome of the request, which may have been that very transfer.
+    /// Returns when the leader has been replaced and is silent. A leader that has transferred its leadership
+    /// still answers, and is the only node that knows the outcome of the request. The request may have been
+    /// the transfer itself.
     async fn wait_until_gone(&self, leader: &ForwardTarget) {
         if let Some(node) = leader.peer.node {
             let silent_at = self.wait_until_replaced(node.get()).await + self.0.timing.election_min;
@@ -157,8 +159,8 @@ impl Cluster {
         std::future::pending().await
     }
 
-    /// The transport ends all calls to a peer when a query gets no answer, and a follower sends no other
-    /// query.
+    /// Queries `peer` periodically, so that a call to a peer that hangs ends. The transport ends all calls to
+    /// a peer when a query gets no answer, and a follower sends no other query.
     async fn probe(&self, peer: &Peer) -> Infallible {
         loop {
             sleep(self.0.timing.election_min).await;
@@ -168,10 +170,11 @@ impl Cluster {
         }
     }
 
-    /// Sends the commit index to the followers now, and not with the next entry: one of them waits for it.
+    /// Sends the commit index to the followers now instead of with the next entry, because a follower waits
+    /// for it.
     pub(crate) fn announce_commit(&self) {
         let index = self.0.applied_state.applied_record_index();
-        // An entry has the writes of many callers.
+        // Many callers share one entry, so announce each index only once.
         if self.0.forwarding.announced_index.fetch_max(index, Ordering::Relaxed) >= index {
             return;
         }
@@ -187,7 +190,7 @@ impl Cluster {
         });
     }
 
-    /// Has this node execute forwarded requests from now on.
+    /// Sets the handler that executes forwarded requests. Only the first call has an effect.
     pub(crate) fn set_forward_handler(&self, handler: ForwardHandler) {
         if self.0.forwarding.handler.set(handler).is_err() {
             tracing::error!("forward handler already set");

@@ -1,8 +1,8 @@
 //! A leader that is not [ready](crate::readiness) hands over to a voter that is.
 //!
-//! That needs a majority with free space for the election: disks often fill up together. Otherwise the leader stays, and
-//! still serves reads and the deletes that free space. The leader asks the voters for their condition all the time,
-//! because the status counts those that can store entries.
+//! A handover needs a majority with free space for the election, and disks often fill up together. Without
+//! that majority the leader stays, and still serves reads and the deletes that free space. Even a ready
+//! leader polls the voters for their condition, because the status counts the voters that can store entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -17,10 +17,11 @@ use crate::clock;
 use crate::host;
 use crate::readiness::{self, Obstacle};
 
-/// With less free space, a disk may have none for a vote a moment later, although the log has some left.
+/// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
+/// space.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 
-/// What the other voters have last told this leader. It lacks those that have not answered.
+/// The latest reports of the other voters to this leader. Voters that did not answer are absent.
 #[derive(Default)]
 pub(super) struct VoterReports(Mutex<BTreeMap<u64, NodeInfo>>);
 
@@ -53,7 +54,7 @@ impl Cluster {
         self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.has_bad_disk)
     }
 
-    /// The number of cluster secrets that this member is known to accept. It may be this node.
+    /// The number of cluster secrets that `node` is known to accept. `node` may be this node.
     pub(super) fn secret_count(&self, node: u64) -> Option<usize> {
         if node == self.id() {
             return self.0.peers.transport.secret_count();
@@ -91,7 +92,7 @@ fn voters_with_space(cluster: &Cluster) -> BTreeSet<u64> {
     reports.values().chain([&own]).filter(has_space).map(|info| info.node).collect()
 }
 
-/// Asks the voters that answer the heartbeats of this node. A follower has none.
+/// Queries the voters that answer this node's heartbeats. Empty on a follower, which sends no heartbeats.
 async fn query_voters(cluster: &Cluster) -> BTreeMap<u64, NodeInfo> {
     let mut queries = JoinSet::new();
     for voter in cluster.voters() {

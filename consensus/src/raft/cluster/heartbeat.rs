@@ -30,7 +30,7 @@ use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
 use crate::transport::{Peer, PeerCall};
 
-/// A leader may go without a majority for this part of the maximum election timeout: 3/2.
+/// A leader may go without a quorum for 3/2 of the maximum election timeout.
 const QUORUM_TIMEOUT_NUMERATOR: u32 = 3;
 const QUORUM_TIMEOUT_DENOMINATOR: u32 = 2;
 
@@ -38,7 +38,6 @@ const QUORUM_TIMEOUT_DENOMINATOR: u32 = 2;
 #[derive(Default)]
 pub(crate) struct Heartbeats {
     state: Mutex<HeartbeatState>,
-    /// The newest read id.
     newest_read_id: watch::Sender<u64>,
     /// The newest read id for which a majority has confirmed the leadership.
     confirmed: watch::Sender<ReadConfirmation>,
@@ -55,7 +54,7 @@ struct ReadConfirmation {
 #[derive(Default)]
 struct HeartbeatState {
     leadership: Option<LeaderId>,
-    /// When it was noticed that this node leads.
+    /// When the heartbeat task noticed that this node leads.
     leader_since: Option<Instant>,
     voters: Vec<BTreeSet<u64>>,
     peers: BTreeMap<u64, PeerHeartbeat>,
@@ -71,9 +70,9 @@ struct PeerHeartbeat {
     read_id: u64,
     /// When the last heartbeat that the peer has acknowledged was sent.
     last_ack: Instant,
-    /// When that acknowledgement arrived.
+    /// When the peer's last acknowledgement arrived.
     last_response: Instant,
-    /// How long its last heartbeats took.
+    /// How long the last heartbeats to the peer took.
     round_trip: RecentMinimum,
 }
 
@@ -237,7 +236,7 @@ impl Cluster {
                     _ = metrics.wait_for(|metrics| metrics.state != ServerState::Leader) => {}
                 }
             };
-            // Either way, the leadership state has the result.
+            // `may_write` has the result, whether or not the wait timed out.
             _ = timeout(self.quorum_timeout(), known).await;
         }
         inner.leadership_state.may_write()
@@ -278,12 +277,12 @@ impl Cluster {
         self.0.heartbeats.update(None, Vec::new(), &BTreeSet::new());
     }
 
-    /// Gives up leadership without a transfer target: this node votes for no node in the next term. Retries until that
-    /// is done or it is dropped, because openraft refuses while its lease lasts.
+    /// Gives up leadership without a transfer target: this node votes for no node in the next term. openraft
+    /// refuses that vote while its lease lasts, so this retries until it succeeds or is cancelled.
     pub(super) async fn step_down(&self, leadership: LeaderId, why: &'static str) {
         tracing::warn!(term = leadership.term, "{why}: stepping down");
         let vote = Vote::new(leadership.term + 1, 0);
-        // Greater than any log id, so the own log is no reason to refuse.
+        // Greater than any log id, so that openraft cannot refuse the vote because its own log is newer.
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX));
         loop {
             match self.0.raft.vote(VoteRequest::new(vote, last_log_id)).await {
@@ -318,7 +317,7 @@ pub(super) async fn run(cluster: Cluster) {
         let others = || membership.nodes().filter(|(node, _)| leadership.is_some() && **node != own);
         let peers = others().map(|(node, _)| *node).collect();
         inner.heartbeats.update(leadership, membership.get_joint_config().clone(), &peers);
-        // The task of another leadership or another address ends.
+        // Abort the tasks that belong to an earlier leadership or an outdated address.
         let wanted = || others().filter_map(|(node, member)| Some((leadership?, *node, peer(*node, member))));
         tasks.retain(|key, _| wanted().any(|wanted| wanted == *key));
         for key in wanted() {
@@ -384,13 +383,13 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Whether openraft leads in the term of its vote. A leader that learns of its own candidacy in a later term takes over that
-/// vote, and goes on calling itself the leader although no majority has elected it in that term.
+/// Whether openraft leads in the term of its vote. The server state alone is not enough: a leader that learns
+/// of its own candidacy in a later term adopts that vote and stays in the leader state, although no majority
+/// has elected it in that term.
 pub(super) fn leads(state: ServerState, vote: &Vote<u64>) -> bool {
     state == ServerState::Leader && vote.committed
 }
 
-/// Logs a change of leader.
 fn log_leader_change(cluster: &Cluster, leader: Option<u64>, term: u64) {
     // A restored state comes with a vote for the node 0, which does not exist.
     let leader = leader.filter(|leader| *leader != 0);
@@ -404,8 +403,8 @@ fn log_leader_change(cluster: &Cluster, leader: Option<u64>, term: u64) {
     }
 }
 
-/// Checks whether openraft responds, without waiting for it. It does not respond while a large entry is written, but
-/// then the log makes progress.
+/// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
+/// openraft does not respond while a large entry is written, but the log makes progress then.
 fn check_disk_liveness(cluster: &Cluster, leadership: LeaderId) {
     cluster.0.heartbeats.record_disk_liveness(leadership, cluster.0.log_store.last_progress().into());
     let handle = cluster.clone();
@@ -432,9 +431,9 @@ async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, peer:
                 let is_current =
                     metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
                 let matched = raft_status::matched(&metrics, node).filter(|_| is_current);
-                // A restarted node takes this for the end of everything acknowledged before. The leader knows that end
-                // only with the first entry of its own term; until then it may have applied no more than its last
-                // snapshot.
+                // A restarted follower assumes that this commit index covers all earlier acknowledged writes.
+                // That holds only once the leader has applied an entry of its own term. Until then, the
+                // leader may have applied no more than its last snapshot.
                 let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
                 let is_faulty = has_fault!(inner.leadership_state, UncommittedAnnounced);
                 (matched, if is_faulty { matched } else { metrics.last_applied }.filter(is_own))
@@ -448,7 +447,8 @@ async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, peer:
             };
             match cluster.call_raft(&peer, PeerCall::Heartbeat, &request, inner.timing.election_max).await {
                 Ok(AppendEntriesResponse::<u64>::HigherVote(_)) => {
-                    // openraft has to know too: its own heartbeat gets the same response.
+                    // openraft must learn of the higher vote too. Its own heartbeat will get the same
+                    // response.
                     if inner.raft.trigger().heartbeat().await.is_err() {
                         return;
                     }

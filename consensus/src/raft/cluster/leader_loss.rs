@@ -1,9 +1,9 @@
 //! Notices that the process of the leader has ended, before an election timeout is over.
 //!
-//! The kernel closes the connections of a process that ends, and refuses new ones. So this node takes the leader for lost
-//! if a connection from it has ended, its address refuses a new one, and it sends nothing for a heartbeat interval after
-//! that. Then this node answers pre-votes as if the election timeout were over, and becomes a candidate. The followers do
-//! so one after the other, in the order of their ids.
+//! The kernel closes the connections of a process that ends, and refuses new ones. So the leader counts as
+//! lost if a connection from it has ended, its address refuses a new connection, and it then sends nothing
+//! for a heartbeat interval. This node then answers pre-votes as if the election timeout were over. The
+//! followers become candidates one after the other, in the order of their ids.
 //!
 //! A working leader is not disturbed: whatever a firewall or a restarted network does to one follower, the others still
 //! hear from the leader and refuse the pre-vote. A leader that hangs, or whose machine is gone, keeps or loses its
@@ -14,20 +14,22 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::Cluster;
 use crate::leader_contact::Loss;
 
-/// A process that ends closes its sockets one after the other: its address may still accept a connection.
+/// The check ends after this many connection attempts that were not refused. An exiting process closes its
+/// sockets one by one, so its address may still accept the first attempts.
 const CONNECTS_MAX: u32 = 3;
-/// A leader that refuses this node so often and still sends heartbeats is out of reach for this node alone.
+/// The check ends after this many refusals. A leader that still sends heartbeats then is unreachable only
+/// from this node.
 const REFUSALS_MAX: u32 = 5;
 
 impl Cluster {
-    /// A connection from this node has ended.
+    /// Starts a check of the leader if the closed connection came from it.
     pub(super) fn peer_disconnected(&self, node: u64) {
         if self.current_leader() == Some(node) {
             self.0.leader_disconnected.notify_one();
         }
     }
 
-    /// Whether the leader is lost. While that is being checked, it waits for the result.
+    /// Whether the leader is lost. Waits briefly for a check that is in progress.
     pub(super) async fn is_leader_lost(&self) -> bool {
         let mut loss = self.contact().loss.subscribe();
         let checked = loss.wait_for(|loss| *loss != Loss::Suspected);
@@ -51,7 +53,7 @@ pub(super) async fn run(cluster: Cluster) {
             }
             let lost_at = Instant::now();
             loss.send_replace(Loss::Confirmed(lost_at));
-            // On a busy machine, what the leader sent before its end may arrive even now.
+            // On a busy machine, the leader's last messages may arrive even now. Check again if one does.
             while cluster.current_leader() == leader && cluster.contact().last() < lost_at {
                 sleep(cluster.0.timing.heartbeat).await;
             }
@@ -78,7 +80,7 @@ async fn check(cluster: &Cluster) -> bool {
             }
             sleep(inner.timing.heartbeat / 10).await;
         }
-        // What the leader sent before its end may arrive until now.
+        // Messages that the leader sent before it ended may have arrived up to this time.
         let refused_at = Instant::now();
         sleep_until(refused_at + inner.timing.heartbeat).await;
         if cluster.current_leader() != leader {

@@ -1,11 +1,11 @@
 //! Leadership transfer (Raft thesis §3.10): another node takes over without waiting for an election timeout.
 //!
-//! The transfer target must have the whole log. The leader tells it to start an election at once, and votes for it:
-//! leading does not make a node refuse its vote. With three voters these two are a majority.
+//! The transfer target must have the whole log. The leader tells the target to start an election at once, and
+//! grants its vote although it still leads. With three voters, these two nodes are a majority.
 //!
-//! During the transfer no new entry enters the log, and writes that are in it are answered first, so that a planned
-//! change of leader leaves no write with an unknown outcome. New writes wait for the end of the transfer and are then
-//! redirected to the new leader.
+//! During the transfer no new entry enters the log, and the writes already in the log are answered first. So
+//! a planned change of leader leaves no write with an unknown outcome. New writes wait for the end of the
+//! transfer and are then redirected to the new leader.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::readiness::Obstacle;
 use crate::transport::PeerCall;
 
-/// A leader that must not serve keeps its leadership for this many maximum election timeouts, so that another node can
-/// get its log.
+/// A quarantined leader keeps its leadership for at most this many maximum election timeouts, so that another
+/// node can get its log.
 const STEP_DOWN_AFTER: u32 = 5;
 
 /// How long a transfer target may take to get the log, and again to become leader.
@@ -30,9 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Writes pause when the transfer target lacks no more than this many entries; the rest is sent while no new ones are
 /// added.
 const LAG_ENTRIES_MAX: u64 = 16 + WINDOW_ENTRIES_MAX as u64;
-/// A member that gets an entry within this time keeps up, however many others follow meanwhile.
+/// A member keeps up if it gets the newest entry within this time, however many entries follow meanwhile.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(400);
-/// How long sending that rest may take.
+/// How long the transfer target may take to get the rest of the log once writes are paused.
 const FINAL_CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 /// Time between two attempts to reach a transfer target whose connection breaks.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -62,13 +62,14 @@ impl Cluster {
         self.transfer_on_request(self.member_named(name)?.node).await
     }
 
-    /// Transfers leadership to a voter that the operator has chosen, unless that would hand it back at once.
+    /// Transfers leadership to a voter that the operator has chosen, unless that voter would hand the
+    /// leadership back at once.
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.reason_not_to_lead().is_none()
             && !self.is_reported_ready(target)
             && !self.is_unresponsive(target, self.0.timing.election_min)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
-            // A new voter learns a moment after the leader that its vote is committed.
+            // A new voter learns a moment later than the leader that its promotion is committed.
             && reason != Obstacle::NoVote.name()
         {
             return Err(ClusterError::TransferRefused { to, reason: format!("it is not ready ({reason})") });
@@ -81,7 +82,6 @@ impl Cluster {
         self.0.drained.store(drained, Ordering::Release);
     }
 
-    /// Whether this node is drained.
     pub(super) fn is_drained(&self) -> bool {
         self.0.drained.load(Ordering::Acquire)
     }
@@ -104,8 +104,8 @@ impl Cluster {
         targets
     }
 
-    /// Whether this leader, which has not served any client since `since`, can step down: another voter has all of its
-    /// log, or none has got it in a long time.
+    /// Whether this leader, quarantined since `since`, can step down: a responsive voter has its whole log,
+    /// or the time of [`STEP_DOWN_AFTER`] is over.
     pub(super) fn can_step_down(&self, since: Instant) -> bool {
         let response_timeout = self.0.timing.heartbeat * HEARTBEATS_MISSED;
         let mut targets = self
@@ -123,14 +123,15 @@ impl Cluster {
     /// would notice by themselves, but later. Runs until it is dropped.
     pub(super) async fn request_other_leader(&self, leadership: LeaderId) {
         tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
-        // Nodes that heard from this leader vote for no other until then. The margin covers the latency of the heartbeat.
+        // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
+        // the heartbeat.
         let lease = self.0.timing.lease() + self.0.timing.heartbeat / 4;
         let due = || self.0.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
         while let Some(due) = due().filter(|due| *due > Instant::now()) {
             sleep_until(due).await;
         }
         let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
-        // Not always the same node: the best one by these numbers may be unable too.
+        // Try the voters in turn: the best-ranked target may be unable to lead too.
         let mut tried = Vec::new();
         loop {
             let is_next =
@@ -156,7 +157,6 @@ impl Cluster {
     }
 }
 
-/// Transfers leadership to a voter, the transfer target.
 pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Result<(), ClusterError> {
     let inner = &*cluster.0;
     let own = cluster.id();
@@ -262,11 +262,12 @@ async fn wait_until_caught_up(cluster: &Cluster, target: u64) {
     std::future::pending().await
 }
 
-/// Judges whether a member has nearly caught up. A distant one always lacks the entries of a round trip, so it
-/// is enough that it gets what the log had at some time within [`ROUND_TIME_MAX`].
+/// Decides whether a member has nearly caught up. A distant member always lacks the entries of one round
+/// trip. So it is enough that the member reaches, within [`ROUND_TIME_MAX`], the index at which the log ended
+/// when the round began.
 #[derive(Default)]
 pub(super) struct CatchUp {
-    /// The end of the log when the present round began, and that time.
+    /// The last log index at the start of the current round, and the time of that start.
     round: Option<(u64, Instant)>,
 }
 

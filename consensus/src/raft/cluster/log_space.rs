@@ -26,7 +26,8 @@ pub(super) async fn trim(
     // After a gap openraft takes no entry.
     let held = usize::try_from(last.checked_sub(previous)?).ok()?;
     let mut shortage = None;
-    // The entries that the log has already stay: by them a new leader finds out where the logs differ.
+    // Entries at indexes that the log already has stay in the request: a new leader needs them to find where
+    // the logs differ.
     while let Some(new) = request.entries.get(held..).filter(|new| !new.is_empty()) {
         let bytes = new.iter().map(|entry| single_record_bytes(codec::body_len(entry))).sum();
         let mut lack = allocate(wal, bytes, Purpose::Write).await;
@@ -45,7 +46,7 @@ pub(super) async fn trim(
     shortage
 }
 
-/// Whether a snapshot is about to free space. It may need the reserve for that.
+/// Whether a snapshot is about to free space. The snapshot may need the log's reserve to do so.
 fn can_free_space(cluster: &Cluster) -> bool {
     let (wal, applied_state) = (cluster.0.log_store.wal(), &cluster.0.applied_state);
     let (covered, taken_ms) =

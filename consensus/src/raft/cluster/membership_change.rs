@@ -40,7 +40,7 @@ impl Cluster {
     /// The id of the node at `address`, if it can become a member called `name`.
     ///
     /// # Errors
-    /// Why it cannot, or that no node answers there.
+    /// Why the node cannot become a member, or that no node answers there.
     pub(crate) async fn check_new_member(&self, name: &str, address: &str) -> Result<u64, ClusterError> {
         let found = bootstrap::query_node_info(self, address).await?;
         self.check_identity(name, address, &found)?;
@@ -48,11 +48,12 @@ impl Cluster {
         Ok(found.node)
     }
 
-    /// Makes the node called `name` at `address` a voter, or updates the address if it is one. Returns when that is
-    /// done.
+    /// Makes the node called `name` at `address` a voter, or updates the address of an existing voter.
+    /// Returns when the change is committed.
     ///
     /// # Errors
-    /// Why it is not a voter. A node that has not caught up in time stays a learner; the caller can try again.
+    /// Why the node is not a voter. A node that has not caught up in time stays a learner; the caller can try
+    /// again.
     pub(crate) async fn join(&self, name: &str, address: &str) -> Result<(), ClusterError> {
         let node = self.check_new_member(name, address).await?;
         let member = Member::new(name, address);
@@ -68,7 +69,7 @@ impl Cluster {
     /// Removes the node called `name`.
     ///
     /// # Errors
-    /// Why it is still a member.
+    /// Why the removal was refused or not finished.
     pub(crate) async fn remove(&self, name: &str) -> Result<(), ClusterError> {
         let listed = self.member_named(name)?;
         if listed.node != self.id() {
@@ -104,7 +105,7 @@ impl Cluster {
     /// Asks the leader to transfer its leadership to this node.
     ///
     /// # Errors
-    /// Why it did not.
+    /// When no leader is known, or the leader refuses or does not answer.
     pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
         let request = ClusterRequest::TransferLeadership { to: self.id() };
         self.delegate(&self.listed_leader()?, &request).await
@@ -123,8 +124,8 @@ impl Cluster {
         self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(own, wanted)])), true).await
     }
 
-    /// Finishes a change of voters that another leader began, or whose caller is gone. As long as two majorities are
-    /// needed, the loss of fewer nodes than otherwise would stop the cluster.
+    /// Finishes a change of voters that another leader began, or whose caller is gone. A joint configuration
+    /// needs two majorities, and so tolerates fewer failures.
     pub(super) async fn finish_change(&self) -> Result<(), ClusterError> {
         // A change in progress on this node finishes by itself.
         let Ok(_guard) = self.0.membership_lock.try_lock() else { return Ok(()) };
@@ -231,7 +232,7 @@ impl Cluster {
             let majority = metrics.wait_for(|metrics| written_count(metrics) > remaining.len() / 2).await;
             majority.map(drop).map_err(|_stopped| ClusterError::Stopping)
         };
-        // This entry adds no member.
+        // A membership entry that changes nothing serves as the test write.
         let entry = self.commit_membership(ChangeMembers::AddNodes(BTreeMap::new()), true);
         match timeout(QUORUM_CHECK_TIME_MAX, async { tokio::try_join!(entry, written) }).await {
             Ok(written) => written.map(drop),
@@ -262,7 +263,7 @@ pub(super) async fn remove_node(cluster: &Cluster, node: u64) -> Result<(), Clus
     cluster.commit_membership(change, false).await
 }
 
-/// Adds a node that asks for it. One with a log must be a member already, so a removed node stays out.
+/// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
 pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
     cluster.leadership()?;
     let _guard = cluster.lock_membership().await?;
@@ -275,7 +276,8 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
     if found.initialized && cluster.member(node).is_none() {
         return Err(ClusterError::NotEmpty(member.name));
     }
-    // A host that has lost its disk and comes back under another name would count twice, and be down once.
+    // A host that has lost its disk and returns under another name would count as two voters, one of them
+    // down for good.
     let is_down = |other: &MemberEntry| {
         let silence = cluster.0.heartbeats.since_last_ack(other.node);
         other.node != cluster.id()

@@ -7,6 +7,8 @@
 //! | `heartbeat` | heartbeats, which confirm reads; stepping down without a quorum |
 //! | `read_index` | linearizable reads |
 //! | `read_round` | reads that arrive together share their messages |
+//! | `forwarding` | a follower forwards the requests of its clients to the leader |
+//! | `applied_everywhere` | finds the members that have not applied what the leader has |
 //! | `commit_notifier` | notifies followers of the commit index |
 //! | `election` | election timeout and pre-vote |
 //! | `bootstrap` | bootstrap and discovery of the cluster |
@@ -23,6 +25,7 @@
 //! | `state_repair` | repairs a diverged state from the leader |
 //! | `time_sync` | learns the time of the log, and keeps it in step with the leader's |
 //! | `vote_round` | asks for votes before openraft starts an election |
+//! | `voter_contact` | records which voters answer while there is no leader |
 //! | `rpc` | requests and responses |
 //! | `upgrade` | the feature level: which members support the next one, and the switch to it |
 //!
@@ -160,7 +163,7 @@ pub(crate) struct Inner {
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
-    /// Of this node as leader, and as follower.
+    /// The read rounds of this node as leader. `catch_ups` has its rounds as follower.
     confirmations: ReadRounds,
     catch_ups: ReadRounds,
     snapshot_receiver: snapshot_transfer::SnapshotReceiver,
@@ -269,12 +272,10 @@ impl Cluster {
         (cluster, tasks)
     }
 
-    /// The handler for requests of other nodes.
     pub(crate) fn rpc_handler(&self) -> RpcHandler {
         RpcHandler(self.clone())
     }
 
-    /// The status of this node as a cluster member.
     pub(crate) fn status(&self, status: &RaftStatus) -> ClusterStatus {
         let inner = &*self.0;
         let is_leader = inner.leadership_state.holds_leadership() || status.role == Role::Leader;
@@ -331,12 +332,12 @@ impl Cluster {
         }
     }
 
-    /// Receives no snapshot while the result lives, so that this node can store its last one.
+    /// Refuses incoming snapshots until the result is dropped, so that this node can store its own snapshot
+    /// at shutdown.
     pub(crate) async fn refuse_snapshots(&self) -> impl Send {
         self.0.snapshot_receiver.close().await
     }
 
-    /// This node's id.
     fn id(&self) -> u64 {
         self.0.log_store.identity().node.get()
     }
@@ -435,12 +436,12 @@ impl Cluster {
         }
     }
 
-    /// The same, by its id.
+    /// The id of the leader, by [`LeadershipState::who_leads`].
     pub(crate) fn leader_id(&self) -> Option<NodeId> {
         self.leader().and_then(NodeId::new)
     }
 
-    /// The same, for clients.
+    /// The leader's id, name and address, for redirecting clients.
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let leader = self.leader()?;
         super::raft_status::leader_hint_of(&self.0.raft).filter(|hint| hint.node.get() == leader)
@@ -461,8 +462,8 @@ impl Cluster {
         self.0.leadership_state.is_quarantined()
     }
 
-    /// Returns when this node, a former leader, has caught up with the next one, after the minimum election timeout at
-    /// the latest.
+    /// Returns when this former leader has caught up with its successor, or one minimum election timeout
+    /// after it stepped down.
     pub(crate) async fn wait_until_caught_up_after_step_down(&self) {
         let mut stale_since = self.0.leadership_state.watch_stale_since();
         let since = *stale_since.borrow();
@@ -611,7 +612,7 @@ impl Cluster {
         rpc::decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 
-    /// The same for a request that openraft answers.
+    /// Sends a request that the peer's openraft answers, and turns a failure of openraft into an error.
     async fn call_raft<A: DeserializeOwned>(
         &self,
         peer: &Peer,
@@ -623,7 +624,7 @@ impl Cluster {
         Ok(response.into_result()?)
     }
 
-    /// Has another member carry out a request.
+    /// Asks another member to execute a request, and waits for the result.
     async fn delegate(&self, to: &MemberEntry, request: &rpc::ClusterRequest) -> Result<(), ClusterError> {
         match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
             rpc::ClusterResponse::Done => Ok(()),
@@ -647,7 +648,8 @@ impl Cluster {
         }
     }
 
-    /// The same for a member, which may be this node; `None` if it does not answer soon.
+    /// The [`NodeInfo`] of a member, which may be this node; `None` without an answer within the quorum
+    /// timeout.
     async fn query_member(&self, node: u64) -> Option<NodeInfo> {
         if node == self.id() {
             return Some(self.node_info());

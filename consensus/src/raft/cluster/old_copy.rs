@@ -1,7 +1,8 @@
 //! A node exits when its log and that of its leader cannot both be right.
 //!
-//! Raft rules that out as long as no disk forgets what it has synced. It happens when nodes start on old copies of
-//! their data. openraft does not check for it: it takes every entry up to its own commit index for a match.
+//! Raft rules out such a contradiction as long as no disk loses synced data. It arises when nodes start on
+//! old copies of their data. openraft does not detect it, and assumes that every entry up to its own commit
+//! index matches the leader's.
 
 use std::cmp::Ordering;
 
@@ -53,7 +54,7 @@ pub(super) fn check_snapshot(cluster: &Cluster, last: LogId<u64>) {
     }
 }
 
-/// Whether one log can have both entries. It has one entry for each index, and their terms never decrease.
+/// Whether one log can hold both entries. A log has one entry per index, and its terms never decrease.
 fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
     match one.index.cmp(&other.index) {
         Ordering::Less => one.leader_id.term <= other.leader_id.term,
@@ -62,9 +63,9 @@ fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
     }
 }
 
-/// Checks openraft's answer to a heartbeat. That names the last entry which the leader knows to be on the disk of this
-/// node, so a conflict means that acknowledged entries are lost. With the vote of such a node, a candidate could win
-/// that lacks them too.
+/// Checks openraft's answer to a heartbeat. The heartbeat names the last entry that the leader knows to be on
+/// this node's disk, so a conflict means that acknowledged entries are lost. This node must exit then: its
+/// vote could elect a candidate that lacks those entries too.
 pub(super) fn check_heartbeat_answer(answer: &AppendResult) {
     if matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
         refuse_data(

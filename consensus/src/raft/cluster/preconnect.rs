@@ -1,7 +1,7 @@
 //! Keeps connections to the other voters open, on followers too.
 //!
-//! Opening a connection takes several round trips: TCP, TLS and the handshake of the nodes. A candidate that began with
-//! that would be elected later, and commit its first entry later still.
+//! Opening a connection takes several round trips: TCP, TLS and the handshake of the nodes. A candidate that
+//! had to connect first would be elected later, and commit its first entry later still.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Linearizable reads (ReadIndex, Raft thesis §6.4).
 //!
-//! The leader notes its commit index, and has its leadership [confirmed](super::heartbeat). The node that was asked
-//! answers when it has applied that index. The leader's applied index would not do: a follower may have applied more.
+//! The leader notes its commit index, and [confirms](super::heartbeat) its leadership. The node that got the
+//! read answers when it has applied that index. The leader's applied index would not do: a follower may have
+//! applied more.
 
 use tokio::time::timeout;
 

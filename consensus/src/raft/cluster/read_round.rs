@@ -18,7 +18,8 @@ type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 pub(super) struct ReadRounds(Arc<Mutex<Vec<Waiter>>>);
 
 impl ReadRounds {
-    /// The read index from a round that begins after this call. The first read of a round makes it with `round`.
+    /// Returns the read index from a round that begins after this call. Only the first read of a round calls
+    /// `round`.
     pub(super) async fn join<F>(&self, round: impl FnOnce() -> F) -> Result<u64, ReadError>
     where
         F: Future<Output = Result<u64, ReadError>> + Send + 'static,

@@ -29,7 +29,7 @@ pub(super) enum ClusterRequest {
     Join { node: u64, member: Member },
     /// Asks the leader to remove this member.
     Remove { node: u64 },
-    /// Asks the leader to transfer its leadership to this node.
+    /// Asks the leader to transfer its leadership to the node `to`.
     #[serde(rename = "HandOver")]
     TransferLeadership { to: u64 },
     /// Tells a voter to start an election at once (TimeoutNow, Raft thesis §3.10). The sender leads under `vote` and
@@ -38,7 +38,7 @@ pub(super) enum ClusterRequest {
     TimeoutNow { vote: Vote<u64> },
     /// Asks for the state digest at the last digest checkpoint that the node has applied.
     Mark,
-    /// Asks the leader to send its state to this node, whose own state has diverged.
+    /// Asks the leader to send its state to `node`, whose own state has diverged.
     #[serde(rename = "Teach")]
     FetchState { node: u64 },
 }
@@ -73,13 +73,13 @@ pub(super) struct NodeInfo {
     pub(super) node: u64,
     #[serde(with = "serde_bytes")]
     pub(super) cluster: [u8; 16],
-    /// Whether it has a log or has ever voted.
+    /// Whether the node has a log or has ever voted.
     pub(super) initialized: bool,
-    /// The seeds: the nodes from which it would bootstrap a cluster.
+    /// Name and address of each seed from which the node would bootstrap a cluster.
     pub(super) seeds: Vec<(String, String)>,
     pub(super) leader: Option<u64>,
     pub(super) members: Vec<MemberEntry>,
-    /// The address of its control plane, if it has one. Earlier releases do not send it.
+    /// The address of the node's control plane, if any. Earlier releases do not send it.
     #[serde(default)]
     pub(super) admin: Option<String>,
     /// On the leader, the progress of all members including itself. Earlier releases do not send it.
@@ -91,20 +91,20 @@ pub(super) struct NodeInfo {
     /// The wall clock of the node. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) clock_ms: Option<u64>,
-    /// Whether it executes requests that followers forward. Earlier releases do not send it.
+    /// Whether the node executes requests that followers forward. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) forwards: bool,
-    /// Whether those requests may be commands. Releases up to 0.11 do not send it.
+    /// Whether the node executes forwarded commands too. Releases up to 0.11 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) forwards_commands: bool,
-    /// Whether the node is to be part of a restored cluster, and of no empty one.
+    /// Whether the node must found its cluster from a restored state, and never an empty one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restores: bool,
-    /// Whether its operator has chosen a time or a cluster for that. Releases up to 0.12 do not send it.
+    /// Whether the operator has chosen a time or a cluster to restore. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restores_chosen: bool,
-    /// A member of a cluster that is no seed, and has called this node while it was empty. Releases up to 0.12 do not
-    /// send it.
+    /// The name of a survivor that called the node while the node was empty: a cluster member that is not a
+    /// seed. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) called_by: Option<String>,
     /// Whether its [founding file](crate::ClusterConfig::founding_file) exists. Releases up to 0.13 do not send it.
@@ -113,19 +113,19 @@ pub(super) struct NodeInfo {
     /// Why another node should lead rather than this one. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reason_not_to_lead: Option<String>,
-    /// Whether its disk is full or failing. Releases up to 0.13 do not send it.
+    /// Whether the node's disk is full or failing. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_bad_disk: bool,
-    /// The number of cluster secrets that it accepts. Releases up to 0.13 do not send it.
+    /// The number of cluster secrets that the node accepts. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) secret_count: Option<usize>,
-    /// How full its store is. Releases up to 0.13 do not send it.
+    /// How full the node's store is. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) fill: Option<Fill>,
-    /// Whether its disk is nearly full. Releases up to 0.13 do not send it.
+    /// Whether the node's disk is nearly full. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_short_of_space: bool,
-    /// The last entry that it has applied. Releases up to 0.13 do not send it.
+    /// The last entry that the node has applied. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) applied_index: Option<u64>,
     /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
@@ -250,8 +250,7 @@ pub(super) enum InstallSnapshotResponse {
     Restart,
 }
 
-/// The response of openraft on another node, there a `Result`. Its errors are only of use to the node that has them; it
-/// logs them.
+/// The `Result` of openraft on another node. The content of an error is ignored here; the other node logs it.
 #[derive(Debug, Deserialize)]
 pub(crate) enum RaftResponse<A> {
     Ok(A),

@@ -45,7 +45,7 @@ impl RpcHandler {
     /// Checks a node that connects to this one and wants to reach the node `wanted`, or any if `None`.
     ///
     /// # Errors
-    /// `SRV-030` when it belongs to another cluster or looks for another node.
+    /// `SRV-030` when the caller belongs to another cluster or looks for another node.
     pub fn check_peer(&self, caller: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
         let own = self.identity();
         self.0.note_survivor(caller, wanted);
@@ -97,8 +97,8 @@ impl RpcHandler {
         if call == PeerCall::Ask { Ok(()) } else { self.ensure_same_cluster(caller).await }
     }
 
-    /// Makes sure that this node and the caller belong to the same cluster. A node without a cluster adopts that of the
-    /// caller: a member calls it by its id only after its cluster has added it.
+    /// Makes sure that this node and the caller belong to the same cluster. A node without a cluster adopts
+    /// the caller's: a member calls a node by its id only after the cluster has added that node.
     async fn ensure_same_cluster(&self, caller: &NodeIdentity) -> Result<(), ErrorReply> {
         let own = self.identity();
         own.check_same_cluster(caller)?;
@@ -208,7 +208,8 @@ impl RpcHandler {
             && !self.0.is_leader_lost().await
     }
 
-    /// A connection of this node has ended.
+    /// Reports that a connection from `caller` has ended. If `caller` leads, this node checks whether its
+    /// process has ended.
     pub fn connection_ended(&self, caller: &NodeIdentity) {
         if let Some(node) = caller.node() {
             self.0.forget_forward_target(node);
@@ -235,8 +236,8 @@ impl RpcHandler {
         // A node whose openraft does not respond could not vote either.
         let Ok(Ok((is_voter, state))) = timeout(inner.timing.election_min, query).await else { return false };
         let own = self.0.last_log();
-        // A node that is no voter any more knows that, or its log is shorter. A node that this one does not know as a
-        // voter yet has a longer log.
+        // A candidate that is no longer a voter either knows so or has a shorter log. A new voter that this
+        // node does not know yet has a longer log.
         state != ServerState::Shutdown && (last_log > own || (last_log == own && is_voter))
     }
 
@@ -280,10 +281,12 @@ impl RpcHandler {
         validate_append_entries(&request)?;
         let shortage = log_space::trim(&self.0, &mut request).await;
         let last = request.entries.last().map(|entry| entry.log_id);
-        // Also without entries: the request has the commit index, and the leader has to learn of a conflict.
+        // Call openraft even if no entry is left: the request has the commit index, and the leader has to
+        // learn of a conflict.
         let answer = match (inner.raft.append_entries(request).await, shortage) {
             (Ok(AppendEntriesResponse::Success), Some(shortage)) => {
-                // After an error the leader pauses before it sends the entries again.
+                // If no entry fitted, return an error: the leader then backs off before it resends the
+                // entries.
                 Ok(AppendEntriesResponse::PartialSuccess(Some(
                     last.ok_or_else(|| storage_failure(&shortage))?,
                 )))

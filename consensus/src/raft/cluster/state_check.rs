@@ -59,7 +59,6 @@ pub(super) async fn run(cluster: Cluster) {
     }
 }
 
-/// One comparison.
 async fn compare(cluster: &Cluster) -> Result<(), ProposeError> {
     let inner = &*cluster.0;
     inner.queue.commit(Change::Mark).await?;

@@ -1,11 +1,12 @@
 //! State repair: how a node in quarantine replaces its diverged state.
 //!
-//! The node asks the leader for its state, and the leader sends it like a snapshot for a node that is too far behind
-//! for the log. The node waits until it has applied the last entry of that state itself, applies the later entries of
-//! its own log to the received state, and replaces its own state with the result, in memory and on disk. openraft is
-//! not involved, because no promise of the node changes: it keeps its vote and every entry that it has acknowledged,
-//! and its applied index does not go back. After a crash at any point the node is in quarantine again, because the
-//! check that imposed it is still in the log after the snapshot.
+//! The node asks the leader for its state, which the leader sends as a snapshot transfer. The node waits
+//! until its own applied index has reached the end of the received state. It then applies the later entries
+//! of its log to the received state, and replaces its own state with the result, in memory and on disk.
+//! openraft is not involved, because no promise of the node changes: it keeps its vote and every entry that
+//! it has acknowledged, and its applied index does not go back. After a crash before the result is on disk,
+//! the node is in quarantine again, because the check that imposed the quarantine is still in the log after
+//! the snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::Cluster;
 use crate::host;
 
-/// A follower compares its time with the leader's at most this often. A distant one has a reason with every entry.
-/// While the log slows down, a follower gains a tenth of this time. As the next leader, it ends keys that much early.
+/// The minimum interval between a follower's comparisons of its time with the leader's. On a distant
+/// follower, every stamp is old enough to trigger one. While the log slows down, a follower gets ahead by a
+/// tenth of this interval. As the next leader, it expires keys that much early.
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A larger difference between the time and the last stamp is logged.
@@ -66,7 +67,8 @@ pub(in crate::raft) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: 
     );
 }
 
-/// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its clock, and does not tell it.
+/// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its wall clock and reports
+/// no time, so this node's wall clock is used instead.
 async fn ask_leader(cluster: &Cluster) -> Option<u64> {
     let leader = cluster.listed_leader().ok()?.peer();
     let info = cluster.query(&leader, cluster.quorum_timeout()).await.ok()?;

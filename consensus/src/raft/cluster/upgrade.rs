@@ -1,8 +1,9 @@
 //! The feature level of the cluster: see [`vaylix_engine::feature_level`].
 //!
-//! A node that does not know an operation cannot apply the entry that has it. So the level rises only when every member,
-//! learners included, has answered that it supports the next one. A member that does not answer prevents it. While the
-//! leader asks, no member can be added; later the leader refuses nodes whose release is too old.
+//! A node cannot apply an entry with an operation that it does not know. So the level rises only when every
+//! member, learners included, has answered that it supports the new level. A member that does not answer
+//! blocks the upgrade. While the leader asks, no member can be added; later the leader refuses nodes whose
+//! release is too old.
 
 use std::time::Duration;
 
@@ -56,8 +57,8 @@ impl Cluster {
         }
     }
 
-    /// The highest level that all members of a new cluster support. A founding member that does not answer now has
-    /// answered when the cluster was formed.
+    /// The highest level that all members of a new cluster support. A founding member that does not answer
+    /// counts with the level that it reported at the bootstrap.
     pub(crate) async fn common_level(&self) -> Option<FeatureLevel> {
         let mut common = FeatureLevel::LATEST;
         for MemberRelease { node, supported, .. } in self.releases().await {
@@ -84,7 +85,7 @@ impl Cluster {
     /// Checks that all members support the highest feature level of this release. No member is added while the result lives.
     ///
     /// # Errors
-    /// Which member does not.
+    /// When a member does not answer or does not support the level, or the membership cannot be locked.
     pub(crate) async fn prepare_upgrade(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
         let guard = self.lock_membership().await?;
         for MemberRelease { name, supported, release, .. } in self.releases().await {

@@ -1,16 +1,17 @@
 //! Asks the voters for their votes before openraft starts an election.
 //!
-//! openraft waits for their answers no longer than its lease, and for its own disk before it asks. A voter syncs its vote,
-//! so on slow disks each answer would come too late, and no node would ever be elected. Here the answers may take longer,
-//! and this node stores its own vote meanwhile. Then openraft starts the election, asks for the same votes, and gets the
-//! answers that are here already.
+//! openraft syncs its own vote before it asks the voters, and waits for their answers no longer than its
+//! lease. A voter syncs its vote too, so on slow disks each answer would come too late, and no node would
+//! ever be elected. This module waits longer for the answers, and stores this node's vote meanwhile. Then
+//! openraft starts the election, asks for the same votes, and gets the collected answers.
 //!
-//! The votes are those that openraft would have asked for, in the next term and with the same last log id, or openraft
-//! does not get the answers. The vote of this node counts only when openraft gives it: if this node votes for another one
-//! before that, the term is not the next one any more.
+//! openraft gets the collected answers only for an identical request: the same term and the same last log id.
+//! This node's own vote counts only when openraft casts it. If this node first votes for another candidate in
+//! that term, openraft moves to a later term, and the answers do not match.
 //!
-//! openraft can have a candidacy of its own, from the bootstrap or from an election that went on for long. Answers to that are
-//! dropped once votes in a later term were asked for: it would lead in a term that its voters have left.
+//! openraft can still have an older candidacy, from the bootstrap or from a long election. Answers to that
+//! candidacy are dropped once this node has asked for votes in a later term. Otherwise it would lead in a
+//! term that its voters have left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,13 +43,13 @@ struct VoteRound {
 }
 
 impl VoteResponses {
-    /// The answer of this node to this request, if it is here.
+    /// Takes the collected answer of `node`, if it was given to exactly this request.
     pub(crate) fn take(&self, node: u64, request: &VoteRequest<u64>) -> Option<VoteResponse<u64>> {
         let mut round = self.round.lock();
         round.as_mut().filter(|round| round.request == *request)?.responses.remove(&node)
     }
 
-    /// Whether this node has asked for votes in a later term since.
+    /// Whether this node has asked for votes in a later term than that of `request`.
     pub(crate) fn is_outdated(&self, request: &VoteRequest<u64>) -> bool {
         self.term.load(Ordering::Acquire) > request.vote.leader_id.term
     }
@@ -94,7 +95,8 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
                     if response.vote_granted && response.vote == vote {
                         granted.insert(node);
                     } else {
-                        // The other nodes will hardly answer otherwise, and this one may soon try again.
+                        // The other voters will probably refuse too. A shorter wait lets this node try again
+                        // soon.
                         deadline = deadline.min(Instant::now() + inner.timing.heartbeat);
                     }
                     responses.insert(node, response);
@@ -118,7 +120,7 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
     }
     *inner.peers.votes.round.lock() = Some(VoteRound { request, responses });
     inner.raft.trigger().elect().await?;
-    // openraft ignores this while it leads, which can have begun since the votes were asked for.
+    // openraft ignores the trigger while it leads, and it may have won an older election during this round.
     if inner.raft.with_raft_state(move |state| *state.vote_ref() < vote).await? {
         let leadership = LeaderId { term: vote.leader_id.term, node: own };
         cluster.step_down(leadership, "its voters have voted in a later term").await;

@@ -12,7 +12,7 @@ pub(crate) struct VoterContacts(Mutex<Contacts>);
 
 #[derive(Default)]
 struct Contacts {
-    /// The last contact with a leader before these.
+    /// The last contact with a leader before the answers in `last`. A newer contact invalidates them.
     leader_contact: Option<Instant>,
     /// The last answer of each voter, or when it was first asked in vain.
     last: BTreeMap<u64, Instant>,

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::CallError;
 use crate::raft::TypeConfig;
 
-/// How long a peer's last response also answers a message without entries: less than any timeout that relies
-/// on it.
+/// How long a peer's last acknowledgement also answers a request without entries. Shorter than any timeout
+/// that relies on the answer.
 const RESPONSE_VALID_FOR: Duration = Duration::from_millis(10);
 
 pub(super) type AppendAnswer = Result<AppendEntriesResponse<u64>, CallError>;
@@ -36,10 +36,11 @@ impl AppendKey {
     }
 }
 
-/// A message with entries. Its task goes on when this is dropped.
+/// An AppendEntries request that is being sent. Dropping this value does not cancel its task.
 pub(super) struct InFlightAppend {
     pub(super) key: AppendKey,
-    /// A large message is encoded on another thread, so that the next one would overtake it.
+    /// Whether the message is encoded on another thread. If so, nothing may be sent after it yet: a later
+    /// message could overtake it.
     pub(super) is_large: bool,
     pub(super) answer: JoinHandle<AppendAnswer>,
 }
@@ -48,7 +49,7 @@ pub(super) struct InFlightAppend {
 struct MatchIndex {
     vote: Vote<u64>,
     last: Option<LogId<u64>>,
-    /// When the message was sent.
+    /// When the acknowledged message was sent.
     at: Instant,
 }
 
@@ -59,7 +60,7 @@ pub(super) struct AppendState {
     /// The window: the messages whose answers openraft has not got, oldest first. Only the holder of the
     /// delivery lock removes any, because it waits for the oldest.
     in_flight: VecDeque<InFlightAppend>,
-    /// The last entry that the peer has ever acknowledged, and the vote of the leader that it was sent by.
+    /// The last entry that the peer has ever acknowledged, and the vote under which it was sent.
     last_acked: Option<(Vote<u64>, LogId<u64>)>,
 }
 
@@ -82,8 +83,8 @@ impl AppendState {
         self.in_flight.push_back(append);
     }
 
-    /// Removes the oldest message once it has its answer. After a failure it gives up the later ones too:
-    /// they depend on it. `None` if no message is in flight.
+    /// Removes the oldest message once it is answered. If it failed, the later messages are dropped too,
+    /// because they depend on it. `None` if no message is in flight.
     pub(super) fn poll_oldest(
         &mut self,
         context: &mut Context<'_>,
@@ -143,7 +144,7 @@ impl AppendState {
         self.acknowledged(key.vote).is_some_and(|acknowledged| acknowledged.last >= key.previous)
     }
 
-    /// Whether the peer's last response is at most [`RESPONSE_VALID_FOR`] old, with its time on the network.
+    /// Whether the last acknowledged message was sent less than [`RESPONSE_VALID_FOR`] ago.
     pub(super) fn has_just_answered(&self) -> bool {
         self.acknowledged.as_ref().is_some_and(|acknowledged| acknowledged.at.elapsed() < RESPONSE_VALID_FOR)
     }

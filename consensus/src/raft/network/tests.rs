@@ -28,7 +28,7 @@ fn id(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(LEADERSHIP.term, LEADERSHIP.node), index)
 }
 
-/// A peer that agrees to everything, when it is let.
+/// A peer that acknowledges each call once `proceed` is notified.
 #[derive(Default)]
 struct Slow {
     called: AtomicUsize,
@@ -66,7 +66,7 @@ impl Fixture {
         Self { peer, replicator: replicators.replicator_for(2, &Member::default()), _temp: temp }
     }
 
-    /// One entry of so many bytes.
+    /// Delivers one entry of this size.
     async fn deliver(&self, bytes: usize) -> Result<AppendEntriesResponse<u64>, CallError> {
         let body = EntryBody { time_ms: 0, bytes: vec![0; bytes].into() };
         let entry = codec::Entry { log_id: id(5), payload: EntryPayload::Normal(body) };
@@ -84,7 +84,7 @@ impl Fixture {
     }
 }
 
-/// The log may have the entries of the next leader by then.
+/// Once the leadership has ended, the log may hold the entries of the next leader.
 #[tokio::test]
 async fn nothing_is_sent_for_a_leadership_that_is_over() {
     let fixture = Fixture::new();
@@ -99,7 +99,7 @@ async fn nothing_is_sent_for_a_leadership_that_is_over() {
     assert_eq!(fixture.called(), 1);
 }
 
-/// openraft gives up after a time that it takes for the longest of all, and begins again.
+/// openraft drops a call after its timeout and retries. The retry must reuse the message in flight.
 #[tokio::test]
 async fn a_large_message_is_sent_although_its_caller_is_gone() {
     let fixture = Fixture::new();
@@ -118,7 +118,7 @@ async fn a_large_message_is_sent_although_its_caller_is_gone() {
     assert_eq!(fixture.called(), 1);
 }
 
-/// Also when that is found out on the way.
+/// A quarantine also aborts a transfer that is in progress.
 #[tokio::test]
 async fn a_diverged_state_is_sent_to_no_node() {
     let fixture = Fixture::new();

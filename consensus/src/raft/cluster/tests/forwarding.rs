@@ -11,7 +11,7 @@ use super::trio::{CALM, ENDLESS, HASTY, PATIENCE, Trio};
 
 const FOR_EVER: Duration = Duration::from_secs(3_600);
 
-/// Has the node answer each forwarded request with the request itself, once `gate` has a permit.
+/// Sets a handler that echoes each forwarded request once `gate` has a permit.
 fn echo(trio: &Trio, node: usize, gate: &Arc<Semaphore>) {
     let gate = Arc::clone(gate);
     trio.node(node).set_forward_handler(Arc::new(move |request| {
@@ -51,7 +51,7 @@ async fn a_request_that_looks_for_the_leader_finds_the_successor_of_a_silent_one
     for lookup in &mut lookups {
         assert!(timeout(Duration::ZERO, lookup).await.is_err(), "it asks the old leader");
     }
-    // The questions stay unanswered: the node is still cut off.
+    // The queries stay unanswered: the old leader is still cut off.
     trio.end_process(0);
     let [one, other] = lookups;
     let found = timeout(PATIENCE, async { tokio::join!(one, other) }).await.expect("they still wait");

@@ -1,5 +1,5 @@
-//! Guarantees, as they are and with an injected fault that breaks them. What happens when a write is acknowledged before
-//! it is on disk is shown in the engine's own tests.
+//! Tests each guarantee twice: on correct nodes, and with an injected fault that breaks it. The engine's
+//! tests cover writes that are acknowledged before they are on disk.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::fault_injection::Fault;
 use crate::raft::codec;
 use crate::transport::PeerCall;
 
-/// How long a leader that must not answer is given to do so.
+/// How long the test waits for an answer that a replaced leader must not give.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
-/// How far a clock goes wrong.
+/// How far the faulty clock is ahead.
 const AHEAD_MS: u64 = 60 * 60 * 1000;
 
 /// What a client saw of the key `k`, one operation after the other.
@@ -43,7 +43,7 @@ impl Client {
         self.history.record("k", Operation { client: 0, invoked, input, outcome });
     }
 
-    /// Writes through the node of these that leads.
+    /// Writes through the leader among `nodes`.
     async fn write(&mut self, trio: &Trio, nodes: &[usize], value: i64, expiration: Option<Expiration>) {
         let invoked = self.now();
         let options = SetOptions { expiration, ..SetOptions::default() };
@@ -96,7 +96,7 @@ async fn grants_a_vote_in_an_earlier_term(fault: Option<Fault>) -> bool {
     let mut trio = Trio::start([CALM, HASTY, CALM]).await;
     let (leader, voter, candidate) = (0, 1, 2);
     trio.await_applied(leader).await;
-    // Only the candidate that reaches it counts.
+    // From here on, the voter gets only the requests that this test delivers.
     trio.cut_off(voter);
     if let Some(fault) = fault {
         trio.node(voter).inject(fault);
@@ -110,7 +110,7 @@ async fn grants_a_vote_in_an_earlier_term(fault: Option<Fault>) -> bool {
     let later = Vote::new(status.term + 10, trio.node(candidate).identity().node.get());
     let earlier = Vote::new(status.term + 9, trio.node(leader).identity().node.get());
 
-    // It refuses until its lease with the leader, which it has just heard from, is over.
+    // The voter refuses until the lease of its leader is over.
     let begun = Instant::now();
     while !request_vote(&trio, voter, candidate, VoteRequest::new(later, last_log_id)).await.vote_granted {
         assert!(begun.elapsed() < PATIENCE, "it never gives its vote");
@@ -126,7 +126,7 @@ async fn grants_a_vote_in_an_earlier_term(fault: Option<Fault>) -> bool {
         if answer.vote == later {
             return false;
         }
-        // It may have a lease with its former leader again.
+        // After the restart, the voter may honour the lease of its former leader again.
         assert!(begun.elapsed() < PATIENCE, "it neither keeps its promise nor breaks it: {answer:?}");
         sleep(HASTY.heartbeat).await;
     }
@@ -155,7 +155,7 @@ async fn a_vote_that_is_not_stored_is_noticed() {
     assert!(grants_a_vote_in_an_earlier_term(Some(Fault::VoteNotStored)).await);
 }
 
-/// What a client sees that reads from a leader which has been replaced and does not know.
+/// Checks the history of a client that reads from a leader which does not know that it was replaced.
 async fn reads_from_a_replaced_leader(fault: Option<Fault>) -> Report {
     let mut trio = Trio::start([CALM; 3]).await;
     let (replaced, others) = (0, [1, 2]);
@@ -190,14 +190,14 @@ async fn reads_without_confirmation_are_noticed() {
     assert!(!report.violations.is_empty(), "{report}");
 }
 
-/// What a client sees that counts, and then reads from another node.
+/// Checks the history of a client that increments a key and then reads it from a follower.
 async fn counts_on_another_node(fault: Option<Fault>) -> Report {
     let trio = Trio::start([CALM; 3]).await;
     let (leader, other) = (0, 1);
     let mut client = Client::new();
     client.write(&trio, &[leader], 10, Some(Expiration::Millis(AHEAD_MS / 2))).await;
     trio.await_applied(leader).await;
-    // Its clock jumps.
+    // With the fault, the follower's clock jumps past the key's deadline.
     if let Some(fault) = fault {
         trio.node(other).inject(fault);
     }

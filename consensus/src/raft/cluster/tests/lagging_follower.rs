@@ -27,7 +27,7 @@ async fn wait_for_last(trio: &Trio, node: usize) {
     .await;
 }
 
-/// openraft applies all of it at once, so its content is read in pieces.
+/// openraft applies the whole backlog in one call, so the content of the entries is read in chunks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_follower_applies_a_long_log() {
     let mut trio = Trio::start([CALM; 3]).await;

@@ -34,7 +34,7 @@ async fn a_read_waits_no_longer_for_a_leader_that_has_been_replaced() {
     assert!(timeout(PATIENCE, read).await.is_ok());
 }
 
-/// To this node the leader looks like one whose process has ended; the other follower still hears from the leader.
+/// To one follower, the leader's process seems to have ended. The other follower still hears from the leader.
 #[tokio::test]
 async fn a_leader_that_only_one_node_cannot_reach_keeps_its_leadership() {
     let (trio, leader) = start().await;

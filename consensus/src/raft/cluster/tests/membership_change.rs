@@ -1,4 +1,4 @@
-//! Changes of the membership that are not brought to their end.
+//! Interrupted membership changes.
 
 use tokio::time::timeout;
 use vaylix_proto::{Command, Reply};
@@ -6,7 +6,7 @@ use vaylix_proto::{Command, Reply};
 use super::trio::{BRISK, CALM, HASTY, PATIENCE, Trio, until};
 use crate::config::Timing;
 
-/// While it lasts, majorities of two sets of voters must agree on everything.
+/// A joint configuration must not last: every decision needs majorities of two sets of voters.
 #[tokio::test]
 async fn a_change_that_its_caller_gave_up_half_way_is_ended() {
     let trio = Trio::start([CALM; 3]).await;
@@ -23,7 +23,7 @@ async fn a_change_that_its_caller_gave_up_half_way_is_ended() {
     assert_eq!(trio.propose(leader, Command::Incr { key: "n".into() }).await, Ok(Reply::Integer(1)));
 }
 
-/// Otherwise it would wait for ever: no node tells a former leader what became of its entries.
+/// The caller would otherwise wait for ever: a former leader is not told the outcome of its entries.
 #[tokio::test]
 async fn a_membership_change_ends_with_the_leadership_of_its_node() {
     let mut trio = Trio::start([BRISK, CALM, CALM]).await;
@@ -36,7 +36,8 @@ async fn a_membership_change_ends_with_the_leadership_of_its_node() {
     trio.set_through(&[0, 2], "new").await;
 }
 
-/// Half way it still has a vote, and is the first candidate. It must not write itself out of the cluster that it leads.
+/// In the joint configuration, the node being removed still has a vote, and is the first candidate here. As
+/// leader, it must not commit its own removal.
 #[tokio::test]
 async fn a_node_that_is_being_removed_leaves_the_end_of_it_to_another() {
     let mut trio = Trio::start([BRISK, CALM, CALM]).await;
@@ -51,8 +52,8 @@ async fn a_node_that_is_being_removed_leaves_the_end_of_it_to_another() {
     trio.set_through(&[0, 2], "new").await;
 }
 
-/// The first node, which leads, removes the second one, and is cut off while majorities of two sets of voters must agree. Then the
-/// others start again with these times; they need the first one to elect a leader. Returns what the change ended with.
+/// The leader, node 0, begins to remove node 1 and is cut off in the joint configuration. The other nodes
+/// restart with these timings; they need node 0 to elect a leader. Returns the error of the removal.
 async fn interrupted_removal(trio: &mut Trio, others: [Timing; 2]) -> String {
     let leader = trio.node(0).clone();
     let mut change = std::pin::pin!(leader.remove("n1"));

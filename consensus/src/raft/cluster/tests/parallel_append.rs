@@ -1,4 +1,4 @@
-//! A write waits for the disks of two nodes, and not for one after the other.
+//! The leader and its followers write an entry to their disks in parallel.
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
@@ -20,7 +20,7 @@ fn short_segments() -> wal::Config {
     wal::Config { initial_size_bytes, segment_size_bytes, reserve_bytes: 0, ..wal::Config::default() }
 }
 
-/// Whether a follower has an entry in its log that the leader, which cannot write, has not got in its own.
+/// Whether a follower's log is longer than the leader's.
 fn is_ahead(trio: &Trio) -> bool {
     let last = |node: usize| trio.node(node).status().last_index;
     last(1).max(last(2)) > last(0)
@@ -63,7 +63,7 @@ async fn entries_go_to_the_others_while_the_leader_writes_them() {
 async fn encoding_large_entries_delays_no_other_write() {
     let trio = Trio::start_on([CALM; 3], short_segments()).await;
     trio.await_applied(0).await;
-    // It gets a segment of its own.
+    // The large entry needs a new segment.
     let obstacle = trio.obstruct(0);
     let write = trio.propose(0, set("large", vec![7; PARALLEL_APPEND_BYTES_MAX]));
     let meanwhile = async {
@@ -78,7 +78,7 @@ async fn encoding_large_entries_delays_no_other_write() {
     trio.await_applied(0).await;
 }
 
-/// openraft would take them as they come, and the log would end the process, now or at the next start.
+/// openraft would accept malformed entries, and the log would end the process, now or at the next start.
 #[tokio::test]
 async fn entries_that_make_no_sense_are_refused() {
     let trio = Trio::start([CALM; 3]).await;

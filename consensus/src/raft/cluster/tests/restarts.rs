@@ -17,7 +17,7 @@ fn value(trio: &Trio, node: usize) -> Option<String> {
     view.reader.get("k", view.now_ms).map(|value| String::from_utf8(value.to_vec()).unwrap())
 }
 
-/// A follower learns that an entry is committed only with the next one, as long as they come one after the other. So it has
+/// Under steady writes, a follower learns that an entry is committed only with the next entry. So it has
 /// never applied everything that is committed, and must not wait for that.
 #[tokio::test]
 async fn a_node_that_comes_back_answers_although_the_writing_never_pauses() {
@@ -89,7 +89,7 @@ async fn a_node_starts_alone_with_what_it_knew_to_be_committed_and_no_more() {
     assert_eq!(value(&trio, leader).as_deref(), Some("later"));
 }
 
-/// The others have had a say in the end of the log that the last one comes back with.
+/// The last member restarts with a log that has entries from when there were other voters.
 #[tokio::test]
 async fn the_last_member_starts_again_after_a_crash() {
     let mut trio = Trio::start([CALM; 3]).await;
@@ -104,7 +104,7 @@ async fn the_last_member_starts_again_after_a_crash() {
     assert_eq!(value(&trio, leader).as_deref(), Some("new"));
 }
 
-/// It is the only one that has everything, so the others cannot elect each other.
+/// Only the drained node has all committed entries, so no other node can be elected.
 #[tokio::test]
 async fn a_drained_node_leads_only_while_no_other_node_can() {
     let mut trio = Trio::start([CALM, HASTY, CALM]).await;
@@ -120,7 +120,7 @@ async fn a_drained_node_leads_only_while_no_other_node_can() {
     assert_eq!(value(&trio, behind).as_deref(), Some("new"));
 }
 
-/// The same with one whose state is wrong. It must not lead, but what it has in its log is right, and needed.
+/// Only the quarantined node has all committed entries. It must not serve, but its log is correct and needed.
 #[tokio::test]
 async fn a_quarantined_node_gives_the_others_what_only_it_has() {
     let mut trio = Trio::start([CALM, HASTY, CALM]).await;
@@ -135,7 +135,8 @@ async fn a_quarantined_node_gives_the_others_what_only_it_has() {
     trio.restart_as(behind, HASTY).await;
     until("it leads", || wrong_handler.0.is_elected().then_some(())).await;
     let term = trio.node(wrong).status().term;
-    // Longer than openraft keeps it from stepping down: the other takes its time to get the log.
+    // Outlast openraft's lease. After that, only the wait for the lagging node keeps the leader from stepping
+    // down.
     sleep(HASTY.election_max).await;
     trio.heal();
     assert_eq!(trio.leader_among(&[wrong, behind]).await, behind);
@@ -151,7 +152,7 @@ async fn a_quarantined_node_gives_the_others_what_only_it_has() {
     assert_eq!(value(&trio, wrong).as_deref(), Some("new"));
 }
 
-/// It steps down by itself, and knows nothing of what the others do.
+/// The partitioned leader steps down by itself, and misses the writes of its successor.
 #[tokio::test]
 async fn a_former_leader_answers_when_it_has_what_it_missed() {
     let mut trio = Trio::start([BRISK, CALM, CALM]).await;
@@ -179,7 +180,7 @@ async fn a_former_leader_answers_when_it_has_what_it_missed() {
     assert_eq!(view.reader.get("k", view.now_ms).as_deref(), Some(b"new".as_slice()));
 }
 
-/// The leader has it in its log, and still leads: heartbeats are answered.
+/// The write is in the leader's log, and reads are still confirmed because heartbeats are answered.
 #[tokio::test]
 async fn a_write_that_waits_for_a_majority_is_not_seen() {
     let trio = Trio::start([CALM; 3]).await;
@@ -200,7 +201,7 @@ async fn a_write_that_waits_for_a_majority_is_not_seen() {
     assert_eq!(value(&trio, leader).as_deref(), Some("new"));
 }
 
-/// It still has contact with its leader, so the time since the last contact does not show it.
+/// The follower still gets heartbeats, so the time since the last contact does not show its lag.
 #[tokio::test]
 async fn a_follower_that_gets_no_entries_knows_that_it_is_behind() {
     let trio = Trio::start([CALM; 3]).await;
@@ -217,8 +218,9 @@ async fn a_follower_that_gets_no_entries_knows_that_it_is_behind() {
     assert_eq!(value(&trio, behind).as_deref(), Some("c"));
 }
 
-/// The disk of one node has gone back to before a write that it had acknowledged, the leader of that time is down, and the third
-/// node has not got the write: it only knows the commit index. These two are a majority that must not agree on anything.
+/// One node restarts on a copy of its disk from before a write that it acknowledged. The leader is down. The
+/// third node lacks the write, but knows its commit index. The two running nodes are a majority, and must not
+/// elect a leader.
 #[tokio::test]
 async fn no_node_is_elected_with_the_help_of_an_old_copy() {
     let mut trio = Trio::start([CALM, CALM, HASTY]).await;
@@ -242,7 +244,7 @@ async fn no_node_is_elected_with_the_help_of_an_old_copy() {
     trio.replace_disk(forgetful, earlier);
     trio.restart_as(forgetful, HASTY).await;
     trio.heal();
-    // By then the other one is due to start an election, too.
+    // After four pre-votes, the election timeout of `behind` has passed too.
     let asked = trio.wait_for_pre_votes(forgetful, 4);
     let leads = || [forgetful, behind].into_iter().find(|node| trio.node(*node).is_leader());
     tokio::select! {

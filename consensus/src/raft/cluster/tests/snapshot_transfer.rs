@@ -46,7 +46,7 @@ async fn a_snapshot_that_is_interrupted_at_every_chunk_arrives() {
     let sent = trio.losses().sent;
     let chunks = VALUE_BYTES * VALUES / SNAPSHOT_CHUNK_BYTES;
     assert!(sent.len() > chunks, "{} messages", sent.len());
-    // The end need not be said again once it has been understood.
+    // Each message is sent at least twice. The last one needs no third attempt once it has arrived.
     assert!(sent.values().all(|times| *times >= 2), "not everything was lost: {:?}", sent.values());
     until("it has caught up", || trio.node(behind).is_caught_up().then_some(())).await;
     let view = trio.node(behind).local();
@@ -55,7 +55,7 @@ async fn a_snapshot_that_is_interrupted_at_every_chunk_arrives() {
     }
 }
 
-/// Has a leader that is cut off append entries that set `lost`, and returns the index of the last one.
+/// Appends entries that set `lost` on a leader that is cut off. Returns the index of the last entry.
 async fn append_uncommitted(trio: &Trio, leader: usize, count: u64) -> u64 {
     let command = set("lost", "x");
     let batch = Batch { time_ms: 1, access_revision: 0, ops: vec![Op::from_command(&command).unwrap()] };

@@ -46,9 +46,9 @@ pub(super) const BRISK: Timing = Timing {
     election_max: Duration::from_secs(3),
 };
 
-/// Times for nodes that are to elect a leader soon. A slow machine may replace that leader at any time, so a cluster is bootstrapped
-/// with one such node at most, which the calm majority does not elect. Others get these times with a restart, when their leader
-/// is cut off or has crashed.
+/// Timing for nodes that must elect a leader soon. A slow machine may replace that leader at any time. So a
+/// test that needs a stable leader starts at most one such node, which the `CALM` majority does not elect.
+/// Other nodes get this timing with a restart, after their leader is cut off or has crashed.
 pub(super) const HASTY: Timing = Timing {
     heartbeat: Duration::from_millis(50),
     election_min: Duration::from_millis(500),
@@ -66,7 +66,7 @@ pub(super) struct Trio {
     network: Arc<TestNetwork>,
     nodes: Vec<Option<Node>>,
     dirs: Vec<TempDir>,
-    /// What is left of a node that has crashed may still write there.
+    /// Replaced directories are kept, because the remaining tasks of a crashed node may still write there.
     replaced: Vec<TempDir>,
     timing: [Timing; NODES],
     wal: wal::Config,
@@ -78,7 +78,6 @@ impl Drop for Trio {
     }
 }
 
-/// The network between the nodes.
 #[derive(Default)]
 struct TestNetwork {
     /// Whether the directories are being removed. The runtime ends later, and a node that saves its vote then cannot sync it.
@@ -104,7 +103,8 @@ struct TestNetwork {
 #[derive(Default)]
 struct Appends {
     count: AtomicU32,
-    /// For each sender: held while one is answered, as on a connection.
+    /// One lock per sender, held while its append is answered. It keeps appends in order, as a connection
+    /// does.
     turns: [tokio::sync::Mutex<()>; NODES],
     /// Each message with entries holds a clone while it is in flight.
     in_flight: Arc<()>,
@@ -136,12 +136,12 @@ impl Trio {
         Self::start_on(timing, wal::Config::default()).await
     }
 
-    /// The same with logs that are kept like this.
+    /// Like [`start`](Self::start), with this configuration of the logs.
     pub(super) async fn start_on(timing: [Timing; NODES], wal: wal::Config) -> Self {
-        // The nodes of all tests that run side by side are in this process.
+        // Raise the limit on open files: the nodes of all parallel tests share this process.
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
-        // A crash leaves what the operating system has, and no test is to wait for a disk.
+        // A simulated crash keeps the page cache, so the tests need no syncs.
         let wal = wal::Config { sync: SyncPolicy::Buffered, prezero: false, ..wal };
         loop {
             let network = Arc::new(TestNetwork::default());
@@ -181,7 +181,7 @@ impl Trio {
         self.node(node).rpc_handler().expect("it is one of several")
     }
 
-    /// Returns as soon as so many sets of voters must agree, as far as the node knows: two while the membership changes.
+    /// Returns when the node's membership has `count` sets of voters: two in a joint configuration.
     pub(super) async fn wait_for_voter_sets(&self, node: usize, count: usize) {
         let mut metrics = self.rpc_handler(node).0.0.raft.server_metrics();
         let found =
@@ -205,12 +205,14 @@ impl Trio {
         until("a leader", || nodes.iter().copied().find(|node| self.node(*node).is_leader())).await
     }
 
-    /// Has the node of these that leads store `value` under `k`, also when the leadership changes meanwhile. Returns which one did.
+    /// Sets `k` to `value` through the leader among `nodes`, across changes of leader. Returns the node that
+    /// took the write.
     pub(super) async fn set_through(&self, nodes: &[usize], value: &'static str) -> usize {
         self.write_through(nodes, set("k", value)).await
     }
 
-    /// Has the node of these that leads carry out a command that may be carried out twice, and that answers OK.
+    /// Retries `command` on the leader among `nodes` until it succeeds. The command must be idempotent and
+    /// answer OK.
     pub(super) async fn write_through(&self, nodes: &[usize], command: Command) -> usize {
         let begun = Instant::now();
         loop {
@@ -225,14 +227,14 @@ impl Trio {
         }
     }
 
-    /// Returns when the node has asked others so often whether they would elect it, and they have answered.
+    /// Returns when the node has received `count` more answers to pre-votes or vote requests.
     pub(super) async fn wait_for_pre_votes(&self, node: usize, count: u32) {
         let asked = || self.network.pre_votes[node].load(Ordering::Relaxed);
         let before = asked();
         until("it has asked for votes", || (asked() >= before + count).then_some(())).await;
     }
 
-    /// From now on the node's log cannot begin another segment: it keeps what it is to write there, and tries again.
+    /// Prevents the node's log from creating its next segment. The log keeps the pending write and retries.
     pub(super) fn obstruct(&self, node: usize) -> Obstacle {
         let next = self.node(node).status().last_index + 1;
         let names = (next..next + 50).map(|start| format!("wal/active-{start}.wal"));
@@ -277,7 +279,7 @@ impl Trio {
         *self.network.delay.lock() = time;
     }
 
-    /// From now on some appends are overtaken by later ones, some get lost, and some answers.
+    /// From now on, some appends are reordered, and some appends and answers are lost.
     pub(super) fn disturb_appends(&self) {
         self.network.is_erratic.store(true, Ordering::Relaxed);
     }
@@ -287,17 +289,17 @@ impl Trio {
         self.network.appends[node].most_in_flight.swap(0, Ordering::Relaxed)
     }
 
-    /// From now on every message of a snapshot gets lost on its first way, and its answer on the second.
+    /// From now on, each snapshot message is lost on the first attempt, and its answer on the second.
     pub(super) fn lose_snapshots(&self) {
         *self.network.losses.lock() = Some(Losses::default());
     }
 
-    /// What that came to.
+    /// Stops losing snapshot messages, and returns how often each was sent.
     pub(super) fn losses(&self) -> Losses {
         self.network.losses.lock().take().expect("they were to get lost")
     }
 
-    /// Keeps a copy of what a node has on its disk, to which it can go back. It must not run.
+    /// Copies the data directory of a stopped node, for `replace_disk`.
     pub(super) fn copy_disk(&self, node: usize) -> TempDir {
         let copy = TempDir::new().unwrap();
         let files = self.dirs[node].path().join(".");
@@ -316,7 +318,7 @@ impl Trio {
         self.network.handlers.lock()[node] = None;
     }
 
-    /// The same, and the kernel closes the connections of the process.
+    /// Crashes a node and closes its connections, as the kernel does when a process ends.
     pub(super) fn end_process(&mut self, node: usize) {
         let identity = self.rpc_handler(node).identity();
         self.crash(node);
@@ -331,7 +333,7 @@ impl Trio {
         self.start_node(node).await;
     }
 
-    /// The same with other times.
+    /// Crashes a node, and starts it again with this timing.
     pub(super) async fn restart_as(&mut self, node: usize, timing: Timing) {
         self.timing[node] = timing;
         self.restart(node).await;
@@ -366,7 +368,7 @@ impl Trio {
             let transport = TestTransport { own, network: Arc::clone(&self.network) };
             match Node::start_clustered(config.clone(), Arc::new(transport)).await {
                 Ok(node) => break node,
-                // What is left of its last life still holds the directory.
+                // Tasks of the crashed node still hold the lock of the directory.
                 Err(StartError::Storage(error)) if begun.elapsed() < PATIENCE => {
                     assert!(error.to_string().contains("process"), "{error}");
                     sleep(POLL_INTERVAL).await;
@@ -395,7 +397,7 @@ impl Trio {
         .expect("still not answered")
     }
 
-    /// Waits until every node has applied what this one has now.
+    /// Waits until every running node has reached the current applied index of the node `by`.
     pub(super) async fn await_applied(&self, by: usize) {
         let goal = self.node(by).status().applied_index;
         until("all nodes have applied it", || {
@@ -460,7 +462,7 @@ impl TestNetwork {
         }
     }
 
-    /// What of this message gets lost now.
+    /// Whether this attempt loses the message, its answer, or neither.
     fn next_loss(&self, message: &Bytes) -> Option<Lost> {
         let mut losses = self.losses.lock();
         let sent = losses.as_mut()?.sent.entry(message.clone()).or_default();

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::injected_faults::request_vote;
 use super::trio::{HASTY, PATIENCE, Trio};
 
-/// It was asked for its vote while openraft won an earlier election.
+/// The voter granted the later vote while openraft was winning an earlier election.
 #[tokio::test]
 async fn a_leader_whose_voter_has_voted_for_it_in_a_later_term_is_no_leader_of_that_term() {
     let trio = Trio::start([HASTY; 3]).await;
@@ -24,7 +24,7 @@ async fn a_leader_whose_voter_has_voted_for_it_in_a_later_term_is_no_leader_of_t
         if response.vote_granted && response.vote == vote {
             break vote;
         }
-        // The voter has not forgotten its leader yet.
+        // The voter still honours the lease of its leader.
         assert!(begun.elapsed() < PATIENCE, "it never votes: {response:?}");
         sleep(HASTY.heartbeat).await;
     };

@@ -55,7 +55,7 @@ fn increment(trio: &Trio) -> Pending {
     submit(trio, Payload::Command(Command::Incr { key: "n".into() }))
 }
 
-/// Keeps entries from the followers, and increments a counter until so many are in flight.
+/// Withholds entries from the followers, and increments a counter until `entries` are in flight.
 async fn fill(trio: &Trio, entries: u64) -> Vec<Pending> {
     trio.starve(1);
     trio.starve(2);
