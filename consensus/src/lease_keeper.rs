@@ -46,7 +46,7 @@ const LEASES_AT_ONCE_MAX: usize = 256;
 const KEYS_AT_ONCE_MAX: usize = 4096;
 
 /// A new leader extends each lease by up to its TTL divided by this, to spread the expiries.
-const SPREAD_PART: u32 = 10;
+const SPREAD_DIVISOR: u32 = 10;
 
 pub(crate) struct LeaseKeeper {
     pub(crate) node: Arc<Parts>,
@@ -104,7 +104,7 @@ impl Table {
         for lease in state.leases_granted_from(self.next) {
             let (id, ttl) = (lease.granted, Duration::from_millis(lease.ttl_ms));
             let spread =
-                if is_first { ttl / SPREAD_PART * (scattered(id) % 1000) / 1000 } else { Duration::ZERO };
+                if is_first { ttl / SPREAD_DIVISOR * (scattered(id) % 1000) / 1000 } else { Duration::ZERO };
             if !self.ends.contains_key(&id) {
                 self.set(id, self.observed + ttl + spread);
             }

@@ -33,8 +33,8 @@ use crate::leadership::LeadershipState;
 
 /// Divisors of the elapsed time. They bound how far a stamp moves towards a wall clock that is behind or
 /// ahead.
-const SLOWER_PART: i64 = 10;
-const FASTER_PART: i64 = 100;
+const SLOWDOWN_DIVISOR: i64 = 10;
+const SPEEDUP_DIVISOR: i64 = 100;
 
 const MICROS_PER_MILLI: i64 = 1_000;
 
@@ -95,7 +95,7 @@ impl LogTime {
         let mut stamped_at = self.stamped_at_us.lock();
         let passed = (boot_us - *stamped_at).max(0);
         let expected = self.at(boot_us);
-        let correction = (wall_us - expected).clamp(-passed / SLOWER_PART, passed / FASTER_PART);
+        let correction = (wall_us - expected).clamp(-passed / SLOWDOWN_DIVISOR, passed / SPEEDUP_DIVISOR);
         *stamped_at = boot_us;
         self.set(boot_us, expected + correction);
         // The stamp must not be earlier than a time that a reader has seen.

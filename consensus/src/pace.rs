@@ -16,11 +16,11 @@ use crate::limits::{BATCH_COMMANDS_MAX, BURST_COMMANDS_MAX, WINDOW_ENTRIES_MAX};
 pub(crate) const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Nodes count as distant from this round trip on. A shorter one may be scheduling delay on a busy machine.
-const DISTANT_FROM: Duration = Duration::from_millis(5);
+const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(5);
 
 /// The interval between proposals is at least this many times the leader's own write. openraft handles no
 /// acknowledgement while it waits for the leader's disk.
-const DISK_PARTS: u32 = 2;
+const OWN_WRITE_FACTOR: u32 = 2;
 
 /// The minimum number of commands in a sample. A smaller sample measures the callers' pauses, not the
 /// processor.
@@ -71,7 +71,7 @@ impl Pace {
 
     /// Discards the commit times after an entry has timed out. Nothing is proposed ahead until the next
     /// commit has been measured.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn reset_commit_times(&mut self) {
         self.commit = RecentMinimum::default();
     }
 
@@ -81,7 +81,7 @@ impl Pace {
     ///
     /// A multiple of this number would cause a feedback loop: a larger entry takes longer to write, which
     /// raises the number, until one entry holds all callers.
-    pub(crate) fn enough(&self) -> usize {
+    pub(crate) fn batch_target(&self) -> usize {
         let times = self.own_write.get().zip(self.command.get());
         let served = times.and_then(|(write, command)| write.as_nanos().checked_div(command.as_nanos()));
         let served = served.and_then(|served| usize::try_from(served).ok()).unwrap_or(usize::MAX);
@@ -91,11 +91,11 @@ impl Pace {
     /// The time between two proposals; `None` if each is to wait for the commit of the one before it.
     pub(crate) fn interval(&self, round_trip: Duration) -> Option<Duration> {
         let commit = self.commit.get()?;
-        let work = commit.saturating_sub(round_trip).max(self.own_write.get()? * DISK_PARTS);
+        let work = commit.saturating_sub(round_trip).max(self.own_write.get()? * OWN_WRITE_FACTOR);
         // At a higher rate the window would fill up, and entries would leave in bursts.
         let evenly = commit / u32::try_from(WINDOW_ENTRIES_MAX).unwrap_or(u32::MAX);
         let interval = work.max(evenly).max(INTERVAL_MIN);
-        (interval < round_trip || round_trip >= DISTANT_FROM).then_some(interval)
+        (interval < round_trip || round_trip >= DISTANT_ROUND_TRIP_MIN).then_some(interval)
     }
 }
 
@@ -116,13 +116,13 @@ mod tests {
             pace.record_arrivals(100, Duration::from_micros(100 * command_us));
             pace.record_arrivals(1, Duration::ZERO);
             pace.record(Duration::from_secs(1), Duration::from_micros(own_write_us));
-            pace.enough()
+            pace.batch_target()
         };
         assert_eq!(
             [(0, 20), (300, 5), (300, 2), (2_000, 5), (2_000, 20), (10_000, 5)].map(enough),
             [BURST_COMMANDS_MAX, 60, 150, 400, 100, BATCH_COMMANDS_MAX]
         );
-        assert_eq!(Pace::default().enough(), BATCH_COMMANDS_MAX, "nothing is known yet");
+        assert_eq!(Pace::default().batch_target(), BATCH_COMMANDS_MAX, "nothing is known yet");
     }
 
     #[test]

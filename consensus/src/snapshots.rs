@@ -43,7 +43,7 @@ const SPACE_MARGIN_BYTES: u64 = 4 << 20;
 
 /// On a disk that stays short of space, the log between two snapshots is at least the snapshot size divided
 /// by this.
-const LOG_PART_MIN: u64 = 8;
+const LOG_SIZE_DIVISOR: u64 = 8;
 
 /// How long a snapshot waits for the active segment to be closed and for its entries to be applied.
 const ROTATION_TIME_MAX: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
 
 /// A clean stop takes no snapshot if the log to replay is at most the snapshot size divided by this. The
 /// replay then lengthens the next start by about half at most.
-const REPLAYED_PART: u64 = 10;
+const REPLAY_SIZE_DIVISOR: u64 = 10;
 
 /// What happens to the snapshots and the log that are kept only for point-in-time recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,7 +204,7 @@ impl Snapshots {
             };
             let (stored, applied_state) = (self.stored_bytes(), &self.node.applied_state);
             let is_worthwhile =
-                applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_PART_MIN);
+                applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_SIZE_DIVISOR);
             if is_worthwhile && (stored..self.needed_bytes()).contains(&usable) {
                 return;
             }
@@ -369,7 +369,7 @@ impl Snapshots {
     /// log is much slower than loading a snapshot, but a snapshot is written whole, however little has changed.
     pub(crate) async fn take_at_shutdown(&self) -> Result<(), SnapshotError> {
         let log_bytes = self.node.applied_state.log_bytes_since_snapshot();
-        let is_replay_short = |stored: Stored| log_bytes <= stored.info.size_bytes / REPLAYED_PART;
+        let is_replay_short = |stored: Stored| log_bytes <= stored.info.size_bytes / REPLAY_SIZE_DIVISOR;
         if self.node.applied_state.stored().is_some_and(is_replay_short) {
             return Ok(());
         }

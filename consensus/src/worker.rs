@@ -4,7 +4,7 @@
 //! flight form the next, larger entry. Callers that were just answered are likely to send more. So the worker
 //! yields a few times at most before it closes a batch, until it has one new command for each that it
 //! answered. A single caller never waits for others. A standalone node with a fast disk closes the batch
-//! sooner ([`Pace::enough`]), and reads the other commands while the disk writes the batch.
+//! sooner ([`Pace::batch_target`]), and reads the other commands while the disk writes the batch.
 //!
 //! Between distant nodes a commit is mostly time on the network. There the worker *proposes ahead*: it keeps
 //! a [`Window`] of entries in flight, at the rate that [`Pace`] sets.
@@ -122,7 +122,7 @@ impl Worker {
             }
             // In a cluster, each entry costs CPU time on every node. Fewer entries then gain more than
             // overlapping the disk write with reading commands.
-            let enough = if self.member.is_some() { BATCH_COMMANDS_MAX } else { pace.enough() };
+            let enough = if self.member.is_some() { BATCH_COMMANDS_MAX } else { pace.batch_target() };
             self.gather(&mut waiting, expected.min(enough), &mut pace).await;
             let revision = self.node.reader.access_revision();
             let batch = self.take_batch(&mut waiting, revision);
@@ -348,7 +348,7 @@ impl Worker {
         }
         match outcome {
             // All callers were answered before.
-            _ if jobs.is_empty() => pace.forget(),
+            _ if jobs.is_empty() => pace.reset_commit_times(),
             // The results on this node differ from those on the other nodes.
             Ok(_) if self.node.applied_state.quarantine.is_imposed() => {
                 self.fail(jobs, &ProposeError::OutcomeUnknown);

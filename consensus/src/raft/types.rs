@@ -34,7 +34,7 @@ impl Member {
     }
 
     /// Whether the two have the same name and address.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_name_and_address(&self, other: &Self) -> bool {
         (&self.name, &self.addr) == (&other.name, &other.addr)
     }
 

@@ -157,7 +157,7 @@ pub(crate) enum ClusterError {
     #[error("the leader stopped sending its state")]
     RepairStopped,
     #[error("the requesting node is not a member")]
-    RepairOfStranger,
+    RepairOfNonMember,
     #[error("the leader is sending its state to another node")]
     RepairInProgress,
     #[error("the leader has no state yet")]

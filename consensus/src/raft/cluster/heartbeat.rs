@@ -85,7 +85,7 @@ impl Heartbeats {
     }
 
     /// Time since a member's last response; `None` for a node that gets no heartbeats.
-    pub(crate) fn since_last_ack(&self, node: u64) -> Option<Duration> {
+    pub(crate) fn since_last_response(&self, node: u64) -> Option<Duration> {
         self.state.lock().peers.get(&node).map(|peer| peer.last_response.elapsed())
     }
 

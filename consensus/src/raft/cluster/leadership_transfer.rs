@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     pub(super) fn is_unresponsive(&self, node: u64, response_timeout: Duration) -> bool {
-        self.0.heartbeats.since_last_ack(node).is_none_or(|elapsed| elapsed > response_timeout)
+        self.0.heartbeats.since_last_response(node).is_none_or(|elapsed| elapsed > response_timeout)
     }
 }
 

@@ -117,7 +117,9 @@ impl Cluster {
         let listed = self.members();
         let wanted = self.as_member();
         if listed.len() != 1
-            || listed.iter().any(|listed| listed.node == own && listed.member.is_like(&wanted))
+            || listed
+                .iter()
+                .any(|listed| listed.node == own && listed.member.has_same_name_and_address(&wanted))
         {
             return Ok(());
         }
@@ -160,7 +162,7 @@ impl Cluster {
         replaced: Option<u64>,
     ) -> Result<(), ClusterError> {
         let listed = self.member(node);
-        if listed.as_ref().is_none_or(|listed| !listed.member.is_like(&member)) {
+        if listed.as_ref().is_none_or(|listed| !listed.member.has_same_name_and_address(&member)) {
             self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(node, member.clone())])), true)
                 .await?;
         }
@@ -279,7 +281,7 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
     // A host that has lost its disk and returns under another name would count as two voters, one of them
     // down for good.
     let is_down = |other: &MemberEntry| {
-        let silence = cluster.0.heartbeats.since_last_ack(other.node);
+        let silence = cluster.0.heartbeats.since_last_response(other.node);
         other.node != cluster.id()
             && (other.member.addr == member.addr
                 || silence.is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER))
@@ -300,14 +302,15 @@ pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Res
     if cluster
         .members()
         .iter()
-        .any(|listed| listed.node == node && listed.voter && listed.member.is_like(&member))
+        .any(|listed| listed.node == node && listed.voter && listed.member.has_same_name_and_address(&member))
     {
         return Ok(());
     }
     let former =
         cluster.members().into_iter().find(|listed| listed.member.name == member.name && listed.node != node);
     let former = former.ok_or_else(|| ClusterError::UnknownMember(member.name.clone()))?;
-    if cluster.0.heartbeats.since_last_ack(former.node).is_none_or(|elapsed| elapsed < UNREACHABLE_AFTER) {
+    if cluster.0.heartbeats.since_last_response(former.node).is_none_or(|elapsed| elapsed < UNREACHABLE_AFTER)
+    {
         return Err(ClusterError::StillReachable(member.name));
     }
     // Only a node that can be reached at its address becomes a member.

@@ -305,7 +305,7 @@ impl Cluster {
             has_bad_disk: self.has_bad_disk(listed.node),
             secret_count: self.secret_count(listed.node),
             since_last_contact: match self.leader() {
-                Some(_) => inner.heartbeats.since_last_ack(listed.node),
+                Some(_) => inner.heartbeats.since_last_response(listed.node),
                 None => inner.voter_contacts.elapsed(self.contact().last(), listed.node),
             },
         };
@@ -536,7 +536,7 @@ impl Cluster {
         }
         let contact = |member: &MemberProgress| {
             let is_self = member.node == self.id();
-            let since_last_contact = self.0.heartbeats.since_last_ack(member.node).filter(|_| !is_self);
+            let since_last_contact = self.0.heartbeats.since_last_response(member.node).filter(|_| !is_self);
             rpc::MemberContact {
                 node: member.node,
                 matched: if is_self { Some(status.last_index) } else { member.matched_index },

@@ -59,7 +59,7 @@ async fn request_state(cluster: &Cluster) -> Result<(), ClusterError> {
 pub(super) fn send_state(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
     let inner = &*cluster.0;
     let vote = cluster.leadership()?.vote();
-    let listed = cluster.member(node).ok_or(ClusterError::RepairOfStranger)?;
+    let listed = cluster.member(node).ok_or(ClusterError::RepairOfNonMember)?;
     let guard = Arc::clone(&inner.repair_lock).try_lock_owned();
     let guard = guard.map_err(|_taken| ClusterError::RepairInProgress)?;
     let snapshot = inner.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();

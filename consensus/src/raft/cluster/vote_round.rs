@@ -113,8 +113,8 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
     let (is_stored, responses) = tokio::join!(inner.log_store.store_candidate_vote(last_vote, vote), collect);
     let Some(responses) = responses.filter(|_| is_stored) else { return Ok(()) };
     // A distant leader that hands over goes on sending heartbeats until the request for its vote has arrived.
-    let follows_the_same = inner.leadership_state.last_vote() == Some(last_vote.leader_id.into());
-    if cluster.contact().last() > begun && !follows_the_same {
+    let is_vote_unchanged = inner.leadership_state.last_vote() == Some(last_vote.leader_id.into());
+    if cluster.contact().last() > begun && !is_vote_unchanged {
         // Another node leads by now.
         return Ok(());
     }
