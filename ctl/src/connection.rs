@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::health::health_client::HealthClient;
-use vaylix_admin_proto::v1::{LoginRequest, LogoutRequest, PageRequest};
+use vaylix_admin_proto::v1::{GetStatusRequest, LoginRequest, LogoutRequest, PageRequest};
 use vaylix_admin_proto::{EncodedMessages, ServerStreaming, Unary};
 use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
@@ -382,9 +382,13 @@ impl Client {
         if failures.len() == self.endpoints.len() {
             return Err(Error::Unreachable(failures));
         }
-        let message =
-            "none of the endpoints is the leader; name the control plane of the leader with --endpoint";
-        Err(Error::Local(message.to_owned()))
+        // The name is only a hint: the user may lack the permission for the status, or no node may lead.
+        let status = self.call(Kind::READ, GetStatusRequest::default()).await;
+        let leader = status.ok().and_then(|answer| answer.status?.leader);
+        let name = leader.map_or_else(|| "the leader".to_owned(), |leader| leader.name);
+        Err(Error::Local(format!(
+            "none of the endpoints is the leader; name the control plane of {name} with --endpoint"
+        )))
     }
 
     /// The timeout for a request of this kind.

@@ -693,8 +693,11 @@ fn a_cluster_is_changed_as_planned_at_its_leader() {
     // Only the leader restores a backup.
     ctl(&at(leader), &["backup", "create", "all.vdbk"]).ok();
     ctl(&all, &["backup", "restore", "all.vdbk", "--yes"]).ok();
-    ctl(&at(second), &["backup", "restore", "all.vdbk", "--yes"])
-        .failed(1, "none of the endpoints is the leader");
+    let advice = format!(
+        "none of the endpoints is the leader; name the control plane of {}",
+        cluster::node_name(leader)
+    );
+    ctl(&at(second), &["backup", "restore", "all.vdbk", "--yes"]).failed(1, &advice);
 
     let transferred =
         ctl(&at(leader), &["leader", "transfer", &cluster::node_name(second), "--yes", "--output", "json"])
