@@ -85,7 +85,7 @@ impl Access {
         Ok(access)
     }
 
-    /// Begins to execute what other nodes forward. `control_plane` answers operations and figures.
+    /// Accepts forwarded requests. `control_plane` answers [`Format::Operation`] and [`Format::Figures`].
     pub fn accept_forwarded(self: &Arc<Self>, control_plane: ForwardHandler) {
         // The node keeps the handler, so the handler must not keep the node.
         let access = Arc::downgrade(self);

@@ -19,11 +19,11 @@ pub use vaylix_archive::{Drill, DrillOutcome, Phase, Range, Schedule, Status};
 /// The archive as one node knows it.
 #[derive(Clone, Debug)]
 pub struct ArchiveReport {
-    /// Its location.
+    /// Where the archive is stored.
     pub location: String,
-    /// When the leader does what.
+    /// The intervals of uploads and drills, and the retention.
     pub schedule: Schedule,
-    /// Its status.
+    /// The archiver's progress, with the time ranges that can be restored.
     pub status: Status,
 }
 
@@ -31,14 +31,14 @@ pub struct ArchiveReport {
 pub type PrefixReader =
     Arc<dyn Fn(&PrefixChoice<'_>) -> Result<Vec<KeyWrite<'static>>, ErrorReply> + Send + Sync>;
 
-/// What a [`PrefixReader`] gets.
+/// Selects the keys that a [`PrefixReader`] reads.
 #[derive(Debug)]
 pub struct PrefixChoice<'a> {
     /// The cluster of this node.
     pub cluster: ClusterId,
-    /// Literal text.
+    /// The literal prefix of the keys.
     pub prefix: &'a str,
-    /// In milliseconds since 1970.
+    /// The point in time to read, in unix milliseconds.
     pub time_ms: u64,
     /// Set when the client has gone.
     pub is_cancelled: &'a AtomicBool,
@@ -57,7 +57,7 @@ impl Archive {
         Self { archiver: OnceLock::new(), reads: ConcurrencyLimit::new(1) }
     }
 
-    /// Gives the gateway the archive of its node. Only the first call has an effect.
+    /// Attaches the archiver of this node. Only the first call has an effect.
     pub fn set_archiver(&self, archiver: Archiver, reader: PrefixReader) {
         self.archiver.get_or_init(|| (archiver, reader));
     }
@@ -75,18 +75,18 @@ impl Archive {
         self.archiver.get().ok_or_else(|| ErrorReply::new(Code::FeatureNotActive, message))
     }
 
-    /// The archive; `None` if the server has none.
+    /// Authorizes the caller, and returns the [report](Self::report).
     pub fn show<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, Option<ArchiveReport>> {
         caller.operate(Operation::new(OperationKind::ShowArchive), |_| async { Ok(self.report()) })
     }
 
-    /// Returns when the archive can restore every acknowledged write, with the last entry that it can restore.
+    /// Waits until the archive can restore every acknowledged write. Returns the last restorable log index.
     pub fn flush<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, u64> {
         let operation = Operation::audited(OperationKind::FlushArchive, "archive_flush", &[]);
         caller.operate(operation, |_| async { self.archiver()?.0.flush().await.map_err(refusal) })
     }
 
-    /// Requests a drill, and returns the time of the request.
+    /// Requests a drill, and returns the time of the request in unix milliseconds.
     pub fn start_drill<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, u64> {
         let operation = Operation::audited(OperationKind::StartDrill, "archive_drill", &[]);
         caller.operate(operation, |_| async { self.archiver()?.0.request_drill().map_err(refusal) })

@@ -120,7 +120,7 @@ pub fn finalize_upgrade(caller: &mut Caller, is_dry_run: bool) -> CallFuture<'_,
     })
 }
 
-/// The answer to a change of the cluster that failed. `refused` makes it from the reason of a refusal.
+/// The error for a failed change of the cluster. `refused` converts the reason of a refusal.
 pub(crate) fn membership_error(
     error: MembershipError,
     refused: impl FnOnce(String) -> ErrorReply,
@@ -147,7 +147,7 @@ pub fn check_name(name: &str) -> Result<(), ErrorReply> {
     Ok(())
 }
 
-/// Whether it has the form `host:port`.
+/// Checks that an address has the form `host:port`.
 ///
 /// # Errors
 /// `SRV-030` with the address.

@@ -1,12 +1,12 @@
 //! The access layer: authentication, authorization, and execution of commands.
 //!
-//! [`Access`] holds the [`Gateway`], which is the core, and the features above it. Listeners use nothing behind
-//! these. A session keeps the [`ClientContext`] that
-//! [`Gateway::new_client`] returned, creates a [`RequestContext`] for each request, and passes each command to
-//! [`Gateway::admit`]. The result is an [`Admission`], and only the [`AuthorizedRequest`] inside can be executed: no
-//! code path can skip the checks of login, size or permission. Every result is an [`AuditedResponse`], which is audited
-//! when its content is taken: no code path can skip the [audit] log either. The control plane takes these steps
-//! through a [`Caller`].
+//! [`Access`] holds the [`Gateway`], which is the core, and the features above it. Listeners reach the node
+//! only through these. A session keeps the [`ClientContext`] from [`Gateway::new_client`], creates a
+//! [`RequestContext`] for each request, and passes each command to [`Gateway::admit`]. The result is an
+//! [`Admission`], and only the [`AuthorizedRequest`] inside can be executed: no code path can skip the checks
+//! of login, size or permission. Every result is an [`AuditedResponse`], which is audited when its content is
+//! taken: no code path can skip the [audit] log either. The control plane takes these steps through a
+//! [`Caller`].
 //!
 //! # The order of checks
 //! [`Gateway::admit`] checks in this order, and the first failed check is the answer:
@@ -18,14 +18,14 @@
 //! 6. leadership, where only the leader executes it (`SRV-037`); an undiverged state, where it needs one (`SRV-005`),
 //! 7. the transaction: full (`SRV-013`), active or missing (`SRV-014`, `SRV-015`), or not for this command (`SRV-016`),
 //! 8. permission (`SRV-017`); the owner of a lease, and the limits of the user (`SRV-013`),
-//! 9. the rules for every write (`write::rules`): the memory limit (`SRV-101`), valid flags (`SRV-110`),
+//! 9. the rules for every write (`core::write::rules`): memory limit (`SRV-101`), valid flags (`SRV-110`),
 //! 10. the user's share of the memory reserve (`SRV-101`).
 //!
 //! # Access rules are data
-//! Users, roles and grants are records in the system part of the replicated state (see `record`). Their revision is
-//! part of every change, and the state refuses a change that was authorized at an older one; the gateway then
-//! authorizes it again. So a revoked permission is gone everywhere at once, and rules and keys have one history.
-//! Maintenance mode is such a record too: no command that was authorized before it is applied after it.
+//! Users, roles and grants are system records of the replicated state (`core::rbac::record`). Every change
+//! carries their revision. The state refuses a change authorized at an older revision, and the gateway then
+//! authorizes it again. So a revoked permission is gone everywhere at once, and rules and keys have one
+//! history. Maintenance mode is such a record too: no command authorized before it is applied after it.
 
 mod access;
 pub mod archive;

@@ -31,13 +31,12 @@ use crate::core::request::admission::AuthorizedCommand;
 use crate::core::request::caller::ErrorDetail;
 use crate::core::{Attempt, Authority, CallError, Draft, Policy, errors, leases};
 
-/// The kinds of work on backup files.
+/// Selects the concurrency limit and the throttling of work on a backup file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileWork {
     /// Writing, verifying, listing or removing.
     Local,
-    /// A transfer to or from a client, which may be slow. Transfers have a concurrency limit of their own, so that other
-    /// work does not wait for them.
+    /// A transfer to or from a client. It may be slow, so transfers have their own concurrency limit.
     Transfer,
     /// The check before a restore.
     RestoreCheck,
@@ -48,7 +47,7 @@ pub(crate) enum FileWork {
 /// Parts of a restore that are read before the log has taken the previous ones.
 const PARTS_AHEAD_MAX: usize = 1;
 
-/// Only an administrator replaces or deletes a backup with users. A file that cannot be read has none.
+/// Only an administrator replaces or deletes a backup with users. An unreadable file counts as without users.
 pub(super) fn check_replacement(
     dir: &BackupDir,
     path: &str,
@@ -74,7 +73,7 @@ impl Backups {
         }
     }
 
-    /// Makes this the time of the last backup, also for the next start, unless a later one is known.
+    /// Stores the time of the last backup on disk, unless a later time is known.
     pub(super) async fn record_backup(&self, created_at_ms: u64) -> Result<(), ErrorReply> {
         let last_ms = self.last_backup_ms.fetch_max(created_at_ms, Ordering::Relaxed).max(created_at_ms);
         let backups = self.dir.clone();
@@ -85,14 +84,13 @@ impl Backups {
         })
     }
 
-    /// The same for a backup that must not fail for it: it may be the rescue from a full or lost data directory.
+    /// Records a backup's time, but only logs a failure: the backup may rescue a full or lost data directory.
     pub(super) async fn note_backup(&self, created_at_ms: u64) {
         if let Err(error) = self.record_backup(created_at_ms).await {
             tracing::warn!(%error, "the backup is made, but a restart will forget its time");
         }
     }
 
-    /// Writes a backup, and returns what it contains.
     pub(crate) async fn write_backup(
         &self,
         path: &Text,
@@ -116,14 +114,14 @@ impl Backups {
         Ok(summary)
     }
 
-    /// Refuses a file on the disk of the log after which the next snapshot would not fit: without one, the log
-    /// cannot shrink. `file_bytes` estimates the file from the bytes of keys and values.
+    /// Refuses a file that leaves the log's disk no room for the next snapshot. The log cannot shrink without
+    /// a snapshot. `file_bytes` estimates the size of the file from the bytes of keys and values.
     pub(super) async fn check_room_for_snapshot(&self, file_bytes: fn(u64) -> u64) -> Result<(), ErrorReply> {
         let Self { gateway, dir, .. } = self.clone();
         let check = move || {
             let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
             let data = gateway.node.data_dir();
-            // The write itself reports a disk that cannot be asked.
+            // If the free space is unknown, the write itself reports the disk's failure.
             let Ok(space) = data.space() else { return Ok(()) };
             let root = gateway.reader.root();
             let state_bytes = root.key_bytes().saturating_sub(root.len() as u64 * KEY_OVERHEAD_BYTES);
@@ -149,7 +147,7 @@ impl Backups {
         self.restore_checked(authorized, path, backup, checked).await
     }
 
-    /// Returns the backup unless its entries exceed a quota. The restore brings the quotas `restored` along.
+    /// Returns the backup unless its entries exceed a quota. `restored` are the quotas that the restore sets.
     pub(super) async fn check_quotas_for_restore(
         &self,
         path: &Text,

@@ -13,7 +13,7 @@ use crate::core::errors::invalid;
 /// All leases go into one log entry.
 const BYTES_MAX: usize = 32 << 20;
 
-/// The leases as the log takes them. Those without an owner belong to the `importer`.
+/// Converts the leases for the log entry. Leases without an owner belong to the `importer`.
 pub(super) fn resolve(
     listed: &Leases,
     importer: &str,

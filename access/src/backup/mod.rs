@@ -1,4 +1,4 @@
-//! Logical backups sent and received inside requests, and physical snapshots on demand.
+//! Logical backups, and physical snapshots on demand. This file handles the documents inside requests.
 //!
 //! Documents can be large, so they are written and read on the blocking pool, a few at a time. They are taken from a
 //! consistent view of the keys that neither waits for writers nor blocks them, and that has every acknowledged write.
@@ -86,7 +86,6 @@ impl Backups {
         backups
     }
 
-    /// SAVE and SNAPSHOT.
     pub(crate) async fn snapshot(&self) -> Result<Reply, ErrorReply> {
         match self.gateway.node.snapshot().await {
             Ok(()) => Ok(Reply::Ok),
@@ -95,8 +94,7 @@ impl Backups {
         }
     }
 
-    /// A view for a backup: it has every write that was acknowledged before the call, whatever consistency the client
-    /// has chosen for its reads.
+    /// A view with every write acknowledged before the call, whatever read consistency the client has chosen.
     async fn current_view(&self) -> Result<View, ErrorReply> {
         self.gateway.node.read(Consistency::Linearizable).await.map_err(|error| match error {
             ReadError::NotLeader { .. } | ReadError::Unconfirmed => {
@@ -126,7 +124,6 @@ impl Backups {
         Ok(document)
     }
 
-    /// BACKUP VERIFY: what the document holds.
     pub(crate) async fn verify_inline(&self, document: &Text) -> Result<Reply, ErrorReply> {
         Ok(verification_reply(&self.check(document, Purpose::Verify).await?))
     }
@@ -154,8 +151,8 @@ impl Backups {
         Ok(self.gateway.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
     }
 
-    /// Makes sure that the restore which follows continues above `revision`, that of its backup. The jump of a restore
-    /// follows the clock, and does not pass the revisions of a cluster that has jumped under release 0.12.
+    /// Ensures that the next restore continues above `revision`, the backup's. A restore skips revisions by
+    /// the clock, which is not enough if the source cluster has skipped revisions under release 0.12.
     async fn pass_revision(
         &self,
         authorized: &mut AuthorizedCommand,
@@ -205,7 +202,6 @@ impl Backups {
     }
 }
 
-/// The answer of a verification.
 pub(crate) fn verification_reply(checked: &Checked) -> Reply {
     Entries::default()
         .add("status", "ok")
@@ -235,12 +231,11 @@ impl Write for LimitedBuffer {
     }
 }
 
-/// The error that a client gets for an unusable document.
 fn dump_error(error: &DumpError, purpose: Purpose) -> ErrorReply {
     document_error(error.code(purpose), error.message(purpose))
 }
 
-/// The same for a code and a message: errors with an engine code are marked as such.
+/// The error for an unusable document. Errors with an engine code are marked as the engine's.
 pub(crate) fn document_error(code: Code, message: String) -> ErrorReply {
     match code {
         Code::SnapshotDeserializationFailure | Code::UnsupportedStorageFormat => {

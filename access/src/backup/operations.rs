@@ -20,7 +20,6 @@ use crate::users::backup::{AccessChanges, NameChanges};
 use crate::users::change::PolicyUpdate;
 use crate::users::credentials;
 
-/// Bytes of one chunk of a backup.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks that are read before the client has taken the earlier ones.
 pub(super) const CHUNKS_AHEAD_MAX: usize = 4;
@@ -28,20 +27,20 @@ pub(super) const CHUNKS_AHEAD_MAX: usize = 4;
 /// A backup that a client downloads.
 #[derive(Debug)]
 pub struct Download {
-    /// Its length, in bytes.
+    /// The length of all chunks together.
     pub size_bytes: u64,
-    /// Its bytes in chunks; an error ends them.
+    /// The file's bytes in order. No chunk follows an error.
     pub chunks: mpsc::Receiver<Result<Vec<u8>, CallError>>,
 }
 
-/// How far a restore goes.
+/// Whether a restore is executed, or is a dry run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreMode {
-    /// It replaces the keys.
+    /// Replaces the keys.
     Execute,
-    /// It changes nothing.
+    /// Runs the checks, and changes nothing.
     Check,
-    /// It changes nothing, and counts the keys that it would delete.
+    /// Runs the checks, and counts the keys that the restore would delete.
     CheckAndCount,
 }
 
@@ -54,18 +53,18 @@ pub struct Restored {
     pub summary: Summary,
     /// None if users, roles and tokens stay as they are.
     pub changes: Option<AccessChanges>,
-    /// What it means for the settings of prefixes.
+    /// The effect on the settings of prefixes.
     pub prefixes: PrefixPlan,
-    /// For [`RestoreMode::CheckAndCount`].
+    /// The present keys that the restore would delete. Only set for [`RestoreMode::CheckAndCount`].
     pub deleted_key_count: Option<u64>,
 }
 
 /// A backup that a client uploads.
 #[derive(Debug)]
 pub struct Upload {
-    /// One task. It needs an answer to its `question`, so an upload that was not finished leaves no backup.
+    /// The task that writes the file. It awaits an answer to `question`: an unfinished upload leaves no file.
     receiver: JoinSet<Result<Checked, ErrorReply>>,
-    /// Takes its bytes in chunks. Dropping it ends the document.
+    /// Takes the bytes of the document. Dropping the sender ends the document.
     pub chunks: mpsc::Sender<Vec<u8>>,
     /// The task asks here before it replaces the file, and does so if it gets an answer.
     question: oneshot::Receiver<oneshot::Sender<()>>,
@@ -81,7 +80,7 @@ impl Upload {
         let Self { mut receiver, chunks, question, with_users, context } = self;
         Box::pin(async move {
             let checked = async {
-                // First too: a document that was cut off with the access is no fault of the document.
+                // Checked first too: a document cut off by a lost permission must not count as damaged.
                 check_uploader(caller, with_users)?;
                 drop(chunks);
                 if let Ok(answer) = question.await {
@@ -186,7 +185,7 @@ impl Backups {
         let access = with_users
             .then(|| summary.access.as_ref().ok_or_else(errors::backup_without_users))
             .transpose()?;
-        // Whatever refuses the users or the size does so before anything changes.
+        // Invalid users and a lack of memory refuse the restore before anything changes.
         let mut changes = access.map(|access| plan_users(caller, access)).transpose()?;
         memory::check_restore(&self.gateway, summary.byte_len).await?;
         let quotas = match (&summary.prefixes, scope) {
@@ -226,7 +225,7 @@ impl Backups {
         Ok(Restored { reply, summary, changes, prefixes, deleted_key_count })
     }
 
-    /// Removes a backup.
+    /// Removes a backup. Only an administrator may remove a backup with users.
     pub fn delete<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, ()> {
         // A client that may upload such a file may also replace it.
         let is_own_upload =
@@ -244,7 +243,7 @@ impl Backups {
         })
     }
 
-    /// Starts a download.
+    /// Starts a download. Only an administrator may download a backup with users.
     pub fn download<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, Download> {
         let operation = Operation::audited(OperationKind::ReadBackup, "backup_download", &[("path", &path)]);
         let with_users = may_transfer_users(caller);
@@ -315,7 +314,7 @@ impl Backups {
     pub fn check_upload<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, ()> {
         Box::pin(async move {
             if caller.check_permission(OperationKind::WriteBackup).is_err() {
-                // Again, for the audit event.
+                // Repeats the check to audit the denial.
                 drop(caller.authorize_operation(&upload_of("")).await?);
             }
             Ok(())
@@ -345,7 +344,6 @@ fn check_uploader(caller: &mut Caller, with_users: bool) -> Result<(), ErrorRepl
     if with_users && !may_transfer_users(caller)? { Err(errors::denied()) } else { Ok(()) }
 }
 
-/// The details of the audit event of a backup or a restore.
 fn details_of(path: &str, scope: Scope) -> Vec<(&'static str, &str)> {
     let mut details = vec![("path", path)];
     details.extend(scope.audit_detail());

@@ -14,7 +14,7 @@ use super::operations::{CHUNK_BYTES, CHUNKS_AHEAD_MAX};
 use super::{Backups, Scope};
 use crate::core::{CallError, CallFuture, Caller, Operation, errors};
 
-/// How long a client may take no chunk. Meanwhile it holds one of the few transfers, and an old state in memory.
+/// How long a client may read no chunk. A stalled client holds a transfer slot, and an old state in memory.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// A backup on its way to a client.
@@ -22,16 +22,16 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub struct Saving {
     /// The operation whose permission the client needs until the end.
     pub operation: OperationKind,
-    /// The last one is the summary, or an error.
+    /// The chunks, followed by the summary or an error.
     pub parts: mpsc::Receiver<Result<SavedPart, CallError>>,
 }
 
-/// A part of such a backup.
+/// One message of a [`Saving`].
 #[derive(Debug)]
 pub enum SavedPart {
     /// The next bytes of the document.
     Chunk(Vec<u8>),
-    /// What all chunks together are.
+    /// Describes the whole document. No chunk follows.
     Summary(Summary),
 }
 
@@ -54,7 +54,7 @@ impl Backups {
             details.push(("stale", "true"));
         }
         caller.operate(Operation::audited(kind, "backup_save", &details), move |gateway| async move {
-            // Not the usual `SRV-016`, by which a client knows a release without this operation.
+            // Not the usual `SRV-016`: clients take that code for a release without this operation.
             if scope == Scope::Users && !gateway.auth.requires_login {
                 return Err(errors::invalid("a server without authentication has no users to save").into());
             }
@@ -100,7 +100,6 @@ impl Backups {
         Ok(node.local())
     }
 
-    /// Sends the chunks of a backup, and returns its summary.
     async fn send_backup(&self, view: View, scope: Scope, parts: &Parts) -> Result<Summary, CallError> {
         let (chunks, written) = mpsc::channel(1);
         let write = move |_: &_, _: &_, should_continue: ContinueCheck<'_>| {
@@ -118,7 +117,7 @@ impl Backups {
     }
 }
 
-/// Passes chunks on to the client. Fails if that takes none for `stall_max`, which ends their writer too.
+/// Relays chunks to the client. Fails if the client reads none for `stall_max`, which also stops the writer.
 async fn relay(
     mut written: mpsc::Receiver<Vec<u8>>,
     parts: &Parts,

@@ -28,7 +28,7 @@ impl Configuration {
             let listener = caller.client.listener();
             let read = move |root: &StateView, identity: &Identity, now_ms| {
                 let plan = planning.plan(root, identity, now_ms)?;
-                // The operator learns now of a value for which its execution would be refused.
+                // Reports now the values that `apply` would refuse.
                 if let Some(op) = plan.payload().op() {
                     let effects = Effects::of(&op);
                     gateway.check_sizes(&effects)?;
@@ -82,8 +82,7 @@ impl Configuration {
     }
 }
 
-/// A plan that fails in the log is made again. That names the changed keys, if the client expects an
-/// earlier plan.
+/// Plans again if the guard fails in the log. If the client expects a plan, the retry names the changed keys.
 async fn execute_plan(
     caller: &mut Caller,
     operation: &Operation,

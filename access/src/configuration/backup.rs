@@ -1,4 +1,4 @@
-//! The settings of prefixes on their way into a backup, and back.
+//! Saves and restores the settings of prefixes.
 //!
 //! A restore gives the prefixes of the backup their settings and quotas. It removes no prefix, quota or
 //! secret pattern, so it shows no value that was masked before it, also if it fails half-way. Nor does it
@@ -26,7 +26,6 @@ pub struct PrefixPlan {
     pub warnings: Vec<String>,
 }
 
-/// The prefixes of a state, as a backup has them.
 pub(crate) fn prefixes_of(state: &StateView) -> Vec<Prefix> {
     let save = |ManagedPrefix { prefix, rules, .. }: &ManagedPrefix| Prefix {
         prefix: prefix.to_string(),
@@ -88,7 +87,6 @@ pub(crate) fn plan_without_prefixes(backup: Option<&[Prefix]>, present: &Managed
     PrefixPlan { changes: NameChanges::default(), warnings }
 }
 
-/// The edits of the records, and their effect.
 fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edit>, PrefixPlan), ErrorReply> {
     if backup.len() > PREFIXES_MAX {
         return Err(too_many_prefixes());
@@ -106,7 +104,7 @@ fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edi
         }
         check_level(root)?;
         check_rules_level(root, &rules)?;
-        // By itself first: what follows computes with its limits.
+        // Checked alone first: `key_history_after` computes with the limits of these rules.
         check(prefix, &rules, &ManagedPrefixes::default(), limits).map_err(of_prefix(prefix))?;
         edits.push(Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: Some(rules.encode()) });
         changed.push((prefix, rules));
@@ -204,7 +202,7 @@ fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) 
         warnings.extend(set_loss(prefix, rules.flags.as_ref(), set_after(prefix)));
     }
 
-    // A longer prefix takes its keys out of a flag set. That is new if one side has the set without that prefix.
+    // A longer prefix takes keys out of a flag set. Warn if backup or cluster had the set without the prefix.
     let in_backup = |prefix: &str| backup.iter().find(|settings| settings.prefix == prefix);
     for ManagedPrefix { prefix, .. } in after.iter() {
         let Some(outer) = after.covering(prefix.as_bytes()).nth(1) else { continue };

@@ -37,21 +37,21 @@ pub struct HistoryChoice {
     pub user: Option<String>,
     /// Only the changes of this revision.
     pub revision: Option<u64>,
-    /// At most this many.
+    /// The maximum number of changes in the page.
     pub count_max: usize,
 }
 
 /// Recorded changes: the newest revision first, and its keys in order.
 #[derive(Debug)]
 pub struct HistoryPage {
-    /// The changes.
+    /// At most [`HistoryChoice::count_max`] changes.
     pub records: Vec<Arc<Record>>,
     /// The earliest moment to which the keys can return; none if they have no history.
     pub earliest: Option<Moment>,
 }
 
 impl Configuration {
-    /// A page of the history.
+    /// Reads a page of the history. Needs `read` on the key, or on the whole prefix.
     pub fn history<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -69,8 +69,8 @@ impl Configuration {
         })
     }
 
-    /// A warning if the keys of a pattern are too many for their history, or if a client of etcd's API holds one.
-    /// The caller has had their deletion authorized, which deletes `revision_keys_max` keys at a time.
+    /// Warns if deleting the keys of a pattern strains their history, or if a key has a lease of etcd's API.
+    /// The deletion must be authorized already. It deletes `revision_keys_max` keys per revision.
     pub fn deletion_warning<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -145,7 +145,7 @@ fn page(root: &StateView, identity: &Identity, choice: &HistoryChoice) -> Result
     Ok(HistoryPage { records: records.take(choice.count_max).cloned().collect(), earliest })
 }
 
-/// Refuses a point that the state has not reached: it may be one of another cluster, or a slip.
+/// Refuses a revision or time that the state has not reached: it may come from another cluster, or be a typo.
 pub(crate) fn check_reached(root: &StateView, at: At, now_ms: u64) -> Result<(), ErrorReply> {
     match at {
         At::Time(time_ms) if time_ms > root.now(now_ms).saturating_add(CLOCK_SKEW_MS_MAX) => {

@@ -22,7 +22,7 @@ use crate::core::rbac::edit::{Edit, edit_payload};
 use crate::core::{Attempt, Authority, Caller, Draft, Gateway, Identity, Operation};
 use crate::flags::Flags;
 
-/// The keys that an audit event or an error names. It counts all.
+/// The most keys that an audit event or an error names. Further keys are only counted.
 const NAMED_KEYS_MAX: usize = 5;
 
 /// Manages prefixes and quotas, shows the history of keys, and applies plans.
@@ -87,7 +87,7 @@ pub(crate) fn unavailable(prefix: &str, why: Unavailable) -> ErrorReply {
     })
 }
 
-/// The first few, and how many follow.
+/// Joins the first [`NAMED_KEYS_MAX`] names, and counts the rest.
 pub(crate) fn name_some(mut names: impl Iterator<Item = impl Display>) -> String {
     let named: Vec<_> = names.by_ref().take(NAMED_KEYS_MAX).map(|name| name.to_string()).collect();
     match names.count() {

@@ -4,13 +4,13 @@ use vaylix_flags::Flag;
 
 /// What a plan does to a stored flag.
 pub(super) enum Outcome {
-    /// It gets the wanted value, or is deleted.
+    /// The flag gets the wanted value, or is deleted.
     AsWanted,
-    /// It has the wanted definition in another spelling, as after a pause and a resume.
+    /// The flag has the wanted definition in another spelling, as after a pause and a resume.
     Equal,
-    /// It gets this value: the wanted definition with the stored pause.
+    /// The flag gets this value: the wanted definition with the stored pause.
     Paused(Vec<u8>),
-    /// It stays, because its users would no longer get the value of the pause.
+    /// The flag stays, because its users would no longer get the value of the pause.
     Skipped,
 }
 
@@ -19,7 +19,7 @@ pub(super) fn outcome(name: &str, stored: &[u8], wanted: Option<&[u8]>) -> Outco
     if wanted == Some(stored) {
         return Outcome::AsWanted;
     }
-    // An invalid flag has no pause, and the write refuses a new one.
+    // An invalid stored flag has no pause, and the write refuses an invalid new flag.
     let (Ok(old), Ok(new)) =
         (Flag::parse(name, stored), wanted.map(|value| Flag::parse(name, value)).transpose())
     else {

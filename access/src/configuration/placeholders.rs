@@ -15,11 +15,11 @@ const STORES: [&str; 4] = ["op://", "vault:secret/", "ref+", "secretref+"];
 /// What the value in a file means for a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// It is the value that the key should have.
+    /// The file has the value that the key should get.
     Value,
-    /// It is the stored value, with placeholders.
+    /// The file has the stored value, with placeholders.
     Fits,
-    /// It leaves secret text out, and is not the stored value.
+    /// The file leaves secret text out, and does not match the stored value.
     Misfit,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Rule<'a> {
 /// The secret parts of a value.
 #[derive(Default)]
 struct Parts {
-    /// For each secret that has any, its text around the placeholders.
+    /// The literal text around the placeholders, for each secret that has such text.
     texts: Vec<Vec<String>>,
     with_text: Vec<Place>,
     placeholders: Vec<(Place, String)>,
@@ -162,7 +162,7 @@ impl Rule<'_> {
         (pieces, placeholders)
     }
 
-    /// A variable of Kubernetes has its name in another member.
+    /// Kubernetes writes a variable as `{"name": …, "value": …}`, so `name` decides about `value`.
     fn is_secret_member(&self, map: &Map<String, Value>, name: &str) -> bool {
         match map.get("name").filter(|variable| name == "value" && variable.is_string()) {
             Some(variable) => self.is_masked(&json!({ "name": variable, "value": 0 })),
@@ -183,7 +183,7 @@ fn tree(value: &[u8]) -> Value {
     }
 }
 
-/// It is trimmed, because a file of a directory ends with a line break.
+/// Trims a string, because a value that was read from a file ends with a line break.
 fn text_of(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned())
 }

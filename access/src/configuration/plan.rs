@@ -1,4 +1,4 @@
-//! Makes a plan: the changes that take the keys of one state to a source.
+//! Makes a plan: the writes after which the keys match a [`PlanSource`].
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +20,11 @@ use crate::core::convert::{hex, rfc3339};
 use crate::core::errors::{self, invalid};
 use crate::core::{Identity, Keys};
 
-/// The changes of a plan from entries, and the bytes of their keys and values.
+/// The limits of a plan from entries or the archive: its changes, and the bytes of their keys and values.
 const ENTRY_CHANGES_MAX: usize = 10_000;
 pub(super) const ENTRY_BYTES_MAX: usize = 8 << 20;
 
-/// The same for a plan from the history. Every revision in a history of the default size fits.
+/// The limits of a plan from the history. Every revision in a history of the default size fits.
 const PAST_CHANGES_MAX: usize = 100_000;
 const PAST_BYTES_MAX: usize = 32 << 20;
 
@@ -41,7 +41,7 @@ const HASH_BYTES: usize = 6;
 pub enum PlanSource {
     /// These keys get these values.
     Entries {
-        /// Each has a value.
+        /// The wanted keys. Each entry has a value.
         entries: Vec<KeyWrite<'static>>,
         /// Whether all other keys under the prefix are deleted.
         prunes: bool,
@@ -53,16 +53,16 @@ pub enum PlanSource {
     /// The keys get the values and the deadlines that they had in the archive. A key stays as it is if it has a
     /// lease now, or if its deadline of that time has passed.
     Archived {
-        /// Each has a value.
+        /// The archived keys. Each entry has a value.
         entries: Vec<KeyWrite<'static>>,
         /// Whether the keys that did not exist then are deleted.
         prunes: bool,
     },
     /// The keys that a revision has changed get their old values.
     Undo {
-        /// The revision.
+        /// The revision to undo.
         revision: u64,
-        /// Only this key.
+        /// Limits the undo to this key.
         key: Option<Key>,
     },
     /// The keys with history return to this point.
@@ -96,12 +96,12 @@ impl PlanRequest {
         }
     }
 
-    /// Whether it takes back one revision, and overwrites no later change.
+    /// Whether the request undoes one revision, and overwrites no later change.
     fn is_plain_undo(&self) -> bool {
         matches!(self.source, PlanSource::Undo { .. }) && !self.is_forced
     }
 
-    /// The keys that its plan may read.
+    /// The keys that planning may read.
     pub(super) fn keys(&self) -> Keys<'_> {
         match &self.source {
             PlanSource::Undo { key: Some(key), .. } => Keys::One(key),
@@ -109,7 +109,7 @@ impl PlanRequest {
         }
     }
 
-    /// The keys to name when its execution is denied: an entry that the user may not write, or else all.
+    /// The keys that a denial names: an entry that the user may not write, or else all keys of the request.
     pub(super) fn denied_keys(&self, identity: &Identity) -> Keys<'_> {
         let entries = if let PlanSource::Entries { entries, .. } = &self.source { &entries[..] } else { &[] };
         let denied = entries.iter().find(|entry| check_key(identity, Permission::Write, &entry.key).is_err());
@@ -120,9 +120,9 @@ impl PlanRequest {
 /// Changes of keys, and the state that they were planned from.
 #[derive(Debug)]
 pub struct Plan {
-    /// Stands for the state and the changes.
+    /// Identifies the state and the changes, for [`PlanRequest::expected`].
     pub id: String,
-    /// That of the state; after the execution, that of the changes.
+    /// The revision that the plan was made from; after the execution, the revision of its changes.
     pub revision: u64,
     /// The prefix of all keys.
     pub prefix: String,
@@ -140,7 +140,7 @@ pub struct Plan {
     pub kept_secrets: Vec<String>,
     /// Keys that stay as they are, because they have a lease or a pause, or no history has their old values.
     pub skipped_count: u64,
-    /// The first of them, as far as their names are known.
+    /// The first skipped keys, as far as their names are known.
     pub skipped_keys: Vec<String>,
     pub(super) guard: Guard<'static>,
 }
@@ -154,14 +154,14 @@ impl Plan {
 /// A value with its deadline; none for a missing key.
 type Content<'a> = Option<(&'a [u8], Option<u64>)>;
 
-/// What [`PlanSource::Entries`] leave as it is.
+/// What a plan from [`PlanSource::Entries`] keeps of the stored keys.
 #[derive(Clone, Copy)]
 struct Kept {
     secrets: bool,
     expiries: bool,
 }
 
-/// What a source says of the keys.
+/// The contents that a source asks for, and the exceptions to report.
 #[derive(Default)]
 struct Wanted<'a> {
     keys: Vec<(&'a [u8], Content<'a>)>,
@@ -169,7 +169,7 @@ struct Wanted<'a> {
     present_count: u64,
     /// The keys that stay as they are.
     skipped_keys: Vec<String>,
-    /// How many more stay, whose names are not known.
+    /// The number of skipped keys whose names are unknown.
     unnamed_count: u64,
     /// The keys that get a value which had a lease.
     revived: Vec<&'a [u8]>,
@@ -209,7 +209,7 @@ impl Wanted<'_> {
     }
 }
 
-/// Some of these keys, if there are any.
+/// Names the first few keys for a message; none for an empty list.
 fn named(keys: &[&[u8]]) -> Option<String> {
     (!keys.is_empty()).then(|| name_some(keys.iter().map(|key| format!("{:?}", Shown(key)))))
 }
@@ -490,8 +490,8 @@ impl<'a> Planner<'a> {
         Ok(wanted)
     }
 
-    /// Gives keys their earlier entries, without leases: a plan cannot bring a holder back. A key that has a
-    /// lease now is skipped if it had one or was missing. Otherwise [`Self::check_changes`] refuses the plan.
+    /// Gives keys their earlier entries, without leases: a plan cannot bring a holder back. A key that is
+    /// leased now is skipped if it was leased or missing then. Otherwise [`Self::check_changes`] refuses it.
     fn take_back(&self, earlier: impl Iterator<Item = (&'a [u8], Option<&'a Entry>)>) -> Wanted<'a> {
         let mut wanted = Wanted::default();
         for (key, then) in earlier {
@@ -558,7 +558,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Some of these keys, each with its last change if the history has that.
+    /// Names the first few keys, each with its last recorded change.
     fn describe<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> String {
         name_some(keys.map(|key| {
             let history = self.root.key_history();
@@ -634,7 +634,7 @@ impl<'a> Planner<'a> {
         Record::bytes_of(key, [self.present(key), content].map(|content| content.map(|(value, _)| value)))
     }
 
-    /// The changes of keys without history, and those that are too much for theirs.
+    /// Counts the changes of keys without history, and changes that exceed a history's limit per revision.
     fn count_unrecorded(&self, keys: &[(&[u8], Content<'_>)]) -> u64 {
         let mut by_prefix = BTreeMap::new();
         for (key, content) in keys {

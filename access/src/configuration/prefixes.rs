@@ -30,35 +30,35 @@ const COUNTED_BYTES_MAX: usize = 64 << 20;
 const HISTORY_DEFAULT: HistoryLimits = HistoryLimits { age_ms: 365 * 24 * 60 * 60 * 1000, bytes: 16 << 20 };
 /// A change of the rules can move a whole history, on the thread that applies the log.
 const HISTORY_BYTES: RangeInclusive<u64> = (64 << 10)..=(256 << 20);
-/// All prefixes can have the default.
+/// Enough for every prefix to have a history of the default size.
 const ALL_HISTORY_BYTES_MAX: u64 = PREFIXES_MAX as u64 * HISTORY_DEFAULT.bytes;
 const HISTORY_AGE_MS_MIN: u64 = 1000;
 
 /// A managed prefix.
 #[derive(Clone, Debug)]
 pub struct PrefixView {
-    /// Literal text.
+    /// The literal prefix, without wildcards.
     pub prefix: String,
-    /// Its rules.
+    /// The settings for history, secrets, flags and auditing.
     pub rules: PrefixRules,
-    /// Its history, if it has one.
+    /// What the history covers; none for a prefix without history.
     pub extent: Option<Extent>,
 }
 
-/// What a client changes of the rules of a prefix. What is none stays as it is.
+/// A partial update of the rules of a prefix. A field that is `None` keeps its setting.
 #[derive(Clone, Debug, Default)]
 pub struct PrefixUpdate {
     /// Whether changes are recorded.
     pub history: Option<bool>,
-    /// See [`HistoryLimits`].
+    /// The age at which a recorded change is dropped.
     pub history_ms: Option<u64>,
-    /// See [`HistoryLimits`].
+    /// The memory limit of the history; see [`HistoryLimits::bytes`].
     pub history_bytes: Option<u64>,
     /// Patterns to add. They ignore case if the feature level allows that.
     pub added_secrets: Vec<String>,
     /// Patterns to remove.
     pub removed_secrets: Vec<String>,
-    /// The name of the flag set; an empty one ends it.
+    /// The name of the flag set. An empty name ends the set.
     pub flags: Option<String>,
     /// See [`FlagSet`].
     pub bucketing: Option<Bucketing>,
@@ -78,8 +78,8 @@ pub struct PrefixChange {
 }
 
 impl Configuration {
-    /// The managed prefixes that have keys which the user may read, and the prefixes with a quota whose keys
-    /// it may all read; with `inspect` all.
+    /// Lists the managed prefixes under which the user may read some key, and the prefixes with a quota under
+    /// which the user may read every key. A user with `inspect` sees all prefixes.
     pub fn prefixes<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -160,7 +160,7 @@ fn plan(
     check_level(root)?;
     let before = root.key_history();
     let present = before.prefixes().get(prefix);
-    // A new prefix takes the history of its keys along, and so the limits under which that was kept.
+    // A new prefix inherits the history of its keys, and so the limits of the enclosing prefix.
     let enclosing = before.prefixes().deciding(prefix).and_then(|managed| managed.rules.history);
     let rules = update.map(|update| update.apply_to(present, enclosing, root.feature_level())).transpose()?;
     if rules.as_ref() == present {
@@ -332,7 +332,7 @@ pub(super) fn check(
     }
     rules.secrets.iter().try_for_each(|pattern| size_limits::check_pattern(pattern, limits))?;
     let Some(FlagSet { name, .. }) = &rules.flags else { return Ok(()) };
-    // A name stands in selectors, between `=` and `,`.
+    // A name appears in selectors, between `=` and `,`.
     if !is_fit(name) || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
         return Err(invalid(format_args!(
             "the name of a flag set has at most {TEXT_BYTES_MAX} letters, digits and -_./"

@@ -1,5 +1,4 @@
-//! Sets the quotas of prefixes, and checks restores against them. The state enforces them for all other
-//! writes.
+//! Sets the quotas of prefixes, and checks restores against them. The state checks all other writes.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +18,14 @@ use crate::core::{CallFuture, Caller, Identity, Limits, Operation, size_limits};
 
 const QUOTAS_MAX: usize = 1024;
 
-/// What the keys with a prefix take. Nested prefixes count the same keys.
+/// The usage of a prefix. A key counts for every prefix that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrefixUse {
     /// Literal text; empty for all keys.
     pub prefix: String,
-    /// The keys.
+    /// The number of keys under the prefix.
     pub key_count: u64,
-    /// What a quota counts.
+    /// The size that a quota limits: keys, values and a fixed overhead per key.
     pub bytes: u64,
     /// The quota of exactly this prefix.
     pub quota_bytes: Option<u64>,
@@ -44,7 +43,7 @@ impl PrefixUse {
 pub struct QuotaChange {
     /// The prefix with its new quota.
     pub usage: PrefixUse,
-    /// Its quota before.
+    /// The quota before the change; none if the prefix had no quota.
     pub previous_bytes: Option<u64>,
 }
 
@@ -116,7 +115,6 @@ pub(super) fn edits(
     Ok(edits)
 }
 
-/// The quotas of a state, as a backup has them.
 pub(crate) fn quotas_of(state: &StateView) -> Vec<saved::Quota> {
     let save = |quota: &Quota| saved::Quota { prefix: quota.prefix.to_string(), bytes: quota.bytes };
     state.quotas().iter().map(save).collect()
@@ -125,7 +123,7 @@ pub(crate) fn quotas_of(state: &StateView) -> Vec<saved::Quota> {
 /// Adds up what the entries of a restore take of each quota.
 pub(crate) struct RestoredSizes {
     quotas: Quotas,
-    /// By each prefix whose quota is checked.
+    /// Has only the prefixes whose quota is checked.
     by_prefix: BTreeMap<Text, Sizes>,
     now_ms: u64,
 }
@@ -136,8 +134,8 @@ struct Sizes {
 }
 
 impl RestoredSizes {
-    /// None if no quota can refuse the restore. The quotas that it brings along are `restored`. They refuse
-    /// nothing: a prefix that was above its quota comes back as it was.
+    /// None if no quota can refuse the restore. The backup's own quotas, `restored`, are not checked: a
+    /// prefix that was above its quota comes back as it was.
     pub(crate) fn new(root: &StateView, restored: &[saved::Quota], now_ms: u64) -> Option<Self> {
         let sizes = |quota: &Quota| {
             let present_bytes = root.usage_under(&quota.prefix).bytes;
@@ -179,7 +177,6 @@ impl RestoredSizes {
     }
 }
 
-/// Whether a user sees what a prefix takes.
 pub(crate) fn sees_usage(identity: &Identity, prefix: &str) -> bool {
     let rights = identity.rights();
     rights.allow_everywhere(Permission::Inspect.into())

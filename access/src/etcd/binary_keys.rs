@@ -13,7 +13,7 @@ use super::{Error, Etcd, LeaderCall};
 use crate::core::{CallError, CallFuture, Caller, Identity, errors};
 
 impl Etcd {
-    /// Deletes a key if it equals `expected`. Returns whether there was one; none if it differs.
+    /// Deletes a key if `expected` holds. Returns whether the key existed; none if the condition fails.
     pub fn delete_binary_key<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -43,7 +43,7 @@ impl Etcd {
         keys_max: usize,
     ) -> CallFuture<'a, Option<(u64, bool)>> {
         Box::pin(async move {
-            // `DELRANGE` refuses a client without this right, which must cause no search.
+            // A client without this right must cause no search. `DELRANGE` refuses that client.
             let may_delete = |identity: &Identity| {
                 identity.rights().allow_pattern(Permission::Write.into(), &format!("{prefix}*"))
             };

@@ -1,4 +1,4 @@
-//! Calls of etcd's data model that a follower has the leader execute, in one round trip.
+//! Forwards calls of etcd's data model from a follower to the leader, in one round trip.
 
 use std::borrow::Cow;
 
@@ -19,7 +19,7 @@ pub(crate) enum Request<'c> {
         login: ForwardedLogin,
         id: RequestId,
         call: Cow<'c, LeaderCall>,
-        /// Why the keys are changed. Only the control plane has one, from feature level 5 on.
+        /// Why the keys are changed. Only the control plane sends a message, from feature level 5 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         message: Option<String>,
     },
@@ -41,7 +41,6 @@ enum Failure {
 }
 
 impl Etcd {
-    /// Has the leader execute a call of this client.
     pub(crate) async fn forward_call(&self, caller: &mut Caller, call: &LeaderCall) -> Outcome {
         caller.client.renew(&*self.gateway.policy()?);
         let login = self.gateway.forwarded_login(&caller.client)?.ok_or_else(errors::login_required)?;
@@ -72,7 +71,7 @@ impl Etcd {
         })
     }
 
-    /// Executes a request on this node; `SRV-037` if that does not lead.
+    /// Executes a request on this node; `SRV-037` unless this node leads.
     pub(crate) async fn lead_request(&self, request: Request<'_>) -> Outcome {
         match request {
             Request::Call { login, id, call, message } => {
@@ -89,7 +88,7 @@ impl Etcd {
     }
 }
 
-/// Executes what a follower has forwarded. There is no `etcd` after the server has ended.
+/// Executes what a follower has forwarded. `etcd` is none after the server has stopped.
 pub(crate) async fn answer(etcd: Option<&Etcd>, request: Bytes) -> Bytes {
     let mut applied_index = None;
     let outcome = async {

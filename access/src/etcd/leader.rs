@@ -17,14 +17,13 @@ use crate::core::{
     errors, leases,
 };
 
-/// Compaction takes the right to write this key. Kubernetes writes it before each one.
+/// Compaction needs the right to write this key. Kubernetes writes the key before each compaction.
 const COMPACTION_KEY: &str = "compact_rev_key";
 
-/// The least id that the leader chooses for a lease. It is above all revisions, which are the ids of native
-/// leases.
+/// The lowest lease id that the leader chooses. It is above all revisions, the ids of native leases.
 const LEASE_ID_MIN: u64 = 1 << 62;
 
-/// Authorizes, executes and audits a call on this node; `SRV-037` if that does not lead.
+/// Authorizes, executes and audits a call on this node; `SRV-037` unless this node leads.
 pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
     let mut operation = operation(call);
     if let LeaderCall::Change(Change::Txn(txn)) = call
@@ -126,7 +125,7 @@ async fn renew(caller: &Caller, id: u64) -> Outcome {
         Some(if is_in_charge(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
     };
     own().transpose()?;
-    // Its keys stay until its TTL is over. Its holder learns that it may have lost some.
+    // The keys of an inherited lease stay for its TTL. The refusal tells the holder that keys may be lost.
     if reader.is_inherited(id) {
         return Err(Refusal::LeaseNotFound.into());
     }
@@ -197,7 +196,6 @@ fn authorize_change(gateway: &Gateway, identity: &Identity, change: &Change) -> 
     })
 }
 
-/// Whether the user owns the lease, or is an administrator.
 fn is_in_charge(identity: &Identity, lease: &Lease) -> bool {
     lease.owner == *identity.user() || identity.is_admin()
 }

@@ -1,8 +1,7 @@
-//! The locks of etcd's API: whom a contender waits for, and how many of a user may wait.
+//! The locks of etcd's API: which key a contender waits for, and the limit on waiters per user.
 //!
-//! The state has an index of contenders. Any other key below the name of a lock holds it up too, and only a
-//! scan finds those. So the waiters of a node share the result of one scan: a queue costs no scan for each of
-//! them.
+//! The state has an index of contenders. Any other key below the name of a lock blocks the lock too, and only
+//! a scan finds such keys. The waiters of a node share the result, so that they need not each scan.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,18 +41,18 @@ pub struct Contender {
     lock_scans: Arc<LockScans>,
     key: Key,
     created: u64,
-    /// `NAME/`.
+    /// The prefix of the lock's keys: `NAME/`.
     lock: Key,
 }
 
-/// Where a contender stands.
+/// The position of a contender in the queue of its lock.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// It has the lock, with this key.
+    /// The contender holds the lock, with this key.
     Holds(KeyValue),
-    /// It has to wait at least until this key is gone.
+    /// The contender waits at least until this key is gone.
     Behind(Key),
-    /// Its own key is gone.
+    /// The contender's own key is gone.
     Gone,
 }
 
@@ -83,7 +82,7 @@ impl Etcd {
             let mut context = self.begin(caller, &operation).await?;
             let outcome = async {
                 let read = Txn::of(Step::Range(Range { span: contender.span(), ..Range::default() }));
-                // Before the state is taken, which then is no older than the one that was scanned.
+                // Read before the view is taken, so that the view is no older than the scanned state.
                 let known = contender.newest_scan();
                 let root = self.authorized_view(caller, &operation, &read, false, &mut context).await?;
                 let revision = root.revision();

@@ -12,7 +12,7 @@ use super::{Error, Etcd, conclude};
 use crate::core::rbac::edit::Edit;
 use crate::core::{Authority, Caller, Operation};
 
-/// The name of a node follows.
+/// The key of a URL record is this prefix and the name of the node.
 const URL_RECORD_PREFIX: &str = "kv/url/";
 
 /// The pause between two attempts to announce a URL.
@@ -25,7 +25,7 @@ pub struct Standing {
     pub cluster: u64,
     /// The id of this node.
     pub node: u64,
-    /// That of the leader; 0 if there is none.
+    /// The id of the leader; 0 if there is none.
     pub leader: u64,
     /// The term of this node.
     pub term: u64,
@@ -42,13 +42,13 @@ pub struct Standing {
 /// A member of the cluster.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its id.
+    /// The id that the member drew at its first start.
     pub id: u64,
-    /// Its name.
+    /// The member's name, or its id if the name is unknown.
     pub name: String,
-    /// Where other nodes reach it.
+    /// Where other nodes reach the member, as `host:port`.
     pub address: String,
-    /// Whether it votes.
+    /// False for a learner.
     pub is_voter: bool,
 }
 
@@ -99,8 +99,7 @@ impl Etcd {
         String::from_utf8(self.gateway.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
     }
 
-    /// Tells the cluster where this node serves etcd's API, or that it does not, as soon as there is a
-    /// leader.
+    /// Announces this node's URL for etcd's API, or that it has none. Retries until a leader has stored that.
     pub fn announce_url(&self, url: Option<String>) {
         let Some(name) = self.gateway.server_info.node_id.clone() else { return };
         if self.gateway.node.rpc_handler().is_none() {

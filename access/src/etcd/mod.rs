@@ -1,7 +1,7 @@
 //! The calls of [etcd's data model](vaylix_engine::etcd), on their way through the gateway.
 //!
-//! Every node takes every call. It reads by itself, and has the leader do [the rest](crate::etcd::forwarding). Without a
-//! leader a call waits for one, for [`LEADER_WAIT_MAX`]. A write whose outcome is unknown is never repeated.
+//! Every node accepts every call. It serves reads itself, and [forwards](crate::etcd::forwarding) the rest. A
+//! call waits up to [`LEADER_WAIT_MAX`] for a leader. A write whose outcome is unknown is never repeated.
 
 mod binary_keys;
 pub(crate) mod forwarding;
@@ -61,7 +61,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How often a read may examine all keys and the whole history, beyond the budget of a write.
 const READ_PASSES_MAX: usize = 4;
 
-/// The keys of one Range. Go's client takes no message of 2 GiB, and the rest is for the header.
+/// The size limit of a Range's keys. Go's client accepts less than 2 GiB, and the header needs room too.
 const LISTING_BYTES_MAX: usize = (2 << 30) - 1024;
 
 /// How the answer to a read is made, and how many bytes it may have.
@@ -78,11 +78,11 @@ pub enum LeaderCall {
     Change(Change),
     /// Gives a lease its full TTL again.
     Renew(u64),
-    /// Tells about a lease.
+    /// Reads the TTL of a lease, and its remaining time.
     TimeToLive {
-        /// Its id.
+        /// The id of the lease.
         lease: u64,
-        /// Whether the answer has its keys.
+        /// Whether the answer lists the keys of the lease.
         with_keys: bool,
     },
 }
@@ -90,9 +90,9 @@ pub enum LeaderCall {
 /// Why a call has no answer.
 #[derive(Debug)]
 pub enum Error {
-    /// The state does not allow it.
+    /// The state does not allow the call.
     Refused(Refusal),
-    /// The gateway has refused it, or it has failed. With `SRV-036` the outcome of a change is unknown.
+    /// The gateway refused the call, or the call failed. With `SRV-036` the outcome of a change is unknown.
     Failed(ErrorReply),
 }
 
@@ -152,7 +152,7 @@ impl Etcd {
         self.read_as(caller, reading, txn, is_serializable, turn)
     }
 
-    /// The same for one range. Its answer copies no key and no value, so memory does not limit it.
+    /// Reads one range like [`Self::read`]. The answer copies no key or value, so memory does not limit it.
     pub fn list<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -191,7 +191,7 @@ impl Etcd {
                 }
                 rights::check_revisions(caller, &txn, root.revision())?;
                 let answer = self.read_txn(reading, root, txn, turn).await?;
-                // After the read: the reads that wait for their turn could hold all slots.
+                // Reserved after the read: otherwise waiting reads could hold all audit slots.
                 context.reserve_for_reads().await?;
                 Ok(answer)
             };
@@ -209,7 +209,7 @@ impl Etcd {
         is_local: bool,
         context: &mut RequestContext,
     ) -> Result<StateView, ErrorReply> {
-        // Also before a denial: `etcdctl endpoint health` takes one as proof that a majority answers.
+        // The view comes first: `etcdctl endpoint health` takes a denial as proof that a majority answers.
         let root = self.view(is_local).await?;
         // The state that the read has waited for may have other rules.
         self.gateway.check_operation(&mut caller.client, operation)?;
@@ -217,7 +217,7 @@ impl Etcd {
         Ok(root)
     }
 
-    /// Has the leader execute a call.
+    /// Executes a call on the leader. A follower forwards the call.
     pub fn call<'a>(&'a self, caller: &'a mut Caller, call: &'a LeaderCall) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             let deadline = Instant::now() + LEADER_WAIT_MAX;
@@ -225,7 +225,7 @@ impl Etcd {
             if matches!(call, LeaderCall::Change(change) if change.puts_binary_key()) {
                 self.check_binary_keys().await?;
             }
-            // A leader of an earlier release would put it into a log that it cannot read.
+            // A leader of an earlier release would append an entry that it cannot read.
             if matches!(call, LeaderCall::Change(change) if change.feature_level() > self.gateway.feature_level())
             {
                 return Err(errors::without_etcd().into());
@@ -271,7 +271,7 @@ impl Etcd {
                 let operand = Operand::Modified(modified.cast_signed());
                 txn.compares.push(Compare { span, relation: Relation::Equal, operand });
             } else {
-                // A condition needs `read`. So does a call that contends, so none writes the key after this look.
+                // A condition needs `read`. So does contending, so no contender can rewrite the key now.
                 let root = self.view(false).await?;
                 if root.get(&span.key, 0).is_none_or(|entry| root.revisions_of(entry).1 != modified) {
                     return Ok(());
@@ -302,7 +302,7 @@ impl Etcd {
         })
     }
 
-    /// Authorizes a call of this node, once that can serve etcd's data model.
+    /// Waits until this node can serve etcd's data model, and authorizes a call.
     pub(crate) async fn begin(
         &self,
         caller: &mut Caller,
@@ -315,7 +315,7 @@ impl Etcd {
     /// Waits until the state has the feature level of etcd's data model.
     ///
     /// # Errors
-    /// `SRV-104` if the cluster has a lower one, `SRV-037` while this node cannot tell.
+    /// `SRV-104` if the cluster has a lower level, `SRV-037` while this node cannot tell.
     async fn await_level(&self) -> Result<(), ErrorReply> {
         let has_level = || self.gateway.feature_level() >= FeatureLevel::ETCD;
         let mut deadline = None;
@@ -341,16 +341,16 @@ impl Etcd {
         })
     }
 
-    /// Waits for a leader, as long as a usual election takes after the loss of the last one.
+    /// Waits for a leader, at most until a usual election after the leader's loss would have ended.
     ///
     /// # Errors
-    /// `SRV-037`.
+    /// `SRV-037` if there is still no leader.
     pub fn require_leader(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
         Box::pin(async move {
             let node = &self.gateway.node;
             let has_leader = || async {
                 match node.doubts_leadership() {
-                    // A write would enter its log, and end with an unknown outcome.
+                    // Without a majority, a write would enter this node's log and have an unknown outcome.
                     true => node.read(Consistency::Linearizable).await.is_ok(),
                     false => node.is_leader() || node.leader().is_some(),
                 }
@@ -368,7 +368,7 @@ impl Etcd {
     /// Waits until a majority has answered, as a linearizable read does.
     ///
     /// # Errors
-    /// `SRV-037` if none does.
+    /// `SRV-037` if no majority answers.
     pub fn require_majority(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
         Box::pin(async move { self.view(false).await.map(drop) })
     }
@@ -447,8 +447,7 @@ impl Etcd {
     }
 }
 
-/// A caller of the same user and connection, with its present rights, whatever has become of its password or
-/// token.
+/// A caller with the same user and connection, and current rights, even if its password or token has ended.
 fn without_proof(caller: &Caller) -> Result<Caller, ErrorReply> {
     let mut client = caller.gateway.same_client(&caller.client);
     if caller.gateway.requires_login() {

@@ -13,11 +13,11 @@ use crate::status::node_status::NodeReport;
 /// Writes the metrics that have etcd's names.
 pub(crate) type MetricsWriter = Box<dyn Fn(&Figures) -> String + Send + Sync>;
 
-/// What those metrics tell about the node.
+/// The input of the metrics that have etcd's names.
 pub struct Figures {
     /// The state of the node.
     pub report: NodeReport,
-    /// The number of its keys.
+    /// The number of keys on this node.
     pub key_count: u64,
     /// The revision of the last compaction; 0 before the first.
     pub compacted: u64,
@@ -25,7 +25,7 @@ pub struct Figures {
 
 /// A hash of the keys.
 pub struct KeysHash {
-    /// The hash.
+    /// Covers the keys at the requested revision.
     pub hash: u32,
     /// The revision of the last compaction; 0 before the first.
     pub compacted: u64,
@@ -34,11 +34,11 @@ pub struct KeysHash {
 /// Why a node fails a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoRead {
-    /// No majority confirms that its state is current.
+    /// No majority confirms that the node's state is current.
     Unconfirmed,
-    /// It has not caught up since its start, or is removed or quarantined.
+    /// The node has not caught up since its start, or is removed or quarantined.
     NotCaughtUp,
-    /// Its cluster has an earlier feature level than etcd's data model.
+    /// The cluster's feature level is too low for etcd's data model.
     NotFinalized,
 }
 
@@ -52,7 +52,7 @@ impl Etcd {
         })
     }
 
-    /// A hash of the keys of this node at a revision, or 0 for the present one.
+    /// A hash of the keys of this node at a revision. Revision 0 means the present state.
     pub fn hash_keys<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -98,7 +98,7 @@ impl Etcd {
         self.gateway.node.is_quarantined()
     }
 
-    /// Sets what writes the metrics with etcd's names. The first one stays: a node has one listener for them.
+    /// Sets the writer of etcd's metrics. Only the first call has an effect: a node has one etcd listener.
     pub fn set_metrics(&self, write: impl Fn(&Figures) -> String + Send + Sync + 'static) {
         self.metrics.get_or_init(|| Box::new(write));
     }

@@ -10,18 +10,18 @@ use vaylix_proto::OperationKind;
 use super::{Content, Error, Etcd, KeyValue, Listing, Range, Refusal, Step, Txn, rights};
 use crate::core::Caller;
 
-/// The keys and values of one part, unless one key has more.
+/// The size limit of the keys and values of one part. A single key may exceed the limit.
 const PART_BYTES_MAX: usize = 1 << 20;
 
 /// A range that was authorized and audited.
 pub struct RangeParts {
-    /// What is not read yet. Its limit is the number of these keys.
+    /// The unread part of the range. Its `limit` is the number of keys left.
     rest: Range,
     /// The revision of the state when the call began.
     pub revision: u64,
     /// The number of keys in the range.
     pub count: u64,
-    /// Whether the limit leaves some of them out.
+    /// Whether the client's limit leaves out keys of the range.
     pub has_more: bool,
 }
 
@@ -34,7 +34,7 @@ impl RangeParts {
 }
 
 impl Etcd {
-    /// Begins a range in the order of its keys, without filters. The rest is as for [`etcd_list`](Self::etcd_list).
+    /// Begins a range in key order, without filters. The arguments are those of [`Self::list`].
     pub fn begin_range<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -72,7 +72,7 @@ impl Etcd {
             let reader = self.gateway.reader.clone();
             let read = move || reader.root().first_of_range(&rest, reader.history(), PART_BYTES_MAX);
             let keys = self.gateway.long_reads.run(read).await?.map_err(refusal)?;
-            // The keys that were counted are missing only in a state that has replaced that of this node.
+            // Counted keys can be missing only if the state of this node was replaced.
             let last = keys.last().ok_or(Refusal::Compacted)?;
             parts.rest.span.key = [&last.key[..], &[0]].concat().into();
             parts.rest.limit -= keys.len() as u64;

@@ -1,13 +1,12 @@
-//! The tokens of etcd's API. Its clients spread their calls, so a token holds on every node, and none stores
-//! it.
+//! The tokens of etcd's API. Clients spread their calls, so a token is stateless and valid on every node.
 //!
 //! A token is `vxe_USER_REVISION_END_MAC`: the user in hexadecimal digits, the access revision and the end of
 //! the login, and a MAC of these and of the user's creation and password hash. So a new password ends the
 //! token. The hash has a secret salt, so a token does not help to guess the cluster secret, from which the
 //! key comes. No backup has that key.
 //!
-//! `END` is an hour after the login, and a node of release 0.12 takes the token until then. Later ones count
-//! their own TTL from the login, or from the [last use](super::signed_uses) that they have seen.
+//! `END` is an hour after the login, and release 0.12 accepts the token until then. Later releases count
+//! their own TTL from the login, or from the [last use](super::signed_uses) that the node has seen.
 
 use std::fmt;
 use std::time::Duration;
@@ -70,8 +69,8 @@ impl fmt::Debug for TokenKey {
 }
 
 impl Etcd {
-    /// Logs in, and returns a token for later calls. An API token is its own, and so lasts as long as it
-    /// does. None if the server has no logins.
+    /// Logs in, and returns a token for later calls; none if the server has no logins. If the password is an
+    /// API token, that token is returned, and keeps its own lifetime.
     pub fn sign_in<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -100,10 +99,10 @@ impl Etcd {
         })
     }
 
-    /// The context of a client with a token of [`Caller::sign_in`], or with any bearer token.
+    /// The context of a client with a token of [`Self::sign_in`], or with any bearer token.
     ///
     /// # Errors
-    /// `SRV-007` for a token that does not hold, `SRV-005` when this node cannot tell.
+    /// `SRV-007` for an invalid or expired token, `SRV-005` when this node cannot tell.
     pub fn client_from_signed<'a>(
         &'a self,
         connection: Connection,
@@ -152,7 +151,7 @@ impl Etcd {
         mac: Mac,
     ) -> Result<Option<Verified>, ErrorReply> {
         let Some(Claims { user, access_revision, end_ms }) = Claims::of(claims) else { return Ok(None) };
-        // Another node may have signed it under rules that this one does not have yet.
+        // Another node may have signed the token under rules that this node does not have yet.
         let is_behind = self.gateway.policy()?.revision() < access_revision
             || !self.gateway.node.has_current_access_rules();
         if is_behind && self.gateway.view(true).await.is_err() {
@@ -170,7 +169,7 @@ impl Etcd {
     }
 }
 
-/// It is compared in constant time.
+/// A MAC that is compared in constant time.
 type Mac = CtOutput<Hmac<Sha256>>;
 
 /// The last token that was verified for a connection. A client sends the same one with each call.
@@ -207,7 +206,6 @@ fn split(token: &str) -> Option<(&str, Mac)> {
     Some((claims, CtOutput::new(unhex(mac)?.as_slice().try_into().ok()?)))
 }
 
-/// What a token claims.
 struct Claims {
     user: String,
     access_revision: u64,

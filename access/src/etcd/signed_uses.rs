@@ -5,26 +5,24 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-/// The tokens of one user that are extended. A further one replaces that which was unused for longest.
+/// The most tokens of one user that are extended. A further token evicts the least recently used.
 const TOKENS_PER_USER_MAX: usize = 16_384;
 
-/// A use within this part of the TTL after the login is not recorded. So the tokens of programs that log in
-/// for each call take no place.
+/// Uses within `TTL / 60` of the login are not recorded, so a login for each call takes no table space.
 const UNRECORDED_PART: u64 = 60;
 
-/// The last uses.
 #[derive(Default)]
 pub(crate) struct SignedUses(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    /// By user, and by the time of the login.
+    /// The last use of each token, by user and login time.
     used_at_ms: HashMap<String, HashMap<u64, u64>>,
     swept_at_ms: u64,
 }
 
 impl SignedUses {
-    /// Whether the token of this login still holds. If so, its TTL begins anew.
+    /// Whether the token of this login is still valid. If so, its TTL restarts.
     pub(crate) fn extend(&self, user: &str, login_ms: u64, now_ms: u64, ttl_ms: u64) -> bool {
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < ttl_ms;
         if now_ms.saturating_sub(login_ms) < ttl_ms / UNRECORDED_PART {

@@ -15,10 +15,10 @@ use vaylix_proto::{ErrorReply, OperationKind};
 use super::{Error, Etcd, KeyValue, conclude};
 use crate::core::{Caller, Gateway, Keys, Operation};
 
-/// The ids of stand-ins are the first free ones from here on. `vaylixctl import etcd` knows them by that.
+/// Stand-ins get the first free ids from here on. `vaylixctl import etcd` recognizes them by their ids.
 const STAND_IN_ID_BASE: u64 = 1 << 61;
 
-/// The TTL of a stand-in is rounded up to so many leading bits. That adds less than 1%, and bounds their number.
+/// A stand-in's TTL is rounded up to this many leading bits: under 1% longer, and a bounded number of leases.
 const STAND_IN_TTL_BITS: u32 = 8;
 
 /// A longer TTL overflows in etcd, also after the rounding.
@@ -35,7 +35,7 @@ pub struct SnapshotContents<'a> {
     root: StateView,
     now_ms: u64,
     deleted: Vec<Entry>,
-    /// The id of each stand-in, by its TTL in seconds. Both rise together.
+    /// The id of each stand-in, by its TTL in seconds. A longer TTL has a higher id.
     stand_ins: BTreeMap<u64, u64>,
     throttle: &'a Throttle,
 }
@@ -82,7 +82,7 @@ impl Snapshot {
 impl<'a> SnapshotContents<'a> {
     fn new(root: StateView, now_ms: u64, deleted: Vec<Entry>, throttle: &'a Throttle) -> Self {
         let mut contents = Self { root, now_ms, deleted, stand_ins: BTreeMap::new(), throttle };
-        // One by one: `collect` would first gather those of all keys.
+        // `extend` inserts one by one; `collect` would first buffer the TTLs of all keys.
         let mut ttls = BTreeSet::new();
         ttls.extend(contents.root.iter().filter_map(|entry| contents.stand_in_ttl(entry)));
         let free_ids = (STAND_IN_ID_BASE..).filter(|id| contents.root.lease(*id).is_none());

@@ -14,7 +14,7 @@ thread_local! {
     static STEPS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// So many watches or keys were looked at.
+/// Counts examined watches or keys.
 pub(crate) fn count_steps(steps: usize) {
     STEPS.set(STEPS.get() + steps);
 }

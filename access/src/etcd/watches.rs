@@ -1,5 +1,5 @@
-//! The watches of one stream of etcd's API. Each is a position in the history, which the [hub](super::hub)
-//! wakes by the common prefix of its keys. It sends no state, and ends where the history has a gap.
+//! The watches of one etcd stream. A watch is a position in the history: it sends no state, and ends at a
+//! gap. The [hub](crate::core::watch::hub) wakes a watch by the common prefix of its keys.
 //!
 //! - **A notice has whole revisions**, and each watch gets them in order.
 //! - **Progress is exact.** A request notes the revision of the history. All watches then read up to that
@@ -27,25 +27,25 @@ use crate::core::watch::hub::{Interest, Signal, Slot};
 use crate::core::watch::{EVENTS_AT_ONCE, TURN_WORK, usage};
 use crate::core::{Caller, Gateway, Keys, Metric, Operation, errors};
 
-/// Watches of one stream. Go's client puts all those of a program on one.
+/// The most watches of one stream. Go's client puts all watches of a program on one stream.
 const WATCHES_MAX: usize = 10_000;
 
 /// A notice gets no further revision above this size.
 const NOTICE_BYTES: usize = 1024 * 1024;
 
-/// The same for a client that takes a notice in fragments, so that none of its messages gets too long.
+/// Replaces [`NOTICE_BYTES`] for a client that accepts fragments, which keep each message short.
 const FRAGMENTED_NOTICE_BYTES: usize = 16 * NOTICE_BYTES;
 
 /// The events of one revision that a watch collects while the memory is full.
 const FOUND_WITHOUT_MEMORY_MAX: usize = 4096;
 
-/// What an event takes in a response besides its keys and values, about.
+/// The approximate size of an event in a response, without its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 96;
 
-/// What a watch is about.
+/// The keys and options of a watch.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
-    /// The keys.
+    /// The watched key or range.
     pub span: Span,
     /// The first revision; 0 for the next one.
     pub start: i64,
@@ -55,7 +55,7 @@ pub struct Subject {
     pub skips_puts: bool,
     /// Whether deletions are left out.
     pub skips_deletes: bool,
-    /// Whether the watch tells its revision while it is quiet.
+    /// Whether an idle watch sends progress notifications.
     pub notifies: bool,
     /// Whether the client takes a notice in fragments.
     pub takes_fragments: bool,
@@ -75,20 +75,20 @@ pub struct KeyEvent {
 /// What a stream has to send.
 #[derive(Debug)]
 pub enum Notice {
-    /// Events of the watch with this id, which is complete up to `revision`. Without events: a notification.
+    /// Events of one watch. A notice without events is a progress notification.
     Events {
-        /// The watch.
+        /// The id of the watch.
         id: i64,
-        /// Its revision.
+        /// The watch is complete up to this revision.
         revision: u64,
-        /// The events.
+        /// The events of whole revisions, in order.
         events: Vec<KeyEvent>,
     },
     /// All watches are complete up to this revision.
     Progress(u64),
     /// The watch has ended, because events are missing.
     Compacted {
-        /// The watch.
+        /// The id of the watch.
         id: i64,
         /// The first revision that can be watched.
         floor: u64,
@@ -117,7 +117,7 @@ pub struct SpanWatches {
     target: Option<u64>,
     /// The access revision at which the rights were checked.
     checked: u64,
-    /// Notices that were decided outside of a turn.
+    /// Notices that are ready to be sent, in order.
     decided: VecDeque<Notice>,
     /// Whether the stream ends when the node has no leader.
     needs_leader: bool,
@@ -130,18 +130,18 @@ struct Watch {
     base_revision: u64,
     /// Events below this revision are left out.
     start: u64,
-    /// Up to this revision the user could not read the keys. Its events must not show what was there before.
+    /// Up to this revision the user could not read the keys, so events must not show earlier values.
     hidden: u64,
-    /// It has sent all events up to this revision.
+    /// All events up to this revision have been sent.
     complete: u64,
-    /// The number of the first event that it has not read.
+    /// The number of the first unread event.
     position: u64,
-    /// Whether it has to read on by itself: the hub tells only about new events.
+    /// Whether the watch must read on without a wake-up: the hub reports only new events.
     is_reading: bool,
-    /// Events of a revision that it has not read to its end, and those before them.
+    /// Matching events that are not sent yet. Their last revision may be incomplete.
     found: Vec<Event>,
     found_bytes: usize,
-    /// Whether it has sent nothing since the last tick, and whether it has to send a notification.
+    /// Whether the watch has sent no event since the last [`SpanWatches::notify`].
     is_quiet: bool,
     must_notify: bool,
 }
@@ -149,7 +149,7 @@ struct Watch {
 /// How a turn of a watch has ended.
 enum Turn {
     Send(u64, Vec<Event>),
-    /// It has more to read.
+    /// The watch has more to read.
     Again,
     Done,
     Lost,
@@ -246,7 +246,7 @@ impl SpanWatches {
             key_bytes: subject.span.key.len() + subject.span.end.len(),
             tag: Some(id),
         };
-        // Before it finds its place in the history, so that it misses nothing.
+        // The watch registers before it looks up its position, so that it misses no event.
         let slot = gateway.watches.add(interest, &self.signal, usage::allowance(gateway))?;
         let after = start.saturating_sub(1).max(base_revision).min(revision);
         match history.position_after(after).ok().filter(|_| start >= floor) {
@@ -270,7 +270,7 @@ impl SpanWatches {
                 self.each.insert(id, watch);
                 self.pending.insert(id);
                 self.is_due = true;
-                // It may be below the start of this watch.
+                // The progress target may be below the start of this watch.
                 self.target = None;
             }
             None => {
@@ -303,8 +303,7 @@ impl SpanWatches {
         self.requests > 0
     }
 
-    /// Has the watches that ask for it tell their revision: those that were quiet since the last call, or
-    /// `all`.
+    /// Schedules notifications for the watches that want them: those idle since the last call, or `all`.
     pub fn notify(&mut self, all: bool) {
         for (id, watch) in self.each.iter_mut().filter(|(_, watch)| watch.subject.notifies) {
             watch.must_notify |= std::mem::replace(&mut watch.is_quiet, true) || all;
@@ -464,8 +463,8 @@ impl Watch {
         *work += 1;
         #[cfg(test)]
         crate::etcd::tests::count_steps(1);
-        // First: every event before this number has marked the slot if it matters. The mark is taken in each
-        // turn, because the hub wakes no stream for a slot that has one.
+        // `examined` is read first: every matching event before it has marked the slot. Each turn clears the
+        // mark, because the hub wakes no stream for a slot that is marked already.
         let (examined, due) = (gateway.watches.examined(), self.slot.take_due());
         if !self.is_reading {
             if due.is_none() && target.is_none() && !self.must_notify {

@@ -1,7 +1,7 @@
-//! A flag set as one state has it, made from that of another state.
+//! Compiles a flag set incrementally, from the compiled set of another state.
 //!
-//! It compares the keys of the two states, and reads no history. So CLEAR, RESTORE, a snapshot from the leader and a
-//! node without watches are no special cases.
+//! Compilation compares the keys of the two states, and reads no history. So CLEAR, RESTORE, a snapshot from
+//! the leader and a node without watches are no special cases.
 
 use std::ops::Bound;
 
@@ -12,14 +12,14 @@ use vaylix_flags::{Bucketing, EVALUATORS, FlagSet, Stored};
 
 use super::SetName;
 
-/// The keys of a set that are read. So many of the smallest flags fill it.
+/// The most keys of a set that are read. This many flags of the smallest size fill a set.
 pub(super) const ENTRIES_MAX: usize = 65_536;
 
 #[derive(Default)]
 pub(super) struct Compiled {
     pub(super) flags: FlagSet,
     bucketing: Bucketing,
-    /// The keys that it was made from; none if the set has too many.
+    /// The keys that the set was compiled from; none if the set has too many.
     excerpt: Option<Excerpt>,
 }
 
@@ -37,7 +37,7 @@ impl Compiled {
         self.excerpt.is_none()
     }
 
-    /// Whether it is evidently the set of this source. It compiles nothing.
+    /// Whether `source` is known to have the same keys and bucketing. Compiles nothing.
     pub(super) fn is_of(&self, source: Source<'_>) -> bool {
         let excerpt = source.excerpt();
         self.changes(source, excerpt.as_ref()).is_some_and(|changes| changes.is_empty())
@@ -57,7 +57,7 @@ impl Compiled {
         Self { flags, bucketing, excerpt }
     }
 
-    /// The flags of its source if that had no shared rules. Blocks.
+    /// Compiles `source` without its shared rules. Blocks.
     pub(super) fn without_rules(&self, source: Source<'_>) -> FlagSet {
         let mut entries = source.entries();
         entries.retain(|entry| entry.name != EVALUATORS);

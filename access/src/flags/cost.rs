@@ -1,7 +1,6 @@
 //! What the evaluations of a flag set have cost lately.
 //!
-//! Most take microseconds, less than the change to another thread. A rule can also take its whole budget, and
-//! only running it tells.
+//! Most take microseconds, less than a thread switch. But a rule may use its whole budget, unpredictably.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 /// The longest evaluation that may run on a thread that serves connections.
 const QUICK_MAX: Duration = Duration::from_millis(1);
 
-/// After a long evaluation, so many quick ones have to follow before the set counts as quick again.
+/// The quick evaluations that must follow a long evaluation before the set counts as quick again.
 const QUICK_RUNS: u32 = 256;
 
 /// The number of quick evaluations that still have to follow.

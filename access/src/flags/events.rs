@@ -19,7 +19,7 @@ use crate::core::auth::api_token::digest;
 use crate::core::convert::hex;
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Metric, errors};
 
-/// How long an evaluation waits for a change that another node has announced, and how often it looks.
+/// How long an evaluation waits for a change that another node has announced, and the polling interval.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 const CATCH_UP_POLL: Duration = Duration::from_millis(10);
 
@@ -52,7 +52,7 @@ impl Flags {
         self.ticket_of(caller.client().identity()?.token_id()?)
     }
 
-    /// [`Caller::flag_events`] for the holder of a ticket.
+    /// [`Self::events`] for the holder of a ticket.
     ///
     /// # Errors
     /// Also `SRV-007` when the ticket is not valid, and `SRV-005` when this node cannot tell.
@@ -103,7 +103,7 @@ impl Flags {
 }
 
 impl FlagEvents {
-    /// Who follows the set.
+    /// The client that follows the set.
     #[must_use]
     pub fn client(&self) -> &ClientContext {
         self.stream.caller.client()

@@ -1,15 +1,14 @@
 //! Feature flags: the keys of a managed prefix that is a flag set.
 //!
-//! - [`validation`] has the leader refuse a write that would store an invalid flag, or take one away.
-//! - [`compiled`] makes a set from the keys of a state, and [`sets`] follows the state with that.
+//! - [`validation`] refuses, on the leader, a write that would store an invalid flag or take a flag away.
+//! - [`compiled`] makes a set from the keys of a state, and [`sets`] keeps each set up to date.
 //! - [`stream`] gives one client each version of a set, and [`events`] only tells it of changes.
 //! - [`outage`] lets a node serve that has started without a leader.
 //!
 //! The permission `read` on the prefix gives the rules. The permission `evaluate` gives only an [`Evaluator`] and
 //! [`FlagEvents`].
 //!
-//! Each node answers from its own state, also without a leader: applications need their flags most during an
-//! outage.
+//! A node answers from its own state, also without a leader: applications need their flags most in an outage.
 
 mod compiled;
 mod cost;
@@ -41,9 +40,9 @@ pub use self::stream::FlagStream;
 /// The name of a flag set, and its prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SetName {
-    /// By this name clients select it.
+    /// The name by which clients select the set.
     pub name: String,
-    /// The keys of its flags begin with this.
+    /// The key of a flag is this prefix and the flag's name.
     pub prefix: Text,
 }
 
@@ -60,8 +59,7 @@ pub struct Evaluator {
 }
 
 impl Evaluator {
-    /// Runs the evaluations of one request. They run on this thread as long as those of the set have been
-    /// quick, and otherwise on a thread that serves no connections.
+    /// Runs a request's evaluations: inline while the set has been quick, otherwise on a blocking thread.
     ///
     /// # Errors
     /// `SRV-005` when the server stops.
@@ -78,7 +76,7 @@ impl Evaluator {
     /// Evaluates one flag.
     ///
     /// # Errors
-    /// Why it has no value.
+    /// Why the flag has no value.
     pub fn evaluate(&self, flag: &str, context: &Context) -> Result<Evaluation<'_>, Failure> {
         self.snapshot.flags.evaluate(flag, context, now_seconds())
     }
@@ -114,7 +112,7 @@ pub struct Flags {
     compilations: ConcurrencyLimit,
 }
 
-/// In each method, an empty `set` means the only one to which the user has the right.
+/// In each method, an empty `set` means the only set that the user has the permission for.
 impl Flags {
     pub(crate) fn new(gateway: Gateway) -> Self {
         Self { gateway, sets: Arc::default(), compilations: ConcurrencyLimit::shared(2, 2) }
@@ -142,14 +140,14 @@ impl Flags {
         }
     }
 
-    /// A set with its rules.
+    /// The current version of a set, with its rules. Needs `read` on the prefix.
     pub fn read<'a>(&'a self, caller: &'a mut Caller, set: &'a str) -> CallFuture<'a, Arc<Snapshot>> {
         Box::pin(async move {
             Ok(self.authorized_snapshot(caller, OperationKind::ReadFlags, set, Permission::Read).await?.0)
         })
     }
 
-    /// A set without its rules.
+    /// An evaluator for the current version of a set. Needs `evaluate` or `read` on the prefix.
     pub fn evaluator<'a>(&'a self, caller: &'a mut Caller, set: &'a str) -> CallFuture<'a, Evaluator> {
         Box::pin(async move {
             let (snapshot, _) = self
@@ -182,7 +180,7 @@ impl Flags {
                     context.reserve_for_reads().await?;
                 }
                 let snapshot = self.snapshot(&set).await?;
-                // The state that it shows may have revoked the permission.
+                // The state of the snapshot may have revoked the permission.
                 check_permission(caller, &set, needed).map(|()| (snapshot, context.stream_audit()))
             };
             let found = found.await;
@@ -213,7 +211,7 @@ fn permitted(policy: &Policy, identity: &Identity, needed: Permission) -> Vec<Se
     sets
 }
 
-/// The set of this name. No error repeats the name: a mistyped selector has its token there.
+/// Finds a set by name. No error repeats the name: in a mistyped selector, the name may be a token.
 fn choose(
     policy: &Policy,
     identity: &Identity,

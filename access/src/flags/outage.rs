@@ -12,10 +12,10 @@ use vaylix_proto::{Code, ErrorReply};
 
 use super::Flags;
 
-/// A node that crashes starts with flags that are at most this much older.
+/// How often the applied index is stored. A crash sets the flags back by at most this time.
 const NOTE_EVERY: Duration = Duration::from_millis(250);
 
-/// So long a node looks for a leader before it serves what it has.
+/// How long a node waits for a leader before it serves its stored flags.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
 impl Flags {

@@ -18,33 +18,33 @@ use super::cost::Cost;
 use super::{Flags, SetName};
 use crate::core::{Metric, errors};
 
-/// How often the sets are compared with the state: those with streams, and all.
+/// How often sets with streams are compared with the state. [`ALL_EVERY`] applies to all sets.
 const STREAMED_EVERY: Duration = Duration::from_millis(20);
 const ALL_EVERY: Duration = Duration::from_secs(1);
 
 /// A set with too many keys is compared at most once in this time. That bounds its cost while other keys change.
 const OVERFULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// A node that has learnt of no changes for this long ends its streams once, so that a balancer can move them.
+/// A node that is cut off for this long ends its streams once, so that a load balancer can move them.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// A flag set at one moment.
 pub struct Snapshot {
-    /// Which set it is.
+    /// The name and the prefix of the set.
     pub set: SetName,
-    /// Its flags.
+    /// The compiled flags, with their rules.
     pub flags: FlagSet,
     /// Greater for a later snapshot on this node.
     pub(super) serial: u64,
-    /// All versions of a set share it.
+    /// Shared by all versions of the set.
     pub(super) cost: Arc<Cost>,
-    /// The revision of the state that it was made from.
+    /// The revision of the state that the flags were compiled from.
     pub(super) revision: u64,
     messages: Mutex<Vec<(&'static str, Bytes)>>,
 }
 
 impl Snapshot {
-    /// What `encode` makes of it. All clients share the result of the first call with this name.
+    /// Encodes the snapshot once per `name`. All clients share the result.
     pub fn message(&self, name: &'static str, encode: impl FnOnce(&Self) -> Bytes) -> Bytes {
         let mut messages = self.messages.lock();
         if let Some((_, message)) = messages.iter().find(|(other, _)| *other == name) {
@@ -61,7 +61,7 @@ impl Snapshot {
 pub(crate) struct FlagSets {
     slots: Mutex<HashMap<SetName, Arc<Slot>>>,
     serial: AtomicU64,
-    /// How often the streams were ended.
+    /// The number of outages that have ended the streams.
     pub(super) outages: AtomicU64,
     /// Whether the node has started without finding a leader, and serves the flags that it has.
     pub(super) is_alone: AtomicBool,
@@ -76,8 +76,8 @@ pub(super) struct Slot {
     /// The set that was compiled last. Locked only on threads that may block.
     latest: Mutex<Arc<Compiled>>,
     cost: Arc<Cost>,
-    /// The latest snapshot, so that thousands of streams need not take the lock in turn; none after an error. It
-    /// also wakes them when they have to check whether they may go on.
+    /// The latest snapshot, so that thousands of streams need not lock `known`; none after an error. The
+    /// channel also wakes the streams when they must check whether they may continue.
     pub(super) news: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
@@ -114,10 +114,7 @@ impl Flags {
         Arc::clone(slots.entry(set.clone()).or_default())
     }
 
-    /// The set as it is now.
-    ///
-    /// # Errors
-    /// `SRV-030` when it is no flag set any more.
+    /// The current version of the set; `SRV-030` if its prefix is no longer that flag set.
     pub(super) async fn snapshot(&self, set: &SetName) -> Result<Arc<Snapshot>, ErrorReply> {
         let slot = self.slot(set);
         let mut known = slot.known.lock().await;

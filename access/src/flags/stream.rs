@@ -12,7 +12,7 @@ use crate::core::request::events::StreamAudit;
 use crate::core::{CallFuture, Caller, Keys, Metric, errors};
 use crate::flags;
 
-/// The versions of a flag set. It needs [`follow_flags`](crate::Gateway::follow_flags) to run.
+/// The versions of a flag set. [`Flags::run`] must be running to deliver them.
 pub struct FlagStream {
     flags: Flags,
     pub(super) caller: Caller,
@@ -20,7 +20,7 @@ pub struct FlagStream {
     /// What the caller needs on the prefix.
     needed: Permission,
     news: watch::Receiver<Option<Arc<Snapshot>>>,
-    /// The serial number of the last snapshot that it has returned.
+    /// The serial number of the last returned snapshot.
     sent: Option<u64>,
     /// The outages of the node before the stream began.
     outages: u64,

@@ -3,8 +3,8 @@
 //! Only the leader validates, before it proposes a write. A later release may accept other flags, so a node
 //! that validated while it applies an entry could diverge.
 //!
-//! Each value is checked by itself. Then the write is tried on a copy of the state, in each [way](super::ways) that
-//! it can take, and the sets are compared. The writes of one set take turns from that check to their commit.
+//! Each value is checked by itself. Then each [possible outcome](super::ways) of the write is tried on a copy
+//! of the state, and the sets are compared. A write locks its sets from that check to its commit.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -27,10 +27,7 @@ use crate::core::hooks::WriteRule;
 use crate::core::write::effects::{Effect, Reach, Value};
 use crate::core::{Effects, Listener, errors};
 
-/// Checks the values that a write puts into flag sets.
-///
-/// # Errors
-/// `SRV-110`, with what is wrong; or that the level is too low for a flag.
+/// Refuses an invalid value in a flag set (`SRV-110`), and a flag that needs a higher feature level.
 pub(crate) fn check_values(
     prefixes: &ManagedPrefixes,
     effects: &Effects<'_>,
@@ -124,12 +121,8 @@ impl Flags {
             && self.gateway.reader.record(key, self.gateway.now_ms()).is_some_and(is_as_long)
     }
 
-    /// Refuses a write after which a flag is left out that is served now. The control plane also refuses a new flag
-    /// that would be left out. On the other listeners, programs may write a flag before the rule that it refers to.
-    /// Blocks.
-    ///
-    /// # Errors
-    /// `SRV-110` for the first such flag.
+    /// Refuses (`SRV-110`) a write after which a served flag is left out. The control plane also refuses a
+    /// new flag that would be left out; other listeners accept a flag before its shared rule. Blocks.
     pub(crate) fn check_sets(
         &self,
         root: &StateView,
@@ -162,7 +155,7 @@ impl Flags {
         let new = Source { root: next, ..old };
         let before = self.slot(set).compile(old);
         let after = before.changed_to(new);
-        // No check precedes the end of an expiry or a lease, so the write that sets one counts as the deletion.
+        // An expiry or the end of a lease is not validated, so setting either counts as the deletion.
         let will_end = old.entry(EVALUATORS).is_some_and(lasts)
             && new.entry(EVALUATORS).is_some_and(|rules| !lasts(rules));
         if !will_end {
@@ -194,7 +187,7 @@ impl Flags {
         if after.used_reserve_bytes() > before.flags.used_reserve_bytes() && !may_use_reserve {
             return Err(refusal(&*set.prefix, vaylix_flags::set_is_full()));
         }
-        // A quota lets switches pass, and no limit of the set bounds a key that it does not serve.
+        // Quotas exempt switches, and the set's limits do not bound keys that are not served.
         for effect in effects.iter() {
             let Effect::Put(key, value) = effect else { continue };
             let is_padded = matches!(value, Value::Given(text) if is_mostly_blank(text));
@@ -235,11 +228,8 @@ impl Flags {
         Ok(())
     }
 
-    /// Refuses a new managed prefix that takes a served flag, or the rules of one, out of a set. A flag may move to
-    /// another set. `after` are the prefixes with the new one. Blocks.
-    ///
-    /// # Errors
-    /// `SRV-110` for the first such flag.
+    /// Refuses (`SRV-110`) a new managed prefix that takes a served flag, or its rules, out of a set. A flag
+    /// may move to another set. `after` includes the new prefix. Blocks.
     pub(crate) fn check_new_prefix(
         &self,
         root: &StateView,
@@ -274,7 +264,7 @@ fn lasts(entry: &Entry) -> bool {
     entry.expires_at_ms().is_none() && entry.lease().is_none()
 }
 
-/// The served flags that last, and need shared rules that do not.
+/// The served flags without expiry or lease that need shared rules with an expiry or a lease.
 fn outlasting_rules(compiled: &Compiled, source: Source<'_>) -> BTreeSet<String> {
     if source.entry(EVALUATORS).is_none_or(lasts) {
         return BTreeSet::new();

@@ -1,4 +1,4 @@
-//! The ways that a write of flag sets can take.
+//! The possible outcomes, or *ways*, of a conditional write to flag sets.
 //!
 //! The locks of the sets keep their keys as they are until the write is applied. Every other key may change
 //! meanwhile, so a condition on one may go either way.
@@ -18,10 +18,8 @@ use crate::core::Effects;
 /// Nested transactions of one write that change flags under a condition on other keys. Each doubles the ways.
 const OPEN_CONDITIONS_MAX: usize = 4;
 
-/// Operations that together do to `sets` all that `op` can, and depend on no key outside of them.
-///
-/// # Errors
-/// `SRV-110` if there are too many.
+/// One operation for each effect that `op` can have on `sets`. None depends on a key outside the sets. Fails
+/// with `SRV-110` above [`OPEN_CONDITIONS_MAX`].
 pub(super) fn of<'a>(
     op: &Op<'a>,
     prefixes: &ManagedPrefixes,
@@ -109,7 +107,7 @@ impl Locked<'_> {
         }
     }
 
-    /// Whether a key outside of the sets has a say in the branch.
+    /// Whether the choice of the branch depends on a key outside the sets.
     fn is_open(&self, txn: &Txn) -> bool {
         !txn.compares.iter().all(|compare| compare.span.is_one() && self.has(&compare.span.key))
     }

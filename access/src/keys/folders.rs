@@ -16,11 +16,11 @@ pub struct Grouping {
     pub delimiters: String,
     /// Whether the page has the keys that are in no folder.
     pub has_keys: bool,
-    /// Whether it has the folders.
+    /// Whether the page has the folders.
     pub has_folders: bool,
 }
 
-/// The page for a client that may read every key with the prefix: the counts tell of all of them.
+/// The client must be allowed to read every key with the prefix, because the counts include all keys.
 pub(super) fn page(
     root: &StateView,
     choice: &KeyChoice,
@@ -47,7 +47,7 @@ pub(super) fn page(
             bytes += text_len_max(child.name())
                 + if value_bytes_max.is_some_and(|max| value_len <= max) { value_len } else { 0 };
         }
-        // The first one always has a place, or the pages would not go on.
+        // The first item always fits, or paging would make no progress.
         let is_full = is_wanted && listed > 0 && (listed >= count_max || bytes > PAGE_BYTES_MAX);
         if is_full || examined >= EXAMINED_MAX {
             page.next_after = last.map(Into::into);

@@ -35,25 +35,25 @@ const SEARCHED_BYTES_MAX: usize = 8 << 20;
 /// Selects keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyChoice {
-    /// Their prefix, literally.
+    /// The literal prefix of the keys.
     pub prefix: Text,
-    /// The pattern they match; none for every key.
+    /// The pattern that the keys match; none for every key.
     pub glob: Option<Text>,
     /// The key after which the page starts; none for the first page.
     pub after: Option<Key>,
     /// Whether keys that are not UTF-8 count.
     pub with_binary_keys: bool,
-    /// What is returned of them.
+    /// Whether to return a page or a count.
     pub output: KeyOutput,
     /// Only the keys with history, as they were at this point; none for the present keys.
     pub at: Option<At>,
     /// Whether to leave out the keys whose values at that point are gone.
     pub skips_gaps: bool,
-    /// A text in lower case that they contain in any case; empty for every key.
+    /// Lower-case text that a key must contain, ignoring case; empty for every key.
     pub part: String,
-    /// The same for their values. No secret has it. Only a page applies it.
+    /// Lower-case text that a value must contain, ignoring case. Secrets never match. A count ignores this.
     pub value_part: String,
-    /// With it, a page has folders in the place of their keys. Only prefix, start and output apply then.
+    /// Lists folders instead of their keys. Only `prefix`, `after`, `with_binary_keys` and `output` apply.
     pub grouping: Option<Grouping>,
 }
 
@@ -78,8 +78,7 @@ impl Default for KeyOutput {
 }
 
 impl KeyChoice {
-    /// A pattern that matches all of these keys: those with the prefix, or else those of the pattern. None for every
-    /// key.
+    /// A pattern that covers the chosen keys: `PREFIX*`, or the glob without a prefix. None for every key.
     pub(crate) fn pattern(&self) -> Option<Text> {
         if self.prefix.is_empty() { self.glob.clone() } else { Some(format!("{}*", self.prefix).into()) }
     }
@@ -88,9 +87,9 @@ impl KeyChoice {
 /// A page of keys, or their number.
 #[derive(Default)]
 pub struct KeyPage {
-    /// In their order.
+    /// Sorted by key.
     pub keys: Vec<KeyRecord>,
-    /// For each key: who has made it what it is, if the history has that.
+    /// For each key: the origin of its last change, if the history has that change.
     pub origins: Vec<Option<Arc<Origin>>>,
     /// The prefixes of the folders in their order, each with its number of keys.
     pub folders: Vec<(Text, u64)>,
@@ -114,7 +113,7 @@ pub fn get(caller: &mut Caller, key: Text) -> CallFuture<'_, Option<KeyRecord>> 
     })
 }
 
-/// The same for a key that is not UTF-8, which no command can name.
+/// Like [`get`], for a key that is not UTF-8, which no command can name.
 pub fn get_binary(caller: &mut Caller, key: Key) -> CallFuture<'_, Option<KeyRecord>> {
     Box::pin(async move {
         let operation = Operation::new(OperationKind::EtcdRead);
@@ -174,7 +173,7 @@ async fn read_page(
     size_limits::check_pattern(&choice.value_part, &gateway.limits)?;
     let is_ahead = matches!(choice.at, Some(At::Revision(revision)) if revision > gateway.revision());
     let view = gateway.view(client.has_linearizable_reads() || is_ahead).await?;
-    // How many keys it examines is not known beforehand.
+    // A long read, because the number of examined keys is not known beforehand.
     gateway.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
 }
 
@@ -238,7 +237,7 @@ fn page(
         let len = entry.value().len();
         let listed_bytes = text_len_max(entry.key_bytes())
             + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
-        // The first key always has a place, or the pages would not go on.
+        // The first key always fits, or paging would make no progress.
         let is_full = page.keys.len() >= count_max
             || searched_bytes > SEARCHED_BYTES_MAX
             || (bytes + listed_bytes > PAGE_BYTES_MAX && !page.keys.is_empty());

@@ -15,7 +15,7 @@ use crate::core::{
 /// The result of breaking a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BrokenLock {
-    /// The key as it was. Its lease goes on, unless it is one of etcd's API.
+    /// The lock as it was. A native lease continues; a lease of etcd's API ends.
     Lock(LockView),
     /// There is no such key, or it has no lease.
     NoLock,
@@ -23,8 +23,7 @@ pub enum BrokenLock {
     OtherHolder,
 }
 
-/// Deletes a key with a lease of any client, so that the next lease in its queue gets it. With a `token`,
-/// it must have that one.
+/// Deletes any client's leased key, so that the next lease in its queue gets it. A given `token` must match.
 pub fn break_lock(
     caller: &mut Caller,
     key: Key,
@@ -75,7 +74,7 @@ async fn delete_lock(
     token: Option<u64>,
 ) -> Result<BrokenLock, ErrorReply> {
     let gateway = &caller.gateway;
-    // The holder who was there at first is the one who is meant.
+    // A retry must not break the lock of a later holder.
     let meant = OnceLock::new();
     let draft = |_| async {
         let Some((lock, modified)) = find_lock(gateway, key.clone()).await? else {
@@ -88,7 +87,7 @@ async fn delete_lock(
         if lock.lease.is_of_etcd {
             let lease = lock.lease.id;
             let mut keys = leases::keys_of(gateway, lease).await?;
-            // The detail `key` is the lock, as for other leases.
+            // The lock comes first, so that the audit detail `key` names it, as for native leases.
             keys.sort_by_key(|other| other != key);
             let details = AuditDetails::of_lease_end("lock_break", lease, keys);
             let end = Draft::Propose(Payload::Command(Command::DropLease { lease }));
@@ -99,8 +98,7 @@ async fn delete_lock(
                 "no lease can wait for a key that is not UTF-8: delete the key instead",
             ));
         };
-        // Only this holder's key: another one has another revision. A new value of the same holder has
-        // one too.
+        // The condition protects a later holder. It also fails if this holder has written a new value.
         let delete = Command::DelIf { key: key.into(), revision: modified };
         Ok(((BrokenLock::Lock(lock), None), Some(Draft::Guarded(Payload::Command(delete)))))
     };

@@ -16,7 +16,7 @@ use crate::core::{CallError, CallFuture, Caller, Gateway, Keys, Operation, error
 
 pub use self::ending::{break_lock, end_lease};
 
-/// What a list of named values takes on the wire besides them, and each besides its name and value.
+/// The overhead on the wire of a list of named values, and of each entry.
 const LIST_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 6;
 
@@ -26,32 +26,32 @@ const LOCK_LINE_BYTES_MIN: usize = 40;
 /// A lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
-    /// Its id.
+    /// The id by which clients renew or end the lease.
     pub id: u64,
-    /// The user who granted it.
+    /// The user who granted the lease.
     pub owner: String,
-    /// How long it lives without a renewal, in milliseconds.
+    /// The lifetime after each renewal, in milliseconds.
     pub ttl_ms: u64,
-    /// How long it lives if it is not renewed, in milliseconds; only the leader knows.
+    /// The time until the lease expires, in milliseconds. Only the leader knows that time.
     pub left_ms: Option<u64>,
-    /// The number of its keys.
+    /// The number of keys attached to the lease.
     pub keys: usize,
-    /// Whether etcd's API has granted it.
+    /// Whether the lease was granted through etcd's API.
     pub is_of_etcd: bool,
 }
 
 /// A key with a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockView {
-    /// The key.
+    /// The name of the lock; `NAME/LEASE` for a lock of etcd's API.
     pub key: Key,
-    /// Its value; none for a user who may not read it.
+    /// None for a user who may not read the key.
     pub value: Option<Bytes>,
-    /// The revision at which it was created.
+    /// The fencing token: the revision at which the key was created.
     pub token: u64,
-    /// Its lease.
+    /// The lease that holds the key.
     pub lease: LeaseView,
-    /// The leases that wait for it, the next one first.
+    /// The ids of the waiting leases, in queue order.
     pub waiting: Vec<u64>,
     /// Whether the key only waits for a lock of etcd's API.
     pub is_waiter: bool,
@@ -99,8 +99,7 @@ pub fn leases(caller: &mut Caller, after: u64, count: usize) -> CallFuture<'_, V
     })
 }
 
-/// The first `count` leases that were queued for a key after a revision, each with the revision of its
-/// place.
+/// The first `count` leases queued for a key after a revision, each with the revision at which it was queued.
 pub fn queue(
     caller: &mut Caller,
     key: Text,
@@ -117,7 +116,7 @@ pub fn queue(
     })
 }
 
-/// What each user holds who holds anything, by name.
+/// The leases, waiters and writers of each user, sorted by name. Users who hold nothing are left out.
 pub fn usage(caller: &mut Caller) -> CallFuture<'_, Vec<(Text, Usage)>> {
     caller.operate(Operation::new(OperationKind::ListLeases), |gateway| {
         read_leases(gateway, |_, root| root.usage_by_owner().into_iter().collect())
@@ -130,7 +129,6 @@ pub fn leased_key_count(gateway: &Gateway) -> u64 {
     gateway.reader.root().leased_key_count() as u64
 }
 
-/// Answers `SHOW LEASES`.
 pub(crate) async fn show_leases(gateway: &Gateway, bytes_max: usize) -> Result<Reply, ErrorReply> {
     show(gateway, move |gateway, root| {
         let leases = root.leases_from(0).map(|(id, _)| lease_view(gateway, root, id));
@@ -142,7 +140,6 @@ pub(crate) async fn show_leases(gateway: &Gateway, bytes_max: usize) -> Result<R
     .await
 }
 
-/// Answers `SHOW LOCKS`.
 pub(crate) async fn show_locks(gateway: &Gateway, bytes_max: usize) -> Result<Reply, ErrorReply> {
     show(gateway, move |gateway, root| {
         let line = |entry| {
@@ -152,7 +149,7 @@ pub(crate) async fn show_locks(gateway: &Gateway, bytes_max: usize) -> Result<Re
                 format!("token={token} lease={} {} waiting={}", lease.id, describe(&lease), waiting.len()),
             )
         };
-        // So many lines never fit, so the list is whole or refused.
+        // This many lines never fit, so the list is either complete or refused.
         reply(
             leased_keys(root, None, false, bytes_max / LOCK_LINE_BYTES_MIN + 1).into_iter().map(line),
             bytes_max,
@@ -171,7 +168,7 @@ async fn show(
 
 /// A key with a lease, and the revision at which it was last modified.
 pub(super) async fn find_lock(gateway: &Gateway, key: Key) -> Result<Option<(LockView, u64)>, CallError> {
-    // The answer decides whether a lock is broken.
+    // Linearizable, because the answer decides whether a lock is broken.
     gateway.view(true).await?;
     read_leases(gateway, move |gateway, root| {
         let entry = root.get(&key, gateway.now_ms()).filter(|entry| entry.lease().is_some())?;
@@ -224,8 +221,7 @@ pub(super) fn lease_view(gateway: &Gateway, view: &StateView, id: u64) -> LeaseV
     }
 }
 
-/// The first `count` keys with a lease after a key, in order. The state has them in the order of their
-/// leases.
+/// The first `count` leased keys after a key, sorted. The state orders them by lease, so all are scanned.
 fn leased_keys<'v>(
     view: &'v StateView,
     after: Option<&[u8]>,

@@ -29,7 +29,7 @@ pub struct Maintenance {
     /// The result of the last complete verification of the storage.
     pub(crate) last_verified: Arc<Mutex<Option<ScrubSummary>>>,
     scrubs: ConcurrencyLimit,
-    /// Apart from the long reads, so that reads of keys do not wait for these.
+    /// Separate from the long reads, so that reads of keys do not wait for reads of the audit log.
     audit_reads: ConcurrencyLimit,
 }
 
@@ -50,7 +50,7 @@ impl Maintenance {
                 && gateway.node.rpc_handler().is_some()
                 && let Err(error) = gateway.node.transfer_leadership().await
             {
-                // Without a new leader, this one must not report that it is drained.
+                // Without a new leader, this node must not report that it is drained.
                 self.set_draining(was_draining);
                 return Err(membership_error(error, errors::promotion).into());
             }
@@ -108,7 +108,7 @@ impl Maintenance {
     /// Reads the audit log from `cursor` on. Returns a page of at most `count_max` events that are `wanted`.
     ///
     /// # Errors
-    /// `SRV-004` when it cannot be read.
+    /// `SRV-004` when the audit log cannot be read.
     pub fn read_audit(
         &self,
         mut cursor: AuditCursor,

@@ -35,7 +35,7 @@ pub enum Verification {
     },
     /// Something is damaged, missing or in the wrong place.
     Finding(Finding),
-    /// It is complete.
+    /// The last message of a complete verification.
     Done(ScrubSummary),
 }
 
@@ -46,20 +46,20 @@ pub struct Finding {
     pub code: &'static str,
     /// What is wrong.
     pub message: String,
-    /// The file.
+    /// The path of the affected file; empty if unknown.
     pub file: String,
     /// Offset in the file, if it is known.
     pub offset: Option<u64>,
-    /// What to do about it.
+    /// What the operator should do.
     pub advice: String,
 }
 
 /// The result of a complete verification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubSummary {
-    /// When it began, in milliseconds since 1970.
+    /// The start, in unix milliseconds.
     pub begun_at_ms: u64,
-    /// When it ended.
+    /// The end, in unix milliseconds.
     pub ended_at_ms: u64,
     /// Bytes of files read, without the audit log.
     pub bytes: u64,

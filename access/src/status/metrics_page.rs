@@ -19,7 +19,7 @@ impl MetricsPage {
         self.0
     }
 
-    /// Seconds in decimal digits, without rounding.
+    /// Formats a time as decimal seconds, to the microsecond.
     #[must_use]
     pub fn seconds(time: Duration) -> String {
         let text = format!("{}.{:06}", time.as_secs(), time.subsec_micros());

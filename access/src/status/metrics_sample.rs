@@ -16,9 +16,9 @@ use crate::core::limits::memory::resident_bytes;
 pub struct MetricsSample {
     /// The time of the sample, in unix milliseconds.
     pub at_ms: u64,
-    /// How long reads of keys took that were answered.
+    /// The latencies of answered reads of keys.
     pub reads: DurationHistogram,
-    /// How long writes of keys took that were done.
+    /// The latencies of completed writes of keys.
     pub writes: DurationHistogram,
     /// How long syncs of the log took.
     pub wal_syncs: DurationHistogram,
@@ -40,8 +40,7 @@ pub struct LeaderInfo {
 }
 
 impl Reports {
-    /// Takes a sample. This queries the file system, one sample at a time: if the file system hangs, only one thread is
-    /// blocked.
+    /// Takes a sample. Samples run one at a time, so a hung file system blocks only one thread.
     ///
     /// # Errors
     /// `SRV-005` when the runtime is shutting down.

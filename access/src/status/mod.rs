@@ -40,7 +40,7 @@ const DISABLED: &str = "disabled";
 /// The role of the node, and whether it is ready.
 pub(crate) struct Health {
     role: &'static str,
-    /// Why it is not ready; `none` if it is.
+    /// Why the node is not ready; `none` if it is ready.
     pub(crate) reason: &'static str,
 }
 
@@ -114,7 +114,7 @@ impl Reports {
         Self { gateway, backups, maintenance, tls: Arc::default(), samples: ConcurrencyLimit::new(1) }
     }
 
-    /// METRICS, after the gauges of the node have been updated.
+    /// Updates the gauges of the node, and returns all metrics.
     pub(crate) fn counters(&self) -> &Counters {
         let status = self.gateway.node.status();
         let counters = self.gateway.counters();
@@ -142,7 +142,6 @@ impl Reports {
         counters
     }
 
-    /// HEALTH.
     pub(crate) fn health(&self) -> Result<Reply, ErrorReply> {
         let status = self.gateway.node.status();
         let health = Health::of(&status);
@@ -156,7 +155,7 @@ impl Reports {
         if let Some(phase) = follower_phase(&status) {
             entries.add("follower_phase", phase);
         }
-        // For clients, who may ask for no more than this: `SHOW CLUSTER` is for administrators.
+        // Clients find the cluster here, because `SHOW CLUSTER` needs `inspect`.
         if let Some(cluster) = &status.cluster {
             let mut members: Vec<_> = cluster.members.iter().map(|member| &*member.address).collect();
             members.sort_unstable();
@@ -197,7 +196,6 @@ impl Reports {
             .reply())
     }
 
-    /// SHOW CLUSTER.
     pub(crate) fn show_cluster(&self) -> Reply {
         let status = self.gateway.node.status();
         let health = Health::of(&status);
@@ -218,7 +216,6 @@ impl Reports {
         self.add_members(&mut entries, &status).reply()
     }
 
-    /// SHOW REPLICATION.
     pub(crate) fn show_replication(&self) -> Reply {
         let status = self.gateway.node.status();
         let health = Health::of(&status);
@@ -262,7 +259,7 @@ impl Reports {
         for follower in followers {
             let (name, silence) = (&follower.name, follower.since_last_contact);
             let is_stale = silence.is_none_or(|elapsed| elapsed > self.gateway.server_info.stale_after);
-            // A new leader does not know what a member has that does not answer.
+            // A new leader does not know the matched index of a member that has not answered.
             let matched = follower.matched_index;
             let lag = matched.map(|matched| status.last_index.saturating_sub(matched));
             entries
@@ -425,7 +422,6 @@ impl Reports {
         entries
     }
 
-    /// The name of a member.
     pub(crate) fn member_name(&self, status: &Status, node: NodeId) -> String {
         let member =
             status.cluster.iter().flat_map(|cluster| &cluster.members).find(|member| member.node == node);
@@ -470,7 +466,7 @@ pub(crate) fn disk(status: &Status) -> &'static str {
     status.obstacle.filter(|obstacle| obstacle.is_of_disk()).map_or("none", Obstacle::name)
 }
 
-/// Why the node is no voter that can write.
+/// What keeps the node from voting or writing; `none` if nothing does.
 fn obstacle(status: &Status) -> &'static str {
     status.obstacle.map_or("none", Obstacle::name)
 }

@@ -10,25 +10,25 @@ use crate::core::limits::memory::MemoryLevel;
 /// The health of a node, for probes and for the header of every response of the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// Its cluster, as 32 hexadecimal digits.
+    /// The id of the cluster, as 32 hexadecimal digits.
     pub cluster_id: String,
-    /// Its id.
+    /// The id that the node drew at its first start.
     pub node_id: String,
-    /// Its configured name, or else its id.
+    /// The node's configured name, or else its id.
     pub node_name: String,
-    /// The term of its last vote.
+    /// The term of the node's last vote.
     pub term: u64,
     /// The index of the last applied entry.
     pub applied_index: u64,
-    /// Its role.
+    /// The node's role in Raft.
     pub role: Role,
-    /// Whether it was started as a member of a cluster.
+    /// Whether the node was started as a member of a cluster.
     pub clustered: bool,
-    /// Whether it is ready: `ready` in HEALTH.
+    /// Like `ready` in HEALTH, but also false if the certificate has expired.
     pub ready: bool,
-    /// Why it is not ready: `reason` in HEALTH; `none` if it is.
+    /// Why the node is not ready: `reason` in HEALTH, or `certificate_expired`; `none` if it is ready.
     pub reason: &'static str,
-    /// Whether it accepts writes, as far as leadership is concerned.
+    /// Whether the node leads, and has a quorum.
     pub is_leader: bool,
     /// Why the disk rejects writes: `none`, `disk_full` or `disk_failing`.
     pub disk: &'static str,
@@ -38,24 +38,22 @@ pub struct NodeHealth {
     pub in_maintenance: Option<bool>,
     /// Whether the audit log can be written.
     pub audit_works: bool,
-    /// Entries in its log that it has not applied. On a follower: how far it is behind the leader, as of the last
-    /// contact.
+    /// Log entries not applied yet. On a follower: the lag behind the leader at the last contact.
     pub lag_entries: u64,
-    /// Whether it is drained.
+    /// Whether an operator has drained the node.
     pub draining: bool,
-    /// Whether it has applied everything that was acknowledged before its start, including the users if a login is
-    /// required.
+    /// Whether the node has applied all writes acknowledged before its start, and has users if it needs them.
     pub informed: bool,
 }
 
 impl NodeHealth {
-    /// Whether it is ready, or would be if it could write its log and its audit log.
+    /// Whether the node is ready, or would be if it could write its log and its audit log.
     #[must_use]
     pub fn serves_reads(&self) -> bool {
         self.ready || self.reason == self.disk || self.reason == Obstacle::AuditFailing.name()
     }
 
-    /// Whether load balancers should send clients to it.
+    /// Whether load balancers should send clients to the node.
     #[must_use]
     pub fn takes_clients(&self) -> bool {
         self.ready && self.informed && !self.draining

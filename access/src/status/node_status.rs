@@ -19,14 +19,13 @@ use crate::maintenance::scrub::ScrubSummary;
 pub struct NodeReport {
     /// The status of the node.
     pub status: Status,
-    /// Its health at the same time.
+    /// The health that follows from `status`.
     pub health: NodeHealth,
     /// The members by name; a node that was started alone lists itself.
     pub members: Vec<MemberStatus>,
     /// Whether maintenance mode is on.
     pub in_maintenance: bool,
-    /// Time of the last backup of this node, in milliseconds since 1970; 0 if there is none. After a restart it is the
-    /// time of the newest one in its backup directory.
+    /// The time of this node's last backup, in unix milliseconds; 0 if there is none. Survives a restart.
     pub last_backup_ms: u64,
     /// The memory limit, in bytes; none if there is none.
     pub memory_limit_bytes: Option<u64>,
@@ -51,7 +50,7 @@ impl NodeReport {
     }
 }
 
-/// The metrics of METRICS PROM, and more.
+/// The metrics of METRICS PROM, with request latencies and the state of the node.
 #[derive(Clone, Debug)]
 pub struct MetricsReport {
     /// The text of METRICS PROM.
@@ -68,7 +67,7 @@ impl Reports {
         caller.query(Command::ShowCluster, |_, _| self.node_report())
     }
 
-    /// The same for the plan of a change of the cluster, which needs `admin` as the change does.
+    /// Like [`Self::overview`], for planning a change of the cluster. Needs `admin`, as the change does.
     pub fn overview_for_change<'a>(&'a self, caller: &'a mut Caller) -> CallFuture<'a, NodeReport> {
         caller.query(Command::ShowCluster, |_, identity| {
             let is_allowed = identity.is_admin();

@@ -15,19 +15,19 @@ const DAY_MS: i128 = 24 * 60 * 60 * 1000;
 /// What the status of a node says of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Its subject, in the notation of RFC 4514; may be empty.
+    /// The subject, in the notation of RFC 4514; may be empty.
     pub subject: String,
     /// SHA-256 of the certificate, in hexadecimal digits of lower case.
     pub fingerprint: String,
-    /// The time from which on it is valid, in milliseconds since 1970.
+    /// The start of validity, in unix milliseconds.
     pub not_before_ms: u64,
-    /// The last second in which it is valid, in milliseconds since 1970.
+    /// The last second of validity, in unix milliseconds.
     pub not_after_ms: u64,
-    /// The last second in which it and all authorities in use are valid.
+    /// The last second in which the certificate and all authorities in use are valid, in unix milliseconds.
     pub all_valid_until_ms: u64,
     /// The certificate of the authority that the node derives from its secret, in DER; none with files.
     pub automatic_authority: Option<Vec<u8>>,
-    /// The name of that authority, and then of one for each further secret; none with files.
+    /// The names of the automatic authorities, one per secret, the node's own first; empty with files.
     pub authority_names: Vec<String>,
 }
 
@@ -52,7 +52,6 @@ struct State {
 }
 
 impl Tls {
-    /// The certificate in use, if there is one.
     pub(crate) fn certificate(&self) -> Option<Certificate> {
         self.0.lock().certificate.clone()
     }
@@ -94,11 +93,10 @@ impl Reports {
                 }
             }
         };
-        // Rare, and no client causes it: it is only counted if the audit queue is full.
+        // A reload is rare, and no client causes it. So a full audit queue may drop the event and count it.
         self.gateway.recorder.audit.record("tls_reload", details);
     }
 
-    /// Updates the metrics of the certificate.
     pub(crate) fn update_certificate_metrics(&self) {
         let not_after_ms = self.tls.0.lock().certificate.as_ref().map_or(0, |cert| cert.all_valid_until_ms);
         let counters = self.gateway.counters();
@@ -106,7 +104,6 @@ impl Reports {
         counters.set(Metric::CertificateRemaining, not_after_ms.saturating_sub(now_ms()) / 1000);
     }
 
-    /// The lines of INFO.
     pub(crate) fn add_tls(&self, entries: &mut Entries) {
         let (server_info, state) = (&self.gateway.server_info, self.tls.0.lock());
         let certificate = state.certificate.as_ref();

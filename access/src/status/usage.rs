@@ -24,11 +24,11 @@ const USAGE_USERS_MAX: usize = 2048;
 /// What a user has. Sessions and watches are those of one node, and leases those of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UserUse {
-    /// Its sessions, as `session list` shows them.
+    /// The user's sessions, as `session list` shows them.
     pub session_count: u64,
-    /// Its watches.
+    /// The user's open watches on this node.
     pub watch_count: u64,
-    /// Its leases.
+    /// The user's leases in the cluster.
     pub lease_count: u64,
 }
 
@@ -37,7 +37,7 @@ pub struct UserUse {
 pub struct UsageReport {
     /// In the order of their names.
     pub prefixes: Vec<PrefixUse>,
-    /// The users who have anything, by name.
+    /// The users with a session, a watch or a lease, by name.
     pub users: BTreeMap<String, UserUse>,
     /// Whether the smallest prefixes or users are left out, because there are too many.
     pub is_truncated: bool,
@@ -57,8 +57,7 @@ impl Reports {
                 let identity = caller.logged_in()?.clone();
                 if let Some(prefix) = &prefix {
                     size_limits::check_entry(prefix, &[], self.gateway.limits())?;
-                    // With `inspect` alone, a user could find the names of keys and the lengths of their
-                    // values.
+                    // With `inspect` alone, a user could probe for key names and value lengths.
                     check_reads_prefix(&identity, prefix)?;
                 }
                 drop(self.gateway.view(false).await?);
@@ -72,8 +71,7 @@ impl Reports {
         })
     }
 
-    /// The same for the metrics, after [`metrics`](Self::metrics) has authorized the request. It needs no
-    /// leader.
+    /// The usage report for the metrics. [`Self::metrics`] must have authorized the request. Needs no leader.
     pub fn usage_metrics<'a>(&'a self, caller: &'a Caller) -> CallFuture<'a, UsageReport> {
         Box::pin(async move {
             let identity = caller.logged_in()?.clone();

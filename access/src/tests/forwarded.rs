@@ -8,7 +8,7 @@ use crate::core::forwarding::commands;
 use crate::core::forwarding::format::Format;
 use crate::etcd::forwarding;
 
-/// Each message whose name begins like this has that format, and is written as it was read.
+/// Checks that each message whose name begins with `prefix` has `format`, and encodes to the same bytes.
 fn check<T: Serialize + DeserializeOwned>(prefix: &str, format: Format) {
     let lines = include_str!("forwarded.txt").lines().map(|line| line.split_once(": ").unwrap());
     let chosen: Vec<_> = lines.filter(|(name, _)| name.starts_with(prefix)).collect();

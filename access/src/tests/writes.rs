@@ -25,12 +25,12 @@ use crate::{
 /// What a write does to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Does {
-    /// It stores the given value, in a key that exists.
+    /// Stores the given value in an existing key.
     Replace,
-    /// The same in a key that does not.
+    /// Stores the given value in a new key.
     Create,
     Count,
-    /// It gives the key the value of another one.
+    /// Gives the key the value of another key.
     Move,
     Expire,
     Persist,
@@ -279,7 +279,7 @@ fn example(line: &str) -> Command {
 #[test]
 fn the_table_has_every_command_that_writes_a_named_key() {
     let mut covered: BTreeSet<_> = COMMANDS.iter().map(|(_, line)| example(line).opcode().name()).collect();
-    // A way of the table; two that name no key; two that only end what a lease holds.
+    // TXN is a `Way`. CLEAR and GRANT_LEASE name no key. DROP_LEASE and UNLOCK only end what a lease holds.
     covered.extend(["TXN", "CLEAR", "GRANT_LEASE", "DROP_LEASE", "UNLOCK"]);
     let writes =
         Opcode::ALL.iter().filter(|opcode| !opcode.is_internal() && opcode.rules().class == Class::Write);

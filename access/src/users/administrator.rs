@@ -1,8 +1,8 @@
 //! The configured administrator: created on the first start, and changed with the configuration.
 //!
-//! In a cluster, a node applies its pair of user and password only if the operator has changed it on that node. It
-//! keeps the pair that is not news to it in its data directory: the one with which it has joined, or that it has last
-//! seen in force. So neither a new node nor a forgotten one replaces the password.
+//! In a cluster, a node applies its pair of user and password only if the operator has changed the pair on
+//! that node. To detect a change, the node stores the pair that it joined with, or last saw in force, in its
+//! data directory. So neither a new node nor a node with outdated settings replaces the password.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::core::settings::Administrator;
 use crate::core::write::WriteError;
 use crate::core::{Attempt, Authority, errors, leases};
 
-/// How often a node looks whether its administrator is in force, or can be stored.
+/// How often a node checks whether its administrator is in force, or can be stored.
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
 /// How long a rebuilt node holds back the logins of its administrator at most. The leader may have another pair.
 const UNSETTLED_TIME_MAX: Duration = Duration::from_secs(20);
@@ -58,7 +58,7 @@ impl Users {
         self.has_applied_administrator.load(Ordering::Relaxed)
     }
 
-    /// Whether the configured pair is news to this node of a cluster. Call it before other nodes can reach it.
+    /// Whether the configured pair has changed on this member. Call this before peers can reach the node.
     async fn is_administrator_changed(&self, administrator: &Administrator) -> Result<bool, OpenError> {
         if !administrator.explicit {
             return Ok(false);
@@ -80,8 +80,8 @@ impl Users {
         Ok(!self.is_pair_of(administrator, &known).await?)
     }
 
-    /// Waits until the configured pair is in force, or has no effect. This node applies it when it leads, which may
-    /// never happen.
+    /// Waits until the configured pair is in force, or has no effect. This node applies the pair only when it
+    /// leads, which may never happen.
     async fn settle_administrator(self, administrator: Administrator, is_changed: bool) {
         let mut differing = None;
         let mut differs_since = None;
@@ -179,7 +179,6 @@ impl Users {
         Ok(())
     }
 
-    /// Whether the configured credentials have to be applied.
     async fn is_bootstrap_due(&self, administrator: &Administrator) -> Result<bool, ErrorReply> {
         let Some(applied) = self.gateway.policy()?.bootstrap.clone() else { return Ok(true) };
         if !administrator.explicit {

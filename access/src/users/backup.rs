@@ -1,4 +1,4 @@
-//! Users, roles and API tokens on their way into a backup, and back.
+//! Saves and restores users, roles and API tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,11 +32,11 @@ pub struct AccessChanges {
 /// What a restore changes of one kind of records. The names are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NameChanges {
-    /// Only the backup has them.
+    /// The records that only the backup has.
     pub added: Vec<String>,
-    /// They differ.
+    /// The records that the restore modifies.
     pub changed: Vec<String>,
-    /// Only the cluster has them.
+    /// The records that the restore deletes.
     pub removed: Vec<String>,
 }
 
@@ -55,10 +55,7 @@ impl NameChanges {
     }
 }
 
-/// The users, roles and tokens of a state, as a backup has them.
-///
-/// # Errors
-/// `SRV-026` when a record is unreadable.
+/// The users, roles and tokens of a state, for a backup; `SRV-026` if a record is unreadable.
 pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
     let records = state.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
     let Policy { users, roles, tokens, .. } = Policy::decode(state.access_revision(), records)?;
@@ -136,7 +133,7 @@ impl PolicyUpdate<'_> {
             if operator != name {
                 let hash = password_hash.as_deref().unwrap_or_default();
                 if user.password_hash != hash {
-                    // It may be another person of that name, whose sessions must not get these rights.
+                    // The present user may be another person, whose sessions must not get these rights.
                     user.created_revision = before.revision() + 1;
                 }
                 user.set_password_hash(hash);

@@ -20,7 +20,6 @@ use crate::core::rbac::record::{
 };
 use crate::core::{Policy, errors};
 
-/// API tokens of one user.
 const API_TOKENS_PER_USER_MAX: usize = 32;
 
 /// The edits that a command for users, roles or grants makes in `policy`; none if nothing would change.
@@ -68,9 +67,6 @@ fn touches_administrators(command: &Command, policy: &Policy) -> bool {
 
 /// The edits that apply configured credentials: the role `admin` exists, the named user exists, has this password and
 /// that role and may log in, and the credentials are recorded. No other user is changed.
-///
-/// # Errors
-/// `SRV-025` when a record cannot be written.
 pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Result<Vec<Edit>, ErrorReply> {
     let mut update = PolicyUpdate::new(policy);
     if !policy.roles.contains_key(ADMIN_ROLE) {
@@ -164,7 +160,6 @@ impl<'a> PolicyUpdate<'a> {
         if tokens.insert(id.clone(), token).is_some() { Err(errors::contended()) } else { Ok(()) }
     }
 
-    /// Removes a token, and returns it.
     pub(super) fn remove_token(&mut self, id: &str, actor: &Rights) -> Result<Option<Token>, ErrorReply> {
         let removed = self.next.tokens.remove(id);
         removed.map(|token| self.check_tokens_of(&token.user, actor).map(|()| token)).transpose()
@@ -221,12 +216,10 @@ impl<'a> PolicyUpdate<'a> {
         Ok(())
     }
 
-    /// An existing user, to be changed.
     fn user(&mut self, name: &Text) -> Result<&mut User, ErrorReply> {
         self.next.users.get_mut(name).ok_or_else(|| errors::no_such_user(name))
     }
 
-    /// The grants of an existing role, to be changed.
     fn role(&mut self, name: &Text) -> Result<&mut BTreeSet<Grant>, ErrorReply> {
         self.next.roles.get_mut(name).ok_or_else(|| errors::no_such_role(name))
     }
@@ -252,10 +245,7 @@ impl<'a> PolicyUpdate<'a> {
         Ok(())
     }
 
-    /// The records that have changed.
-    ///
-    /// # Errors
-    /// `SRV-024` when no administrator would be left.
+    /// The edits of the records that have changed.
     pub(crate) fn edits(&self) -> Result<Vec<Edit>, ErrorReply> {
         if self.policy.has_administrator() && !self.next.has_administrator() {
             return Err(errors::last_admin());
@@ -267,8 +257,8 @@ impl<'a> PolicyUpdate<'a> {
         Ok(edits)
     }
 
-    /// A user's stamp has the last revision before the user could read more keys. Changes of other users then
-    /// hide no revision, also when the node no longer has the earlier rules.
+    /// A user's stamp is the last revision before the user could read more keys. With stamps, changes of
+    /// other users hide no revision from this user, even if the node no longer has the earlier rules.
     fn stamps(&self) -> impl Iterator<Item = Edit> {
         let stamp = |name, record| Edit { key: format!("{STAMP_PREFIX}{name}"), record };
         let gaining =

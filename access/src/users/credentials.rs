@@ -14,36 +14,36 @@ use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, e
 /// An API token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenView {
-    /// Its id.
+    /// The public part of the token, by which it is listed and revoked.
     pub id: String,
-    /// The user whose rights it has.
+    /// The user whose rights the token has.
     pub user: String,
-    /// What its creator calls it.
+    /// A label from the token's creator; may be empty.
     pub name: String,
-    /// When it was created, in unix milliseconds.
+    /// The time of creation, in unix milliseconds.
     pub created_at_ms: u64,
-    /// When it expires, in unix milliseconds.
+    /// The expiry, in unix milliseconds; none if the token never expires.
     pub expires_at_ms: Option<u64>,
-    /// Whether that time has come, by the time of the log.
+    /// Whether the expiry has passed, by the time of the log.
     pub has_expired: bool,
-    /// In a list: its last use on this node, in unix milliseconds; none if the node knows of none.
+    /// The last use that this node knows, in unix milliseconds. Only lists set this field.
     pub last_used_at_ms: Option<u64>,
 }
 
 /// What a client wants of a new API token.
 #[derive(Clone, Debug)]
 pub struct TokenRequest {
-    /// The user whose rights it has.
+    /// The user whose rights the token gets.
     pub user: Text,
-    /// What its creator calls it; may be empty.
+    /// A label for the token; may be empty.
     pub name: String,
-    /// How long it is valid, in milliseconds; none for ever.
+    /// The lifetime, in milliseconds; none for no expiry.
     pub ttl_ms: Option<u64>,
 }
 
 /// A new API token. Has no `Debug`: it is a secret.
 pub struct NewToken {
-    /// What lists show of it.
+    /// The token without its secret, as lists show it.
     pub view: TokenView,
     /// What clients send. No node keeps it.
     pub text: Secret,
@@ -64,7 +64,7 @@ impl TokenView {
 }
 
 impl Users {
-    /// Creates an API token.
+    /// Creates an API token. A caller who logged in with an API token is refused.
     pub fn create_token<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -148,7 +148,7 @@ impl Users {
                 if is_other && !actor.rights().allow_everywhere(Permission::UserAdmin.into()) {
                     return Err(errors::denied());
                 }
-                // Such a token is in a page, and each visitor could end the flags of all others.
+                // An evaluate-only token is public in web pages: any visitor could revoke it for all.
                 if actor.token_id().is_some() && actor.rights().only_evaluate() {
                     return Err(errors::denied());
                 }
@@ -161,8 +161,7 @@ impl Users {
         })
     }
 
-    /// The API tokens of a user, by id. Without one: those of all users, or without `user_admin` the caller's
-    /// own.
+    /// A user's API tokens, by id. Without `user`: all tokens for a `user_admin`, otherwise the caller's own.
     pub fn tokens<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -201,7 +200,7 @@ impl Users {
         operate_on_rules(caller, operation, move |update, actor| update.execute(&command, "", actor.rights()))
     }
 
-    /// Makes such a user of one with a password.
+    /// Removes a user's password. The user then logs in with API tokens or certificates only.
     pub fn remove_password<'a>(&'a self, caller: &'a mut Caller, user: Text) -> CallFuture<'a, ()> {
         let operation = Operation::audited(
             OperationKind::RemovePassword,
@@ -215,8 +214,7 @@ impl Users {
         })
     }
 
-    /// Each change of the rules has all writes in flight authorized again. So users who need no permission
-    /// for it create tokens at a limited rate.
+    /// Limits the rate of users without `user_admin`: each rule change reauthorizes all writes in flight.
     fn check_token_rate(&self, caller: &Caller) -> Result<(), ErrorReply> {
         let creations = &self.token_creations;
         let is_allowed = without_user_admin(caller).is_none_or(|own| creations.take(own.user()));
@@ -239,7 +237,7 @@ impl Users {
     }
 }
 
-/// Has an operation authorized, changes the access rules, and has it audited.
+/// Authorizes an operation, changes the access rules, and audits the result.
 fn operate_on_rules<'a>(
     caller: &'a mut Caller,
     operation: Operation,

@@ -69,9 +69,6 @@ impl Users {
     }
 
     /// Executes a change of users, roles or grants.
-    ///
-    /// # Errors
-    /// The reason why the change is invalid, or why it did not become durable.
     pub(crate) async fn change(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
         self.gateway.policy_with_users()?;
         let password_hash = self.new_password_hash(&authorized).await?;

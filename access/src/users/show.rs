@@ -9,7 +9,6 @@ use crate::core::rbac::record::User;
 use crate::core::{Identity, Policy, errors};
 
 impl Users {
-    /// SHOW USERS.
     pub(crate) fn show_users(&self) -> Result<Reply, ErrorReply> {
         let policy = self.gateway.policy_with_users()?;
         let mut entries = Entries::default();
@@ -20,7 +19,6 @@ impl Users {
         Ok(entries.reply())
     }
 
-    /// SHOW ROLES.
     pub(crate) fn show_roles(&self) -> Result<Reply, ErrorReply> {
         let policy = self.gateway.policy_with_users()?;
         let mut entries = Entries::default();
@@ -30,7 +28,6 @@ impl Users {
         Ok(entries.reply())
     }
 
-    /// SHOW GRANTS: the caller's own.
     pub(crate) fn show_own_grants(&self, identity: &Identity) -> Result<Reply, ErrorReply> {
         if identity.created_revision().is_none() {
             return Ok(Entries::default().add("grants", Rights::all().held()).reply());
@@ -38,7 +35,6 @@ impl Users {
         self.show_grants_for_user(identity.user())
     }
 
-    /// SHOW GRANTS FOR USER.
     pub(crate) fn show_grants_for_user(&self, name: &Text) -> Result<Reply, ErrorReply> {
         let policy = self.gateway.policy_with_users()?;
         let user = policy.users.get(name).ok_or_else(|| errors::no_such_user(name))?;
@@ -50,7 +46,6 @@ impl Users {
         Ok(entries.sort().reply())
     }
 
-    /// SHOW GRANTS FOR ROLE.
     pub(crate) fn show_grants_for_role(&self, name: &Text) -> Result<Reply, ErrorReply> {
         let policy = self.gateway.policy_with_users()?;
         let grants = policy.roles.get(name).ok_or_else(|| errors::no_such_role(name))?;

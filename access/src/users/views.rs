@@ -15,7 +15,7 @@ use crate::core::{CallFuture, Caller, Identity, Policy, errors};
 /// A user, as in SHOW USERS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserView {
-    /// The name.
+    /// The name with which the user logs in.
     pub name: String,
     /// Whether the user may log in.
     pub enabled: bool,
@@ -28,7 +28,7 @@ pub struct UserView {
 /// A role, as in SHOW ROLES.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleView {
-    /// The name.
+    /// The name by which the role is granted.
     pub name: String,
     /// Permissions, each with the pattern of keys it holds on.
     pub grants: Vec<(String, String)>,
@@ -50,11 +50,11 @@ pub struct WhoAmI {
 /// A permission on some keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RightView {
-    /// The permission.
+    /// The name of the permission, such as `read`.
     pub permission: String,
-    /// The pattern of keys it holds on.
+    /// The pattern of the keys that the permission covers.
     pub pattern: String,
-    /// The roles that grant it, by name.
+    /// The roles that grant the permission, by name.
     pub roles: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ pub struct RightView {
 pub struct RightsView {
     /// What the roles of the user grant.
     pub rights: Vec<RightView>,
-    /// Whether they allow the requested permission; none if none was requested.
+    /// Whether the user has the requested permission; none if no permission was requested.
     pub allowed: Option<bool>,
 }
 
