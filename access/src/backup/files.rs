@@ -217,7 +217,7 @@ impl Backups {
         if !matches!(authorized.command, Command::Restore(_)) {
             return Ok(Reply::Count(checked.live_count));
         }
-        self.pass_revision(&mut authorized, checked.summary.header.source_revision).await?;
+        self.raise_revision(&mut authorized, checked.summary.header.source_revision).await?;
         let mut restore = self.gateway.node.begin_restore().await;
         restore.set_leases(leases.clone());
         let restored = match self.stage_entries(&mut restore, path, backup, checked).await {

@@ -146,14 +146,14 @@ impl Backups {
     ) -> Result<Reply, ErrorReply> {
         memory::check_restore(&self.gateway, document.len() as u64).await?;
         let document = self.parse_for_restore(document).await?;
-        self.pass_revision(&mut authorized, document.summary().header.source_revision).await?;
+        self.raise_revision(&mut authorized, document.summary().header.source_revision).await?;
         let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.gateway.now_ms())));
         Ok(self.gateway.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
     }
 
     /// Ensures that the next restore continues above `revision`, the backup's. A restore skips revisions by
     /// the clock, which is not enough if the source cluster has skipped revisions under release 0.12.
-    async fn pass_revision(
+    async fn raise_revision(
         &self,
         authorized: &mut AuthorizedCommand,
         revision: Option<u64>,

@@ -182,7 +182,7 @@ struct Wanted<'a> {
     /// The flags that get the definition of the source, and keep their pause.
     paused_flags: Vec<&'a [u8]>,
     /// The paused flags that stay as they are, because the source would end their pause.
-    held_flags: Vec<&'a [u8]>,
+    skipped_flags: Vec<&'a [u8]>,
 }
 
 impl Wanted<'_> {
@@ -198,7 +198,7 @@ impl Wanted<'_> {
             named(&self.changed_secrets)
                 .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
             named(&self.paused_flags).map(|keys| format!("the pause of {keys} stays: `vaylixctl flag resume` ends it")),
-            named(&self.held_flags).map(|keys| {
+            named(&self.skipped_flags).map(|keys| {
                 format!(
                     "the paused flags {keys} are skipped, because the source deletes them or changes the variant of \
                      their pause: run `vaylixctl flag resume` first"
@@ -619,7 +619,7 @@ impl<'a> Planner<'a> {
                     wanted.paused_flags.push(key);
                 }
                 Outcome::Skipped => {
-                    wanted.held_flags.push(key);
+                    wanted.skipped_flags.push(key);
                     wanted.skipped_keys.push(Shown(key).to_string());
                     return false;
                 }

@@ -122,7 +122,7 @@ async fn renew(caller: &Caller, id: u64) -> Outcome {
     let identity = caller.logged_in()?;
     let own = || {
         let lease = reader.lease(id)?;
-        Some(if is_in_charge(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
+        Some(if is_owner_or_admin(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
     };
     own().transpose()?;
     // The keys of an inherited lease stay for its TTL. The refusal tells the holder that keys may be lost.
@@ -141,7 +141,7 @@ async fn time_to_live(caller: &Caller, id: u64, with_keys: bool, context: &mut R
     let root = gateway.root().await?;
     let (revision, lease) = (root.revision(), root.lease(id).ok_or(Refusal::LeaseNotFound)?);
     // Any other user learns of a lease through its keys, and has to be allowed to read them all.
-    let is_foreign = !is_in_charge(&identity, lease);
+    let is_foreign = !is_owner_or_admin(&identity, lease);
     if is_foreign && root.key_count_of_lease(id) == 0 {
         return Err(Refusal::ForeignLease.into());
     }
@@ -196,7 +196,7 @@ fn authorize_change(gateway: &Gateway, identity: &Identity, change: &Change) -> 
     })
 }
 
-fn is_in_charge(identity: &Identity, lease: &Lease) -> bool {
+fn is_owner_or_admin(identity: &Identity, lease: &Lease) -> bool {
     lease.owner == *identity.user() || identity.is_admin()
 }
 

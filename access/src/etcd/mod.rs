@@ -263,7 +263,7 @@ impl Etcd {
         modified: u64,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let mut withdrawer = without_proof(caller)?;
+            let mut withdrawer = without_credentials(caller)?;
 
             let span = Span { key, end: Bytes::new() };
             let mut txn = Txn::of(Step::Delete { span: span.clone(), returns_previous: false });
@@ -448,7 +448,7 @@ impl Etcd {
 }
 
 /// A caller with the same user and connection, and current rights, even if its password or token has ended.
-fn without_proof(caller: &Caller) -> Result<Caller, ErrorReply> {
+fn without_credentials(caller: &Caller) -> Result<Caller, ErrorReply> {
     let mut client = caller.gateway.same_client(&caller.client);
     if caller.gateway.requires_login() {
         let own = caller.logged_in()?;

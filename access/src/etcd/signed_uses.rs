@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 const TOKENS_PER_USER_MAX: usize = 16_384;
 
 /// Uses within `TTL / 60` of the login are not recorded, so a login for each call takes no table space.
-const UNRECORDED_PART: u64 = 60;
+const UNRECORDED_TTL_DIVISOR: u64 = 60;
 
 #[derive(Default)]
 pub(crate) struct SignedUses(Mutex<Table>);
@@ -25,7 +25,7 @@ impl SignedUses {
     /// Whether the token of this login is still valid. If so, its TTL restarts.
     pub(crate) fn extend(&self, user: &str, login_ms: u64, now_ms: u64, ttl_ms: u64) -> bool {
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < ttl_ms;
-        if now_ms.saturating_sub(login_ms) < ttl_ms / UNRECORDED_PART {
+        if now_ms.saturating_sub(login_ms) < ttl_ms / UNRECORDED_TTL_DIVISOR {
             return true;
         }
         let mut table = self.0.lock();
