@@ -131,7 +131,6 @@ pub struct Counters {
 }
 
 impl Default for Counters {
-    /// All zero.
     fn default() -> Self {
         Self { cells: std::array::from_fn(|_| AtomicU64::new(0)) }
     }

@@ -18,7 +18,6 @@ impl Entries {
         self
     }
 
-    /// Adds the value, or `none`.
     pub(crate) fn add_or_none(&mut self, name: impl Into<Text>, value: Option<impl Display>) -> &mut Self {
         match value {
             Some(value) => self.add(name, value),
@@ -26,19 +25,16 @@ impl Entries {
         }
     }
 
-    /// Orders the values by name.
     pub(crate) fn sort(&mut self) -> &mut Self {
         self.0.sort_by(|a, b| a.name.cmp(&b.name));
         self
     }
 
-    /// Takes the values out as a reply.
     pub(crate) fn reply(&mut self) -> Reply {
         Reply::Entries(std::mem::take(&mut self.0))
     }
 }
 
-/// Several values as one, separated by commas.
 pub(crate) fn comma_list<T: Display>(items: impl Iterator<Item = T>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }

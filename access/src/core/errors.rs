@@ -23,7 +23,7 @@ fixed! {
     /// The audit log cannot be written, and the request must not be executed without an event.
     audit_unwritable, ServerFilesystemIoFailure,
         "filesystem I/O failed: the audit log cannot be written; logins and administration are refused until it can";
-    /// The same for a login at a member of a cluster. With this code, clients try the next node.
+    /// A cluster member cannot audit a login. With this code, clients try the next node.
     audit_unwritable_here, EngineWorkerClosed,
         "the audit log cannot be written, so this node refuses logins; try another node";
     /// The command would change something, or lead to a change.
@@ -38,7 +38,7 @@ fixed! {
     /// The API token of a request is not valid.
     api_token_invalid, AuthenticationRequired,
         "client authentication is required: the API token is unknown, revoked or expired";
-    /// The same for a login.
+    /// The API token of a login is not valid, or belongs to another user.
     token_login_failed, AuthenticationFailed,
         "client authentication failed: the API token is unknown, revoked, expired or that of another user";
     /// A login by an API token must not get credentials that outlive the token.
@@ -106,7 +106,7 @@ fixed! {
     memory_full, MemoryLimitReached,
         "memory limit reached: writes that add data are refused until keys are deleted or expire. \
          `vaylixctl usage` shows what takes the memory, and `vaylixctl key delete --prefix` frees it";
-    /// The same, where deleting keys may free nothing.
+    /// The process is above its memory limit, and a history may keep the values of deleted keys.
     memory_full_with_history, MemoryLimitReached,
         "memory limit reached: writes that add data are refused until keys are deleted or expire. The history of a \
          managed prefix keeps deleted values: `vaylixctl prefix list` shows its size, and `prefix set --history-bytes` \
@@ -159,7 +159,7 @@ pub fn quota_exceeded(excess: impl Display) -> ErrorReply {
     ErrorReply::new(Code::QuotaExceeded, format!("request exceeds configured quotas: {excess}"))
 }
 
-/// The user has its share of something, for now. `reason` names it.
+/// The user has used up its share of a resource for now. `reason` names the resource.
 #[must_use]
 pub fn busy(reason: impl Display) -> ErrorReply {
     ErrorReply::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {reason}"))
@@ -173,7 +173,7 @@ pub fn invalid(problem: impl Display) -> ErrorReply {
 
 /// Begins the message of [`key_too_long`].
 const KEY_TOO_LONG: &str = "the key ";
-/// The characters that a message has of such a key.
+/// How many characters of the key [`key_too_long`] shows.
 const KEY_START_LEN: usize = 64;
 
 /// A key of etcd's API is longer than `--max-key-bytes`. The message has its beginning.
@@ -194,19 +194,19 @@ pub(crate) fn entry_too_large(key: &str, bytes_max: usize) -> ErrorReply {
     ErrorReply::new(Code::FrameTooLarge, message)
 }
 
-/// Whether this refuses a key of etcd's API for its length. Followers of release 0.12 need the code of all
-/// requests that are too large, so only the message tells.
+/// Whether `reply` refuses a key of etcd's API as too long. Only the message shows this: followers of release
+/// 0.12 expect one code for all oversized requests.
 #[must_use]
 pub fn is_key_too_long(reply: &ErrorReply) -> bool {
     reply.known_code() == Some(Code::FrameTooLarge) && reply.message.starts_with(KEY_TOO_LONG)
 }
 
-/// The user has as many of something as the option with this name allows.
+/// The user has reached the limit that the command-line option `option` sets.
 pub(crate) fn user_limit(max: usize, what: &str, option: &str) -> ErrorReply {
     quota_exceeded(format_args!("a user has at most {max} {what} (--{option})"))
 }
 
-/// The token is none that a watch has sent.
+/// The resume token of a watch is malformed.
 #[must_use]
 pub fn invalid_token(token: &str) -> ErrorReply {
     let token = redact(token);
@@ -288,15 +288,15 @@ macro_rules! named {
 }
 
 named! {
-    /// The password is too simple; what it lacks.
+    /// The password is too simple. The argument says what it lacks.
     weak_password, PasswordPolicyViolation, "password does not satisfy the configured policy: it needs {}";
     /// There is no such permission.
     unknown_permission, InvalidPermission, "unknown permission: {}";
-    /// CREATE USER of an existing one.
+    /// CREATE USER names an existing user.
     user_exists, UserAlreadyExists, "user already exists: {}";
     /// There is no such user.
     no_such_user, UserNotFound, "user not found: {}";
-    /// CREATE ROLE of an existing one.
+    /// CREATE ROLE names an existing role.
     role_exists, RoleAlreadyExists, "role already exists: {}";
     /// There is no such lease.
     lease_not_found, LeaseNotFound, "there is no lease {}, or it has ended";
@@ -325,7 +325,7 @@ named! {
     record_unreadable, AuthStoreDeserializationFailure, "auth store deserialization failed: {}";
     /// An answer that takes more than this many bytes.
     answer_too_large, FrameTooLarge, "frame too large: the answer exceeds maximum {} bytes";
-    /// A write that a majority has, but not every node in time; with the index of its entry.
+    /// A write has reached a majority, but not every node in time. The argument is its log index.
     not_on_all, ReplicationAcknowledgementTimeout,
         "replication write acknowledgement timed out for sequence {} in mode all; a majority has it and it is in force";
     /// The membership change is invalid, or not possible now.

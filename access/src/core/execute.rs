@@ -37,7 +37,7 @@ const READ_PASSES_MAX: usize = 4;
 #[must_use = "the answer says whether the write happened"]
 pub struct Pending {
     authorized: AuthorizedCommand,
-    /// None once it is answered.
+    /// None once the write is answered.
     context: Option<RequestContext>,
     stage: Stage,
 }
@@ -45,7 +45,7 @@ pub struct Pending {
 enum Stage {
     /// In the queue or in the log.
     Proposed(vaylix_consensus::Pending),
-    /// The access rules have changed since it was admitted.
+    /// The write is retried, because the access rules have changed since its admission.
     Repeated(BoxFuture<'static, Result<Committed, ErrorReply>>),
 }
 
@@ -240,8 +240,8 @@ impl Gateway {
         written.map_err(|error| self.write_error(error, std::slice::from_ref(&authorized)))
     }
 
-    /// The error of a write. It shows the value of a counter only to a user who may read that, and only if a
-    /// read of it is neither masked nor audited.
+    /// The error of a write. A counter's value appears only if the user may read the key, and reads of the
+    /// key are neither masked nor audited.
     fn write_error(&self, error: WriteError, commands: &[AuthorizedCommand]) -> ErrorReply {
         let WriteError::Failed(ProposeError::Failed(failure)) = error else { return error.into() };
         let Ok(policy) = self.policy() else {
@@ -391,7 +391,7 @@ impl Gateway {
         read_response(answer, bytes_max)
     }
 
-    /// The state between two log entries. If one is being applied, another thread waits for it.
+    /// The state between two log entries. While an entry is being applied, a blocking thread does the wait.
     pub(crate) async fn root(&self) -> Result<StateView, ErrorReply> {
         let reader = self.reader.clone();
         match reader.try_root() {
@@ -434,7 +434,8 @@ impl Gateway {
         }
     }
 
-    /// Executes an authorized `DEL` of one key if the key has this version. The reply says whether it had.
+    /// Executes an authorized `DEL` of one key if the key has this version. The reply says whether it
+    /// matched.
     pub(crate) async fn delete_at_version(
         &self,
         admitted: AuthorizedRequest,
@@ -485,7 +486,6 @@ fn shows_replicated_state(command: &Command) -> bool {
     )
 }
 
-/// Everything about a key.
 fn show_key(view: &View, key: &str) -> Reply {
     let Some(record) = view.reader.record(key, view.now_ms) else { return Reply::NotFound };
     let expires_in = record.entry.expires_at_ms().map(|at| at.saturating_sub(view.now_ms));
@@ -529,7 +529,6 @@ fn query(
     }
 }
 
-/// The answers to the reads of a transaction.
 fn query_snapshot(
     root: &StateView,
     queue: &[AuthorizedCommand],
@@ -556,7 +555,6 @@ fn query_snapshot(
     Ok(Some(Reply::Exec(replies)))
 }
 
-/// The response to a read.
 fn read_response(answer: Result<Option<Reply>, Exceeded>, bytes_max: usize) -> Result<Reply, ErrorReply> {
     match answer {
         Ok(reply) => reply.ok_or_else(errors::unsupported),
@@ -581,7 +579,6 @@ fn proposal(authorized: &AuthorizedCommand, span: Span) -> Proposal {
     Proposal { span, caller, access_revision: revision, payload, write, author: authorized.author() }
 }
 
-/// What a write proposes.
 pub(crate) fn payload(authorized: &AuthorizedCommand) -> Payload {
     let owner =
         || authorized.identity.as_ref().map(|identity| identity.user().to_string()).unwrap_or_default();

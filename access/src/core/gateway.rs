@@ -53,7 +53,6 @@ impl std::ops::Deref for Gateway {
 /// What all handles of a gateway share. No other crate can reach its fields.
 pub struct Inner {
     pub(crate) node: Node,
-    /// Reads the state of the node.
     pub(crate) reader: Reader,
     pub(crate) limits: Limits,
     pub(crate) server_info: ServerInfo,
@@ -66,9 +65,8 @@ pub struct Inner {
     /// The requests of each user that are on their way to the leader.
     pub(crate) forwarded: Rooms,
     pub(crate) recorder: Arc<Recorder>,
-    /// The memory limit of the process.
     pub(crate) memory: Memory,
-    /// The connections to the data plane.
+    /// The connections of the data plane, and the streams of the other listeners.
     pub(crate) sessions: Sessions,
     pub(crate) watches: Hub,
     /// Weak, because each feature holds the gateway.

@@ -8,7 +8,6 @@ use vaylix_proto::{ErrorReply, Reply, WriteId};
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::{Effects, Listener};
 
-/// The features, as the core sees them.
 pub(crate) trait Hooks: Send + Sync {
     /// Executes a command that the core has authorized, and does not execute itself.
     fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>>;

@@ -23,11 +23,11 @@ pub enum RequestClass {
 }
 
 impl RequestClass {
-    /// Every class.
+    /// Every class, in the order of declaration.
     pub const ALL: [Self; 6] =
         [Self::Read, Self::Write, Self::Transaction, Self::Session, Self::Admin, Self::Refused];
 
-    /// Its name in metrics.
+    /// The value of the label in metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -56,7 +56,7 @@ impl RequestClass {
 /// How long the requests of one class took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestTimes {
-    /// The class.
+    /// Each request counts in exactly one class.
     pub class: RequestClass,
     /// Time from the start of a request until its answer was known. Requests that needed no waiting count as zero.
     pub durations: DurationHistogram,
@@ -66,7 +66,7 @@ pub struct RequestTimes {
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
     all: [SharedDurationHistogram; RequestClass::ALL.len()],
-    /// Those that were refused or failed.
+    /// The requests that were refused or failed. `all` counts them too.
     failed: [SharedDurationHistogram; RequestClass::ALL.len()],
 }
 

@@ -1,5 +1,5 @@
-//! The core: who the caller is, whether it may do this, and how its request is read, written, forwarded and
-//! audited. It imports no feature. [`hooks`] lists all that it asks of them.
+//! The core: who the caller is, what it may do, and how its request is read, written, forwarded and audited.
+//! The core imports no feature, and calls features only through [`hooks`].
 
 pub mod audit;
 pub(crate) mod auth;

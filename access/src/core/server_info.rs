@@ -40,7 +40,7 @@ pub struct ServerInfo {
     pub snapshot_interval: Option<Duration>,
     /// Bytes of log after which a snapshot is taken, when they are taken by size.
     pub snapshot_log_bytes: Option<u64>,
-    /// Age at which a storage key is replaced, when it is.
+    /// Age at which a storage key is replaced; none if keys are not replaced by age.
     pub key_age_max: Option<Duration>,
     /// Period of the expiry sweeper, when it runs.
     pub expiration_sweep_interval: Option<Duration>,
@@ -63,7 +63,7 @@ pub struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// That of a standalone server in `dir` with the default settings, for tests of the gateway and of listeners.
+    /// The default settings of a standalone server in `dir`, for tests of the gateway and of listeners.
     #[must_use]
     pub fn example(dir: &Path) -> Self {
         Self {

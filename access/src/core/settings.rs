@@ -11,7 +11,7 @@ use crate::core::auth::secret::Secret;
 use crate::core::limits::rate_limit::Rate;
 use crate::core::server_info::ServerInfo;
 
-/// How long a token holds without a use, unless the operator says otherwise.
+/// How long a token of etcd's API stays valid after its last use, by default.
 pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(60 * 60);
 
 /// The limits of requests and of users. All count bytes or items and are inclusive.
@@ -65,7 +65,6 @@ impl Default for Limits {
 /// The documented default, both as user name and as password.
 const DEFAULT_CREDENTIAL: &str = "vaylix";
 
-/// Whether the pair is the documented default.
 pub(crate) fn are_default_credentials(user: &str, password: &str) -> bool {
     user == DEFAULT_CREDENTIAL && password == DEFAULT_CREDENTIAL
 }
@@ -91,7 +90,6 @@ impl Administrator {
 }
 
 impl Default for Administrator {
-    /// The documented default.
     fn default() -> Self {
         Self {
             user: Text::from_static(DEFAULT_CREDENTIAL),
@@ -104,7 +102,7 @@ impl Default for Administrator {
 /// Whether clients must log in.
 #[derive(Clone)]
 pub enum Authentication {
-    /// They must, and permissions are checked.
+    /// Clients must log in, and permissions are checked.
     Required {
         /// The user who exists from the first start on.
         administrator: Administrator,
@@ -112,7 +110,7 @@ pub enum Authentication {
         /// only when an operator configured exactly them.
         accepts_well_known: bool,
     },
-    /// They need not, and may do everything.
+    /// Clients need no login, and have all permissions.
     Disabled,
 }
 

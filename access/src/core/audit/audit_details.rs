@@ -7,7 +7,7 @@ use super::named_keys::{NamedKeys, detail_of_ranges};
 use crate::core::Effects;
 use crate::core::write::effects::Effect;
 
-/// The ranges that the event of a transaction names. It counts all.
+/// The most ranges that the event of a transaction names. The detail `ranges` counts all of them.
 const NAMED_RANGES_MAX: usize = 16;
 
 /// An event to be written when the outcome is known.
@@ -26,7 +26,7 @@ impl AuditDetails {
         use Command as C;
 
         Some(match command {
-            // The name may be a secret. Who knows the users adds it.
+            // The name may be a secret. `Gateway::admit` knows the users, and adds what is safe to show.
             C::Auth { .. } => Self::new("auth", &[]),
             C::CreateUser { user, .. } => Self::new("rbac_create_user", &[("target_user", user)]),
             C::AlterUserPassword { user, .. } => {
@@ -69,7 +69,8 @@ impl AuditDetails {
         })
     }
 
-    /// The same for a write: deleting all keys, a pattern or a range is always audited.
+    /// The audit details of a write that deletes all keys, a pattern or a range. Such a write is always
+    /// audited.
     pub(crate) fn of_effects(effects: &Effects<'_>) -> Option<Self> {
         let mut ranges = Vec::new();
         for effect in effects.iter() {
@@ -90,12 +91,11 @@ impl AuditDetails {
         })
     }
 
-    /// Whether they are those of [`of_effects`](Self::of_effects).
+    /// Whether [`of_effects`](Self::of_effects) produces this type of event.
     pub(crate) fn is_of_deletion(&self) -> bool {
         matches!(self.event_type, "clear" | "delete_range")
     }
 
-    /// Whether they are those of a login with a token.
     pub(crate) fn is_of_token_login(&self) -> bool {
         self.details.iter().any(|(name, value)| *name == "method" && value == "token")
     }

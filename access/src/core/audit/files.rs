@@ -12,15 +12,13 @@ const DIGITS: usize = 20;
 /// Longest anchor that is read, in bytes.
 const ANCHOR_BYTES_MAX: u64 = 1024;
 
-/// A closed file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClosedFile {
-    /// Its first event, as its name says.
+    /// The sequence number of the first event, taken from the file name.
     pub(super) first: u64,
     pub(super) path: PathBuf,
 }
 
-/// The directory of the log at `path`.
 pub(super) fn directory(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -33,10 +31,7 @@ pub(super) fn closed_path(path: &Path, first: u64) -> PathBuf {
     with_suffix(path, &format!("{first:0DIGITS$}"))
 }
 
-/// The closed files of the log at `path`, oldest first.
-///
-/// # Errors
-/// The system's reason; no directory means no files.
+/// The closed files of the log at `path`, oldest first. A missing directory counts as empty.
 pub(super) fn closed(path: &Path) -> io::Result<Vec<ClosedFile>> {
     let Some(name) = path.file_name().and_then(|name| name.to_str()) else { return Ok(Vec::new()) };
     let entries = match fs::read_dir(directory(path)) {
@@ -63,7 +58,7 @@ pub(super) fn closed(path: &Path) -> io::Result<Vec<ClosedFile>> {
 /// The last event of the deleted files; none if no file was deleted.
 ///
 /// # Errors
-/// The system's reason, or `InvalidData` for a malformed anchor.
+/// The system's reason, or `InvalidData` or `UnexpectedEof` for a malformed anchor.
 pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
     let file = match File::open(anchor_path(path)) {
         Ok(file) => file,
@@ -78,7 +73,7 @@ pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
 /// Durably records the last event of the deleted files. `directory` is that of the log.
 ///
 /// # Errors
-/// The system's reason; the previous anchor stays.
+/// The previous anchor stays, unless only the sync of the directory has failed.
 pub(super) fn write_anchor(path: &Path, directory: &File, head: &ChainHead) -> io::Result<()> {
     replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(head)?))?;
     directory.sync_all()

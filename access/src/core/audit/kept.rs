@@ -14,7 +14,7 @@ use std::path::Path;
 
 use super::files::{self, ClosedFile};
 
-/// The kept events take at most this part of the size of a file (1/2).
+/// The kept events take at most half the size limit of a file.
 pub(super) const FILE_PART: u64 = 2;
 
 /// Bytes by user, and by the kind of its events.
@@ -70,7 +70,7 @@ fn for_each_line(
     for (file, end) in earlier.into_iter().chain([(File::open(&oldest.path)?, u64::MAX)]) {
         let mut reader = BufReader::new(file);
         while reader.read_until(b'\n', &mut bytes)? > 0 {
-            // A damaged line must not end the keeping for good.
+            // A damaged line is skipped: an error here would recur at every later deletion.
             let line = std::str::from_utf8(&bytes).unwrap_or_default();
             let sequence = between(line, r#","sequence":"#, ",").parse::<u64>();
             if line.ends_with('\n') && sequence.is_ok_and(|sequence| sequence < end) {

@@ -70,7 +70,6 @@ impl Settings {
     }
 }
 
-/// Messages to the writer thread.
 pub(super) enum Message {
     /// An event, and its queue slot until it is written.
     Event(Event, OwnedSemaphorePermit),
@@ -100,7 +99,7 @@ pub(crate) struct AuditReservation(Box<Reserved>);
 #[derive(Debug)]
 struct Reserved {
     slots: OwnedSemaphorePermit,
-    /// As many of the share of the request's user. A request may wait long for its turn, and keeps its slots.
+    /// As many permits from the user's share. A request holds its slots while it waits long for its turn.
     share: Vec<OwnedSemaphorePermit>,
 }
 
@@ -138,7 +137,6 @@ impl Log {
         Self::open_with(settings, |_| {})
     }
 
-    /// As [`open`](Self::open), after `prepare` has changed the writer.
     pub(crate) fn open_with(
         settings: Settings,
         prepare: impl FnOnce(&mut Writer),
@@ -209,8 +207,8 @@ impl Log {
         self.write(Event::runtime(now_ms(), event_type, details), None, SuppressionKind::Command);
     }
 
-    /// Returns when all events that were queued before are in the file, so that a reader finds them. While the disk refuses them or
-    /// the queue is full, it gives up.
+    /// Waits until the events queued so far are in the file, where readers find them. Gives up at once if the
+    /// queue is full, and otherwise after [`FLUSH_TIME_MAX`].
     pub(crate) async fn flush(&self) {
         let Some(slot) = self.free_slot() else { return };
         let (done, written) = oneshot::channel();

@@ -16,11 +16,11 @@ use crate::core::Effects;
 use crate::core::rbac::grant::EVERYWHERE;
 use crate::core::write::effects::Effect;
 
-/// Bytes of details at which an event is full. With escapes, its line stays well below the longest one.
+/// Bytes of details at which an event is full. Even escaped, its line stays well below the length limit.
 const EVENT_BYTES: usize = 32 * 1024;
 /// Bytes of a detail besides its value, at most.
 const NAME_BYTES: usize = 24;
-/// The names in the event of a refusal, which costs its client little.
+/// The most names in the event of a refusal. Refusals are cheap to cause, so their events stay short.
 const REFUSAL_NAMES_MAX: usize = 8;
 
 /// Keys that a request reads or changes.
@@ -28,7 +28,7 @@ const REFUSAL_NAMES_MAX: usize = 8;
 pub(crate) enum Keys<'a> {
     One(&'a [u8]),
     Matching(&'a str),
-    /// Those with this literal prefix.
+    /// The keys with this literal prefix.
     Under(&'a str),
     Span(&'a Span),
 }
@@ -155,7 +155,7 @@ impl NamedKeys {
         self.named.insert(0, first);
     }
 
-    /// The most events that it takes.
+    /// An upper bound on the number of events that these names need.
     pub(crate) fn events_max(&self) -> usize {
         1 + self.iter().map(|(_, text)| size(text)).sum::<usize>() / EVENT_BYTES
     }

@@ -8,8 +8,7 @@ use vaylix_proto::Text;
 
 use crate::core::Keys;
 
-/// The audited prefixes in order, without those under another one. Without any, a request pays one
-/// comparison.
+/// The outermost audited prefixes, sorted. If no prefix is audited, a request pays one comparison.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuditedPrefixes(Option<Arc<[Text]>>);
 

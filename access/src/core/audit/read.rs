@@ -34,7 +34,7 @@ pub struct AuditEvent {
     pub username: Option<String>,
     /// A UUID; all zeros for events of the server itself.
     pub request_id: String,
-    /// The command.
+    /// The command or operation; `RUNTIME`, `RATE_LIMIT` or `DECODE` if there was none.
     pub opcode: String,
     /// `ok`, `error` or `not_found`.
     pub status: String,
@@ -42,9 +42,9 @@ pub struct AuditEvent {
     pub error_code: Option<String>,
     /// Whole milliseconds.
     pub latency_ms: u64,
-    /// The kind of event.
+    /// One of the types in `docs/reference/audit-events.md`.
     pub event_type: String,
-    /// Text by name.
+    /// Depends on the event type. A value is truncated after 1024 bytes.
     pub details: BTreeMap<String, String>,
     /// The hash of this event; the next event contains it too.
     pub event_hash: String,
@@ -56,7 +56,7 @@ pub struct AuditCursor {
     path: PathBuf,
     /// The last event that was read.
     sequence: u64,
-    /// Its time, in unix milliseconds; 0 before this cursor has read an event.
+    /// The time of the last event read, in unix milliseconds; 0 before the first.
     time_ms: u64,
     has_kept: bool,
     complete_since_ms: u64,
@@ -67,11 +67,11 @@ pub struct AuditCursor {
 pub struct AuditPage {
     /// In the order of the log.
     pub events: Vec<AuditEvent>,
-    /// The length of their lines.
+    /// The total length of the lines of `events`.
     pub bytes: usize,
     /// Whether there is more to read now.
     pub more: bool,
-    /// The length of all lines that were read for it.
+    /// The length of all lines read for this page, including those that the filter dropped.
     read_bytes: usize,
 }
 
@@ -82,7 +82,7 @@ impl AuditCursor {
         Self { path: path.to_owned(), sequence, time_ms: 0, has_kept: false, complete_since_ms: 0 }
     }
 
-    /// The same position, from which the events that were kept of deleted files are read too.
+    /// Makes the cursor also read the events that were kept from deleted files.
     #[must_use]
     pub fn with_kept(self) -> Self {
         Self { has_kept: true, ..self }
@@ -100,7 +100,7 @@ impl AuditCursor {
         self.sequence
     }
 
-    /// The time of that event, in unix milliseconds; 0 before this cursor has read one.
+    /// The time of the last event read, in unix milliseconds; 0 before the first.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.time_ms
@@ -166,7 +166,7 @@ impl AuditCursor {
                 return Ok(());
             }
             let event: AuditEvent = match serde_json::from_slice(&line) {
-                // Only the kept events have an end. No verification covers them, and they are never complete.
+                // `end` is set only for the kept events. They are not verified, and have gaps anyway.
                 Err(error) if end < u64::MAX => {
                     tracing::warn!(%error, after = self.sequence, "skipped a damaged line of the kept audit events");
                     continue;
@@ -214,7 +214,7 @@ impl AuditCursor {
         {
             return Ok(Some((first, file)));
         }
-        // The last file that begins at or before it; or the oldest file, if earlier ones have been deleted.
+        // The last file that begins at or before `next`, or else the oldest file that is not deleted.
         let holder = closed.iter().rev().find(|file| file.first <= next).or(closed.first());
         holder.map(|file| Ok((file.first, File::open(&file.path)?))).transpose()
     }

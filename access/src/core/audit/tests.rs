@@ -26,7 +26,6 @@ fn expected() -> Value {
     serde_json::from_slice(&fixture("expected-audit.json")).unwrap()
 }
 
-/// A directory with an audit log of these bytes.
 fn log_of(bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
@@ -38,7 +37,6 @@ fn event(n: usize) -> Event {
     Event::runtime(1_795_220_453_609, "test", &[("n", &n.to_string())])
 }
 
-/// Waits for what the thread of a log does.
 fn wait_until(mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {
@@ -47,7 +45,6 @@ fn wait_until(mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Writes `count` events to the log and closes it.
 fn write(settings: Settings, count: usize) {
     let log = Log::open(settings).unwrap();
     for n in 0..count {
@@ -67,7 +64,6 @@ fn rotating(path: &Path) -> Settings {
     Settings { file_bytes_max: 2000, ..Settings::new(path.into()) }
 }
 
-/// The error for a log that does not verify.
 fn error_of(path: &Path) -> String {
     let VerifyError::Broken { .. } = verify(path).unwrap_err() else { panic!("not broken, but unreadable") };
     let error = verify(path).unwrap_err();
@@ -442,7 +438,7 @@ fn an_earlier_verification_counts_only_without_new_events() {
     let three = rotating(&path).verified().unwrap();
     write(three.clone(), 20);
     assert!(!files::closed(&path).unwrap().is_empty(), "a file was closed meanwhile");
-    // Each of them is out of date by now.
+    // Both verifications are out of date by now.
     for (stale, expected) in [(nothing, 25), (three, 27)] {
         write(stale, 2);
         assert_eq!(verify(&path).unwrap().last_sequence, expected);
@@ -455,7 +451,7 @@ fn an_earlier_verification_counts_only_without_new_events() {
     assert_eq!(fs::read_to_string(&path).unwrap(), broken);
 }
 
-/// A disk that refuses a number of operations, one after some that succeed.
+/// A disk on which `succeeds` operations succeed, and the next `fails` operations fail.
 struct Flaky {
     disk: Box<dyn AuditFile>,
     succeeds: Arc<AtomicUsize>,

@@ -21,15 +21,14 @@ use super::files;
 use crate::core::Gateway;
 use crate::core::convert::now_ms;
 
-/// A crash loses the uses of this time, but not the first use of a token.
+/// A crash loses the uses of up to one interval. The first use of a token triggers a save of its own.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between two writes of the file.
 const SAVE_PAUSE: Duration = Duration::from_millis(250);
 
-/// The uses of revoked tokens stay until there are so many: a restore can bring a token back.
+/// The most revoked tokens whose uses are kept. A restore can bring a token back.
 const REVOKED_MAX: usize = 4096;
 
-/// The uses of tokens on this node.
 #[derive(Default)]
 pub(crate) struct TokenUses {
     uses: Mutex<Uses>,
@@ -40,8 +39,8 @@ pub(crate) struct TokenUses {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Uses {
-    /// Earlier uses may be unknown: the file was missing, or a member has left with its own. In unix
-    /// milliseconds.
+    /// In unix milliseconds. Earlier uses may be unknown: the file was missing, or a member that recorded
+    /// them has left.
     known_since_ms: u64,
     /// Whether the node can no longer go back to release 0.12, which records no uses.
     #[serde(default)]
@@ -56,7 +55,7 @@ struct Uses {
 struct Use {
     /// In unix milliseconds.
     at_ms: u64,
-    /// The clients that are logged in with it now.
+    /// The number of clients that are logged in with the token now.
     #[serde(skip)]
     clients: usize,
 }
@@ -90,7 +89,7 @@ impl TokenUses {
         }
     }
 
-    /// That login has ended.
+    /// A login with this token has ended.
     pub(crate) fn end(&self, id: &str) {
         let at_ms = now_ms();
         if let Some(known) = self.uses.lock().tokens.get_mut(id) {
@@ -135,18 +134,18 @@ impl TokenUses {
     }
 }
 
-/// The time from which this node knows every use of a token on itself, and no member has left. In unix
-/// milliseconds.
+/// Since this time, in unix milliseconds, this node has recorded every local use of a token, and no member
+/// has left.
 #[must_use]
 pub fn token_uses_known_since_ms(gateway: &Gateway) -> u64 {
     update(gateway);
     gateway.recorder.token_uses.uses.lock().known_since_ms
 }
 
-/// Never returns.
+/// Saves the uses periodically, and after the first use of a token. Never returns.
 pub(crate) async fn keep(gateway: Gateway) {
     loop {
-        // Both reasons lead to a write.
+        // The file is saved after a timeout and after a first use alike.
         drop(timeout(SAVE_INTERVAL, gateway.recorder.token_uses.first_use.notified()).await);
         save(&gateway).await;
         sleep(SAVE_PAUSE).await;
@@ -166,7 +165,8 @@ pub(crate) async fn save(gateway: &Gateway) {
     }
 }
 
-/// Follows the members and the tokens. A node that is catching up knows too few of both.
+/// Updates the members, and prunes revoked tokens. Skipped while the node catches up and may lack some of
+/// both.
 fn update(gateway: &Gateway) {
     let node = &gateway.node;
     if !node.is_caught_up() || !node.has_current_access_rules() {

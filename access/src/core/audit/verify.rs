@@ -14,7 +14,7 @@ use super::files::{self, ClosedFile};
 const LINE_BYTES_MAX: usize = 1024 * 1024;
 /// How often to read a log that a server is writing, until its files stay the same.
 const READS_MAX: usize = 5;
-/// The same while the chain seems broken, which a file that is closed during the read also causes.
+/// The most reads while the chain seems broken. A rotation during a read also makes it seem so.
 const FAILED_READS_MAX: usize = 100;
 const BUFFER_BYTES: usize = 256 * 1024;
 
@@ -23,7 +23,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 pub struct Summary {
     /// Files, the one being written included.
     pub files: usize,
-    /// Events in them.
+    /// The events in all files of the chain.
     pub events: u64,
     /// Sequence number of the first event that is left; none in an empty log.
     pub first_sequence: Option<u64>,
@@ -38,11 +38,11 @@ pub struct Summary {
 /// An incomplete last line, as a crash leaves it behind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncompleteLine {
-    /// Its number in the file, counted from 1.
+    /// The line number, counted from 1.
     pub line: u64,
-    /// Where it begins in the file.
+    /// Bytes from the start of the file.
     pub offset: u64,
-    /// Its bytes.
+    /// The length of the line. Opening the log truncates that much.
     pub bytes: u64,
 }
 
@@ -59,7 +59,7 @@ pub enum VerifyError {
         file: Option<PathBuf>,
         /// The line, counted from 1.
         line: u64,
-        /// What is wrong with it.
+        /// The check that the line has failed.
         reason: String,
     },
     /// There is no file of a log at all (`SRV-004`).
@@ -71,7 +71,7 @@ pub enum VerifyError {
     /// A file cannot be read or written (`SRV-004`).
     #[error("filesystem I/O failed: {path}: {source}", path = path.display())]
     Io {
-        /// The file.
+        /// The file that failed, or else the configured path of the log.
         path: PathBuf,
         /// The system's reason.
         source: io::Error,
@@ -136,7 +136,8 @@ pub fn verify(path: &Path) -> Result<Summary, VerifyError> {
     })
 }
 
-/// Reads the whole chain. Repeats that if a server closed a file in between: then the files read are inconsistent.
+/// Reads the whole chain, and retries if a server has rotated the files meanwhile: the read is then
+/// inconsistent.
 fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
     let names = || files::closed(path).map_err(|source| VerifyError::Io { path: path.to_owned(), source });
     for reads in 1..=FAILED_READS_MAX {
@@ -150,10 +151,7 @@ fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
     Err(VerifyError::Io { path: path.to_owned(), source })
 }
 
-/// Reads the whole chain.
-///
-/// # Errors
-/// As [`verify`]; but a log without any file is an empty one.
+/// Reads the whole chain. Fails as [`verify`] does, except that a log without any file counts as empty.
 pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
     let io = |path: &Path| {
         let path = path.to_owned();
@@ -193,9 +191,6 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
 
 impl Chain {
     /// Whether the files are still those that were read. Lines are only appended, and files only closed.
-    ///
-    /// # Errors
-    /// The system's reason.
     pub(super) fn is_current(&self, path: &Path) -> io::Result<bool> {
         let read = self.obsolete.iter().chain(self.closed.iter().map(|(file, _)| file));
         let torn = self.active.torn.as_ref().map_or(0, |torn| torn.bytes);
@@ -212,7 +207,7 @@ impl Chain {
     }
 }
 
-/// One file.
+/// The result of reading one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Part {
     events: u64,

@@ -25,17 +25,15 @@ use crate::core::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
 const RETRY_EVERY: Duration = Duration::from_millis(if cfg!(test) { 2 } else { 200 });
 /// Failed attempts for each warning in the server's log.
 const FAILURES_PER_WARNING: u64 = 50;
-/// More than was ever written between two syncs: at most [`AUDIT_UNSYNCED_BYTES_MAX`] before the last write, as much
-/// with it, and the few events beyond that.
+/// An upper bound on the bytes between two syncs: [`AUDIT_UNSYNCED_BYTES_MAX`] before the last write, as much
+/// in that write, and a few more events.
 const UNPROVEN_BYTES_MAX: u64 = 4 * AUDIT_UNSYNCED_BYTES_MAX as u64;
 /// How often the numbers of suppressed events are written.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// File operations of the writer; any of them may fail.
 pub(crate) trait AuditFile: Send {
-    /// Appends all of `bytes`.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Truncates the file to `len` bytes.
     fn truncate(&mut self, len: u64) -> io::Result<()>;
     /// Returns when all data is on disk.
     fn sync(&mut self) -> io::Result<()>;
@@ -55,7 +53,6 @@ impl AuditFile for File {
     }
 }
 
-/// The write side of the log.
 pub(crate) struct Writer {
     settings: Settings,
     state: Arc<State>,
@@ -63,7 +60,7 @@ pub(crate) struct Writer {
     file: Box<dyn AuditFile>,
     /// The directory of the log. It stays open, so that its sync needs no free file descriptor.
     directory: File,
-    /// Whether files have got names since the last sync of the directory.
+    /// Whether a file was created or renamed since the last sync of the directory.
     has_new_names: bool,
     /// The first event of the active file; none while it is empty.
     first: Option<u64>,
@@ -74,7 +71,7 @@ pub(crate) struct Writer {
     lines: Vec<u8>,
     /// Bytes of the file that are on disk.
     synced_len: u64,
-    /// Data written after them, kept so that it can be written again.
+    /// The bytes written after `synced_len`, kept for a retry.
     unsynced: Vec<u8>,
     sync_due: Option<Instant>,
     report_due: Option<Instant>,
@@ -84,9 +81,6 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Verifies the log, and prepares the writer to continue it.
-    ///
-    /// # Errors
-    /// As [`Log::open`](super::Log::open).
     pub(super) fn open(
         mut settings: Settings,
         state: Arc<State>,
@@ -148,7 +142,6 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Replaces the file by `wrap` of it.
     #[cfg(test)]
     pub(crate) fn replace_file(&mut self, wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>) {
         let placeholder = Box::new(self.directory.try_clone().unwrap());
@@ -162,7 +155,7 @@ impl Writer {
             self.report_suppressed(!is_open);
             self.write();
             for reader in self.waiting.drain(..) {
-                // It may have given up.
+                // The reader may have timed out.
                 _ = reader.send(());
             }
             let is_due = self.sync_due.is_some_and(|due| due <= Instant::now());
@@ -204,7 +197,6 @@ impl Writer {
         true
     }
 
-    /// Appends the event to the chain.
     fn append(&mut self, event: &Event) {
         self.head.append(&event.body, &mut self.lines);
         self.first.get_or_insert(self.head.sequence);
@@ -383,7 +375,7 @@ pub(super) fn check(path: &Path) -> io::Result<()> {
     make_durable(path)
 }
 
-/// Makes durable what an earlier process may have written without a successful sync. The file must be open here.
+/// Makes durable what an earlier process may have left unsynced. The caller holds the file's lock.
 fn make_durable(path: &Path) -> io::Result<()> {
     let len = fs::metadata(path)?.len();
     if len > 0 {

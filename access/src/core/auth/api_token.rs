@@ -24,9 +24,6 @@ use crate::core::request::admission::Login;
 use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, errors};
 
 /// The id and the text of a new token.
-///
-/// # Errors
-/// `SRV-009` when the system has no randomness.
 pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
     let mut random = Zeroizing::new([0; ID_BYTES + SECRET_BYTES]);
     getrandom::fill(&mut *random).map_err(|_| errors::hashing_failed())?;
@@ -35,8 +32,7 @@ pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
     Ok((id.into(), text))
 }
 
-/// What the record of a token has of its text. The time that comparing two takes reveals nothing about a
-/// token.
+/// The hash in a token's record. The time of comparing two hashes reveals nothing about a token.
 pub(crate) fn digest(text: &str) -> String {
     hex(&Sha256::digest(text.as_bytes()))
 }
@@ -86,7 +82,7 @@ impl Gateway {
         refusal
     }
 
-    /// Whether the API token of a login has expired. That changes no access rule, so each request asks.
+    /// Whether the API token of a login has expired. An expiry changes no rule, so each request checks.
     pub(crate) fn has_expired(&self, identity: &Identity) -> bool {
         identity.expires_at_ms().is_some_and(|at| at <= self.now_ms())
     }

@@ -23,12 +23,10 @@ use crate::core::request::{AuditOperation, AuditedResponse};
 use crate::core::settings::are_default_credentials;
 use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Listener, Metric, errors};
 
-/// How long one of these logins waits.
+/// How long a login waits in [`await_administrator`].
 const LOGIN_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What decides on logins.
 pub(crate) struct Authenticator {
-    /// Whether clients must log in.
     pub(crate) requires_login: bool,
     /// Whether the documented default credentials are accepted.
     pub(crate) accepts_default_credentials: bool,
@@ -38,7 +36,7 @@ pub(crate) struct Authenticator {
     pub(crate) failures: Arc<Failures>,
     /// Logins of clients without a lasting connection.
     pub(crate) tokens: Tokens,
-    /// The audit events of logins, by API token.
+    /// Limits the rate of login events in the audit log, for each API token.
     pub(crate) token_logins: Buckets,
     /// The administrator of a cluster that is being rebuilt, while it may still have the password of the archive.
     pub(crate) unsettled_administrator: watch::Sender<Option<Text>>,
@@ -123,7 +121,7 @@ impl Gateway {
                     context.answer(Ok(Reply::Ok))
                 }
                 Err(refusal) => {
-                    // A password may look like a token, so only now is this a token that was cut off.
+                    // A password may look like a token. It counts as a truncated token only after it failed.
                     if claimed_id(&password).is_some() {
                         context.set_audit_details(Some(api_token::refusal_details(
                             self,
@@ -201,8 +199,8 @@ async fn authenticate(
         _ => {
             // Clients send the default password by themselves when they have none: it is no guess.
             let is_default = are_default_credentials(password, password);
-            // Nor is the previous password. A user without one costs the same hash, so the time tells
-            // nothing.
+            // The previous password is no guess either. A user without one costs the same hash, so timing
+            // reveals nothing.
             let hasher = &gateway.auth.hasher;
             let is_previous =
                 hasher.verify_for(user, peer.ip(), Secret::from(password), previous_hash, is_awaited);
@@ -221,10 +219,7 @@ async fn confirm_rules(gateway: &Gateway) -> bool {
     tokio::time::timeout(LOGIN_CONFIRMATION_TIMEOUT, read).await.is_ok_and(|read| read.is_ok())
 }
 
-/// Delays the login of a user whose restored password is about to be replaced: that password may have leaked.
-///
-/// # Errors
-/// If the client has to try again.
+/// Delays the login of a user whose restored password is about to be replaced: it may have leaked.
 pub(super) async fn await_administrator(gateway: &Gateway, user: &str) -> Result<(), ErrorReply> {
     let mut unsettled = gateway.auth.unsettled_administrator.subscribe();
     let is_free = |name: &Option<Text>| name.as_deref() != Some(user);

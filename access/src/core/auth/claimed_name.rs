@@ -8,11 +8,11 @@ use crate::core::settings::are_default_credentials;
 /// Stands for what may be a secret.
 const HIDDEN: &str = "…";
 
-/// So many letters and digits in a row, with a digit among them, may be a token or a generated password. The
-/// public id of an API token is shorter.
+/// An alphanumeric run of this length with a digit may be a token or a generated password. The public id of
+/// an API token is shorter.
 const SECRET_CHARS_MIN: usize = 20;
 
-/// The name of a user as it is; any other name without what may be a secret.
+/// Returns the name of an existing user unchanged. In any other name, hides what may be a secret.
 pub(crate) fn for_audit(gateway: &Gateway, name: &str, password: &str) -> Text {
     let policy = gateway.policy().ok();
     let is_user = |text: &str| policy.as_ref().is_some_and(|policy| policy.users.contains_key(text));

@@ -31,7 +31,7 @@ pub(super) struct HashQueues {
 
 struct Queue {
     slots: Arc<Semaphore>,
-    /// Those that wait, and those that have passed.
+    /// The hashes that wait for a slot or hold one.
     count: usize,
 }
 
@@ -61,7 +61,6 @@ impl HashQueues {
         Ok(place)
     }
 
-    /// The hashes in the queues of the sources that `is_wanted` chooses.
     #[cfg(test)]
     pub(super) fn count(&self, is_wanted: impl Fn(&Source) -> bool) -> usize {
         self.queues.lock().iter().filter(|(source, _)| is_wanted(source)).map(|(_, queue)| queue.count).sum()

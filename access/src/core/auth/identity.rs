@@ -37,11 +37,11 @@ struct Login {
 
 /// What a login depends on, besides its user.
 pub(crate) enum Proof {
-    /// Nothing.
+    /// The login outlasts a change of the password.
     Lasting,
-    /// That the user's password has this hash.
+    /// The login holds while the user's password has this hash.
     Password(String),
-    /// That this API token is valid.
+    /// The login holds while this API token is valid.
     Token { id: Text, expires_at_ms: Option<u64> },
 }
 
@@ -49,7 +49,6 @@ pub(crate) enum Proof {
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
 impl Identity {
-    /// A new login.
     pub(crate) fn new(
         user: Text,
         created_revision: Option<u64>,
@@ -108,7 +107,7 @@ impl Identity {
         }
     }
 
-    /// When that token expires, in unix milliseconds by the time of the log.
+    /// When the login's API token expires, in unix milliseconds by the time of the log.
     pub(crate) fn expires_at_ms(&self) -> Option<u64> {
         match self.proof() {
             Proof::Token { expires_at_ms, .. } => *expires_at_ms,

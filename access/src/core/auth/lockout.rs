@@ -44,7 +44,7 @@ use tokio::sync::Notify;
 const THROTTLE_FACTOR: u32 = 3;
 /// How long an address keeps the full limit after a login of the name from it.
 const TRUST_TIME: Duration = Duration::from_secs(24 * 60 * 60);
-/// Most records of (name, address), and most of names.
+/// The maximum size of each table: records by name and address, and records by name.
 const RECORDS_MAX: usize = 65_536;
 /// Records that remain after a cleanup, so that not every new record causes one.
 const RECORDS_LEFT: usize = RECORDS_MAX / 8 * 7;
@@ -119,11 +119,10 @@ struct NameThrottle {
 
 /// Whether a password may be tried.
 pub(crate) enum Begin {
-    /// Yes.
     Go(Attempt),
-    /// Perhaps, when an attempt that is being checked has ended.
+    /// Attempts in flight occupy the remaining tries.
     Wait,
-    /// No, for this long.
+    /// The lockout lasts this much longer.
     Locked(Duration),
 }
 
@@ -132,7 +131,7 @@ pub(crate) enum Begin {
 pub(crate) struct Attempt {
     failures: Arc<Failures>,
     pair: UserAtAddress,
-    /// Whether it counts as one that is being checked.
+    /// Whether this attempt is counted in [`Record::in_flight`].
     is_in_flight: bool,
     /// Whether it counts as a failure if it is dropped.
     is_suspect: bool,
@@ -180,7 +179,6 @@ impl Failures {
         }
     }
 
-    /// Whether a password may be tried at `now`.
     fn begin_for(
         self: &Arc<Self>,
         user: &str,
@@ -220,7 +218,7 @@ impl Failures {
         self.state.lock().pairs.get(&self.pair(user, peer))?.locked_for(now)
     }
 
-    /// How many names are locked for some address at `now`.
+    /// The number of pairs of name and address that are locked at `now`.
     pub(crate) fn locked_count(&self, now: Instant) -> usize {
         self.state.lock().pairs.values().filter(|record| record.is_locked(now)).count()
     }
@@ -235,7 +233,6 @@ impl Failures {
         UserAtAddress { name, address: network(peer) }
     }
 
-    /// Removes records when there are too many.
     fn evict(&self, state: &mut LockoutState, now: Instant) {
         if state.pairs.len() >= self.records_max {
             state.pairs.retain(|_, record| {
@@ -276,7 +273,6 @@ fn shrink<K: Copy + Eq + std::hash::Hash, V, W: Ord>(
 }
 
 impl Record {
-    /// Resets what has expired.
     fn expire(&mut self, now: Instant, window: Duration) {
         if self.locked_until.is_some_and(|until| until <= now) {
             (self.locked_until, self.failures, self.since) = (None, 0, None);
@@ -321,7 +317,6 @@ impl NameThrottle {
     }
 }
 
-/// Whether a window that began then has passed.
 fn is_over(since: Option<Instant>, now: Instant, window: Duration) -> bool {
     since.is_some_and(|since| now.saturating_duration_since(since) > window)
 }

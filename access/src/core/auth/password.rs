@@ -65,7 +65,6 @@ pub(crate) fn is_usable_hash(hash: &str) -> bool {
         .is_ok_and(|hash| hash.hash.is_some() && Params::try_from(&hash).is_ok_and(is_bounded))
 }
 
-/// Creates and verifies password hashes.
 pub(crate) struct Hasher {
     permits: Arc<Semaphore>,
     /// Permits for hashes at the lowest priority.
@@ -76,9 +75,6 @@ pub(crate) struct Hasher {
 
 impl Hasher {
     /// A hasher that leaves one core to other work, if there is more than one, and most of the memory.
-    ///
-    /// # Errors
-    /// `SRV-009` when the system provides no random bytes.
     pub(crate) fn new(memory_limit_bytes: Option<u64>) -> Result<Self, ErrorReply> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let concurrency = concurrency(cores, memory_limit_bytes);
@@ -92,9 +88,6 @@ impl Hasher {
     }
 
     /// The PHC string of `password` with a fresh salt.
-    ///
-    /// # Errors
-    /// `SRV-009` when the system provides no random salt.
     pub(crate) async fn hash(&self, password: Secret) -> Result<String, ErrorReply> {
         let permit = self.acquire().await?;
         run_job(permit, Arc::clone(&self.low_priority), move || argon::hash(password.expose().as_bytes()))
@@ -112,9 +105,6 @@ impl Hasher {
 
     /// As [`Hasher::verify`], for a login of `user` from `address`. With `uses_cache`, a password that was
     /// right before is not hashed again; see [`Login::awaited`](crate::Login::awaited).
-    ///
-    /// # Errors
-    /// The same.
     pub(crate) async fn verify_for(
         &self,
         user: &str,
@@ -144,8 +134,8 @@ impl Hasher {
     ) -> Result<(OwnedSemaphorePermit, [Place<'_>; 3]), ErrorReply> {
         let user = Text::from(user);
         let address = lockout::network(address);
-        // The name comes last: any client can give it, and must not hold its queue up while it waits in its
-        // own.
+        // The name's queue comes last. Any client can claim a name, and must not block that queue while it
+        // waits in the queue of its address.
         let places = [
             self.queues.pass(Source::UserAt(user.clone(), address)).await?,
             self.queues.pass(Source::Address(address)).await?,
@@ -341,7 +331,7 @@ mod tests {
     async fn logins_that_wait_while_the_same_password_is_verified_need_no_hash() {
         let hasher = Arc::new(Hasher::new(None).unwrap());
         let all = acquire_all_permits(&hasher).await;
-        // Every comparison of a password with it fails.
+        // Verifying this hash fails, so only the cache can accept a login.
         let hash = "unreadable";
         let mut logins = JoinSet::new();
         for _ in 0..400 {

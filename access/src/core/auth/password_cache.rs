@@ -47,10 +47,7 @@ struct CachedPassword {
 pub(crate) struct PasswordProof(CtOutput<Hmac<Sha256>>);
 
 impl PasswordCache {
-    /// An empty cache.
-    ///
-    /// # Errors
-    /// `SRV-009` when the system gives no randomness.
+    /// An empty cache with a random HMAC key.
     pub(crate) fn new() -> Result<Self, ErrorReply> {
         let mut key = zeroize::Zeroizing::new([0; 32]);
         getrandom::fill(&mut *key).map_err(|error| {
@@ -78,7 +75,6 @@ impl PasswordCache {
             .is_some_and(|passwords| passwords.proof.0 == proof.0 && passwords.bucket.take(now))
     }
 
-    /// Caches the proof of a password that matches `hash`.
     pub(crate) fn insert(&self, hash: String, proof: PasswordProof, now: Instant) {
         let mut passwords = self.passwords.lock();
         if passwords.contains_key(&hash) {

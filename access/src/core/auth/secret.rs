@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// Takes ownership of `text`.
+    /// Takes `text` without a copy, so that the drop overwrites the original buffer.
     #[must_use]
     pub fn new(text: String) -> Self {
         Self(Zeroizing::new(text))

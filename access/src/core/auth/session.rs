@@ -31,7 +31,8 @@ struct SessionTable {
     streams: u64,
     /// The number of entries at which those of closed connections are removed.
     sweep_at: usize,
-    /// When all sessions of a user were last ended, by the time of the log, while a signed token can be older.
+    /// When all sessions of each user were last ended, in log time. Kept while an older signed token can be
+    /// valid.
     ended_at_ms: HashMap<String, u64>,
 }
 
@@ -47,11 +48,11 @@ pub struct SessionView {
     pub token: Option<String>,
     /// The address of the client; for a token, the one that logged in.
     pub peer: SocketAddr,
-    /// When it began, in unix milliseconds.
+    /// When the session began, in unix milliseconds.
     pub since_ms: u64,
-    /// When it expires, in unix milliseconds; none for a connection.
+    /// When the token of a login expires, in unix milliseconds; none for a connection.
     pub ends_at_ms: Option<u64>,
-    /// The number of its watches.
+    /// The number of open watches; 0 for the token of a login.
     pub watches: usize,
 }
 
@@ -104,7 +105,6 @@ pub enum SessionChoice {
 }
 
 impl SessionChoice {
-    /// The operation that ends these sessions.
     pub(crate) fn operation(&self) -> Operation {
         let detail = match self {
             Self::Id(id) => ("session", &**id),

@@ -27,7 +27,7 @@ pub const RENEWALS_TIME_MAX: Duration = Duration::from_secs(12 * 3600);
 
 /// Most tokens at once. Beyond that no token is issued until one expires.
 const TOKENS_MAX: usize = 4096;
-/// Most tokens of one user; a new one replaces the oldest.
+/// Most tokens of one user. A further token replaces the one that expires first.
 const TOKENS_PER_USER_MAX: usize = 64;
 const TOKEN_BYTES: usize = 32;
 /// Bytes of a token's digest that identify it in lists.
@@ -35,7 +35,6 @@ const ID_BYTES: usize = 6;
 
 type TokenDigest = [u8; 32];
 
-/// The valid tokens.
 #[derive(Default)]
 pub(crate) struct Tokens(Mutex<HashMap<TokenDigest, TokenRecord>>);
 
@@ -47,7 +46,7 @@ struct TokenRecord {
     password_hash: Option<String>,
     ends_at: Instant,
     issued: SystemTime,
-    /// Until when renewals can extend it; none if it is not renewable.
+    /// The latest expiry that renewals can reach; none if the token is not renewable.
     renewable_until: Option<Instant>,
 }
 
@@ -70,7 +69,7 @@ impl TokenRecord {
 }
 
 impl Tokens {
-    /// The valid ones.
+    /// The tokens that have not expired.
     pub(crate) fn views(&self) -> Vec<SessionView> {
         let now = Instant::now();
         let tokens = self.0.lock();
@@ -208,7 +207,7 @@ fn identity_of(gateway: &Gateway, record: &TokenRecord, policy: &Policy) -> Opti
     if holds && record.ends_at > Instant::now() { policy.renew(&record.identity) } else { None }
 }
 
-/// Removes the tokens that are no longer valid. Otherwise only their next use does.
+/// Removes invalid tokens, which would otherwise stay until their next use.
 pub(super) fn drop_ended(gateway: &Gateway) {
     let mut tokens = gateway.auth.tokens.0.lock();
     // Read under the lock, so that no token is newer than these rules.

@@ -1,4 +1,4 @@
-//! Commands of one client that a follower has the leader execute, in their order and in one round trip.
+//! Commands of one client that a follower forwards to the leader, in their order and in one round trip.
 //!
 //! The fields of request and answer keep their names and types. Commands and replies inside them are encoded
 //! as in VTP2. A leader refuses a request with a field that it does not know: the field could be a condition.
@@ -36,11 +36,11 @@ pub struct Execution {
 /// The node that has executed a request, and its state afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Executor {
-    /// Its cluster, as 32 hexadecimal digits.
+    /// The cluster id, as 32 hexadecimal digits.
     pub cluster_id: String,
-    /// Its id.
+    /// The node's id, even if the node has a configured name.
     pub node_id: String,
-    /// Its configured name, or else its id.
+    /// The node's configured name, or else its id.
     pub node_name: String,
     /// The term of its last vote.
     pub term: u64,
@@ -61,7 +61,6 @@ impl Executor {
     }
 }
 
-/// A command for the leader.
 pub(crate) struct Forwarded {
     pub(crate) id: RequestId,
     pub(crate) command: Command,
@@ -128,8 +127,8 @@ enum WireResult {
 }
 
 impl Gateway {
-    /// Has the leader authorize, execute and audit commands as those of this client, and waits until this
-    /// node has applied the results. The commands are sent once at most.
+    /// Sends commands to the leader, which authorizes, executes and audits them for this client. Waits until
+    /// this node has applied the results. The commands are sent once at most.
     ///
     /// `None` if no leader has executed any: this node leads, no leader that takes commands is reachable, or
     /// the client has no login.
@@ -263,7 +262,7 @@ async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, Erro
     Ok(outcomes)
 }
 
-/// As in a session, writes that follow each other share a log entry, and all else waits for those before.
+/// As in a session, consecutive writes share a log entry. Any other command waits for earlier writes.
 async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
     let gateway = caller.gateway.clone();
     let mut outcomes = Vec::new();
@@ -277,7 +276,7 @@ async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<O
                     && !execution.is_dry_run
                     && execution.if_version.is_none() =>
             {
-                // Under new access rules it could overtake a write that has to be authorized again.
+                // Under new access rules, this write could overtake one that must be authorized again.
                 if std::mem::replace(&mut access_revision, admitted.authorized.revision) != access_revision {
                     finish(&caller, &mut writes, &mut outcomes).await;
                 }
@@ -302,7 +301,6 @@ async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<O
     outcomes
 }
 
-/// Waits for the writes in flight.
 async fn finish(caller: &Caller, writes: &mut Vec<Pending>, outcomes: &mut Vec<Outcome>) {
     for mut write in writes.drain(..) {
         outcomes.push(caller.outcome(caller.gateway.finish(&mut write).await).await);

@@ -25,7 +25,7 @@ const USUAL_MESSAGE_BYTES: usize = 512;
 pub enum Format {
     /// A method of the control plane that is no command; for a leader of release 0.11, any method.
     Operation,
-    /// A question for the figures of any member.
+    /// A request for the figures of any member.
     Figures,
     /// Commands of one client, from any listener.
     Commands,
@@ -34,7 +34,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format of a message.
+    /// Detects the format by the first bytes. An unknown beginning counts as `Operation`.
     #[must_use]
     pub fn of(message: &[u8]) -> Self {
         match message {
@@ -53,7 +53,7 @@ impl Format {
         }
     }
 
-    /// The bytes of a message.
+    /// Encodes a message as MessagePack, after the marker of this format.
     pub fn encode(self, message: &impl Serialize) -> Bytes {
         let mut bytes = Vec::with_capacity(USUAL_MESSAGE_BYTES);
         bytes.extend_from_slice(self.marker());

@@ -21,12 +21,12 @@ pub struct ForwardedLogin {
     user: Option<ForwardedUser>,
     /// The address of the client.
     peer: SocketAddr,
-    /// Its connection, as the node that it asked counts them.
+    /// The id of the client's connection on the forwarding node.
     connection_id: u64,
 }
 
 impl ForwardedLogin {
-    /// The connection of the client, on the node that it has asked.
+    /// The client's connection on the forwarding node.
     #[must_use]
     pub fn connection(&self) -> Connection {
         Listener::of_connection(self.connection_id).connection(self.connection_id, self.peer)
@@ -46,7 +46,7 @@ struct ForwardedUser {
     created_revision: u64,
     /// All zeros for a login by an API token, which a new password does not end.
     password_digest: [u8; 32],
-    /// The id of that token. Nodes that do not know the field belong to no cluster that has tokens.
+    /// The id of the login's API token. A cluster with tokens has no node that lacks this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token: Option<String>,
 }

@@ -30,8 +30,8 @@ pub(crate) const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a response waits for this node to catch up with the leader.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// What one user may have on the way to the leader, in places. A request takes one, and another for each
-/// [`PLACE_BYTES`]. All users share one connection, so this bounds what a request finds ahead of it.
+/// The permits of one user for requests to the leader. A request takes one, and another for each
+/// [`PLACE_BYTES`]. All users share one connection, so this bounds head-of-line blocking.
 pub(crate) const PLACES_PER_USER: usize = 64;
 const PLACE_BYTES: usize = 64 * 1024;
 
@@ -57,8 +57,8 @@ impl Gateway {
         })
     }
 
-    /// Has the leader execute an operation that is no command, and returns its response once this node has
-    /// applied what the leader has done. `None` if the leader has certainly not executed it.
+    /// Sends the leader an operation that is no command, and returns the response once this node has applied
+    /// what the leader has done. `None` if the leader has certainly not executed it.
     ///
     /// # Errors
     /// `SRV-036` without a response: the request may have been executed. `SRV-012` when earlier requests of the
@@ -72,7 +72,7 @@ impl Gateway {
         Box::pin(self.forward(leader, request, time_max, |response| Ok((response, CatchUp::All))))
     }
 
-    /// Has the control plane of another member answer a request that changes nothing.
+    /// Sends a read-only request to the control plane of another member.
     ///
     /// # Errors
     /// Why there is no answer. The wait ends early if the member is silent.
@@ -85,7 +85,7 @@ impl Gateway {
         self.node.ask_member(node, request, time_max)
     }
 
-    /// The names of the members that do not confirm soon that they have applied what this leader has.
+    /// The names of the members that do not confirm in time that they have applied as much as this leader.
     pub fn members_behind(&self) -> BoxFuture<'_, Vec<String>> {
         self.node.members_behind()
     }
@@ -125,7 +125,7 @@ impl Gateway {
                 CatchUp::All => node.read(Consistency::Linearizable).await.is_ok(),
             }
         };
-        // A node that cannot catch up answers reads from the past, as followers do.
+        // A node that cannot catch up serves stale reads, as any follower may.
         if timeout(CATCH_UP_TIME_MAX, applied).await != Ok(true) {
             tracing::debug!("answering a forwarded request before it is applied here");
         }

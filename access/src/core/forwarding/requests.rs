@@ -26,13 +26,13 @@ pub struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    /// Whether there are none.
+    /// Whether no request waits to be sent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// Whether they have to be sent before another one is added.
+    /// Whether the batch must be sent before another request is added.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.commands.len() >= REQUESTS_MAX || self.bytes >= BYTES_MAX
@@ -56,8 +56,8 @@ impl ForwardedRequests {
 }
 
 impl Gateway {
-    /// Whether this node passes the command on, for a client that has asked for that and has no open
-    /// transaction.
+    /// Whether this node forwards the command. Call it only for a client that has asked for forwarding and
+    /// has no open transaction.
     #[must_use]
     pub fn is_for_leader(&self, client: &ClientContext, command: &Command) -> bool {
         let rules = command.rules();
@@ -69,8 +69,8 @@ impl Gateway {
             && client.identity().is_some()
     }
 
-    /// Has the leader authorize, execute and audit the requests in their order, and returns their answers.
-    /// These are `SRV-037` if no leader has executed them, and `SRV-036` if that is not known.
+    /// Forwards the requests. The leader authorizes, executes and audits them in order. The answers are
+    /// `SRV-037` if no leader has executed the requests, and `SRV-036` if the outcome is unknown.
     pub fn forward_requests<'a>(
         &'a self,
         client: &'a mut ClientContext,

@@ -26,9 +26,9 @@ use crate::core::{AuditDetails, Gateway, Identity, Policy, errors};
 /// A lease that has to end.
 struct LostLease {
     id: u64,
-    /// The revision that granted it.
+    /// The revision that granted the lease.
     granted: u64,
-    /// The keys that end with it.
+    /// The keys that end with the lease.
     deleted: Vec<Key>,
     /// The keys that have the value of another user.
     kept: Vec<Key>,
@@ -36,22 +36,22 @@ struct LostLease {
     is_recorded: bool,
 }
 
-/// Looks for such leases in one state.
+/// Searches one state for leases with keys that their user may no longer write.
 struct Search {
     root: StateView,
     policy: Arc<Policy>,
-    /// The rules just before, if they are known.
+    /// The rules one revision before `policy`, if they are known.
     before: Option<Arc<Policy>>,
-    /// Whether all leases were checked under those rules.
+    /// Whether all leases were checked under `before`.
     was_checked: bool,
 }
 
 /// The keys that would end with their leases.
 #[derive(Debug, Default)]
 pub struct LostKeys {
-    /// Their user could still write these. They only share a lease with a forbidden key.
+    /// Keys that the user could still write. They only share a lease with a forbidden key.
     pub writable: Vec<Key>,
-    /// Their user could no longer write these.
+    /// Keys that the user could no longer write.
     pub forbidden: Vec<Key>,
 }
 
@@ -206,7 +206,7 @@ impl Search {
         lost
     }
 
-    /// A lock that others wait for passes on, whoever wrote its value.
+    /// Whether a key outlives its lease. A lock with waiters never does, even with another user's value.
     fn is_kept(&self, entry: &Entry, owner: &str, is_recent: bool) -> bool {
         let history = self.root.key_history();
         let is_foreign = match history.origin_of(entry) {
@@ -226,7 +226,7 @@ fn may_write(identity: Option<&Identity>, key: &[u8]) -> bool {
     identity.is_some_and(|identity| identity.rights().allow_key(Permission::Write.into(), key))
 }
 
-/// Takes a key off this lease, if it still has it, and keeps its value.
+/// Detaches a key from this lease, if it is still attached. The value stays.
 fn release(key: &Key, lease: u64) -> Payload {
     let span = etcd::Span { key: key.clone().into_bytes(), end: Bytes::new() };
     let has_lease = Compare { span, relation: Relation::Equal, operand: Operand::Lease(lease.cast_signed()) };

@@ -36,7 +36,7 @@ pub(crate) fn check_command(
         Command::GrantLease { ttl_ms } => {
             return check_grant(gateway, Duration::from_millis(*ttl_ms), identity);
         }
-        // These answer that there was nothing to do. No lease has the id 0.
+        // No lease has the id 0, so these commands answer that there was nothing to do.
         Command::DropLease { lease } | Command::Unlock { lease, .. } if is_future(gateway, *lease) => {
             *lease = 0
         }
@@ -48,7 +48,7 @@ pub(crate) fn check_command(
             return Err(errors::lease_not_found(lease));
         }
         check_owner(gateway, lease, identity)?;
-        // The client of an inherited lease can only give back what it has.
+        // An inherited lease can only be dropped, or release its locks.
         let gives_back = matches!(command, Command::DropLease { .. } | Command::Unlock { .. });
         if !gives_back && gateway.reader.is_inherited(lease) {
             return Err(errors::lease_not_found(lease));
@@ -88,7 +88,7 @@ fn check_grant(gateway: &Gateway, ttl: Duration, identity: &Identity) -> Result<
     check_count(gateway, identity)
 }
 
-/// Refuses a further lease of a user who has as many as a user may.
+/// Refuses a further lease if the user has reached the limit.
 pub(crate) fn check_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
     let leases_max = gateway.limits().leases_per_user_max;
     if gateway.reader.leases_of(identity.user()).leases >= leases_max {
@@ -102,12 +102,12 @@ fn check_queue(gateway: &Gateway, key: &Text, lease: u64, identity: &Identity) -
     let reader = &gateway.reader;
     let Err(refusal) = check_waiter_count(gateway, identity) else { return Ok(()) };
     let holder = || reader.record(key, 0)?.entry.lease();
-    // The queue first: a lease that leaves it has become the holder before that.
+    // Read the queue first: a lease becomes the holder before it leaves the queue.
     let waits = !reader.is_waiting(lease, key) && holder().is_some_and(|holder| holder.get() != lease);
     if waits { Err(refusal) } else { Ok(()) }
 }
 
-/// Refuses a further place in a queue for a user who has as many as a user may.
+/// Refuses a further place in a lock's queue if the user has reached the limit.
 pub(crate) fn check_waiter_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
     let waiters_max = gateway.limits().waiters_per_user_max;
     if gateway.reader.leases_of(identity.user()).waiters >= waiters_max {
@@ -128,7 +128,6 @@ pub(crate) async fn keys_of(gateway: &Gateway, lease: u64) -> Result<Vec<Key>, E
     gateway.long_reads.run(list).await
 }
 
-/// Those keys of these leases that are audited.
 pub(crate) async fn audited_keys_of(
     gateway: &Gateway,
     audited: &AuditedPrefixes,
@@ -147,7 +146,6 @@ pub(crate) async fn audited_keys_of(
     if has_many { gateway.long_reads.run(list).await } else { Ok(list()) }
 }
 
-/// Answers `RENEW`.
 pub(crate) async fn renew(gateway: &Gateway, lease: u64, identity: &Identity) -> Result<Reply, ErrorReply> {
     match gateway.node.renew_lease(lease).await.map_err(read_error)? {
         // The lease may have been granted after the request was authorized.

@@ -19,7 +19,6 @@ pub(crate) struct ConcurrencyLimit {
 }
 
 impl ConcurrencyLimit {
-    /// At most this many jobs at once.
     pub(crate) fn new(at_once_max: usize) -> Self {
         Self::shared(at_once_max, 0)
     }
@@ -61,7 +60,7 @@ impl ConcurrencyLimit {
         result.await.map_err(|_| errors::closed())
     }
 
-    /// The same on a low-priority thread, for long jobs. A server that stops does not wait for them.
+    /// Runs a long `job` on a low-priority thread once a permit is free. Shutdown does not wait for the job.
     ///
     /// # Errors
     /// `SRV-005` when no thread can be started, or the job panicked.
@@ -88,7 +87,7 @@ impl ConcurrencyLimit {
 pub(crate) struct CancelOnDrop(Arc<AtomicBool>);
 
 impl CancelOnDrop {
-    /// It becomes true at the drop.
+    /// The flag becomes true when `self` is dropped.
     pub(crate) fn flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0)
     }

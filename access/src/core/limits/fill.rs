@@ -1,6 +1,7 @@
 //! One definition of "full" for the metrics, etcd's alarm and its `/health`: the leader refuses some user.
 //!
-//! The figures come from the [judge](super::memory) that decides on writes. Followers ask the leader for them.
+//! The figures come from the [memory check](super::memory) that decides on writes. Followers ask the leader
+//! for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub(crate) struct Fills {
 }
 
 impl Fills {
-    /// The figures of the leader. A follower that is full itself says so too: it would refuse as the next leader.
+    /// The leader's figures. A follower also reports being full itself: as leader it would refuse writes.
     pub(crate) fn of_cluster(&self, status: &Status) -> Fill {
         let own = self.own(status);
         if status.role == Role::Leader {

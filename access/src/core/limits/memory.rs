@@ -58,14 +58,14 @@ const ANSWER_BYTES: (u32, u32) = (64 << 20, 1 << 30);
 pub enum MemoryLevel {
     /// Below 80 % of the limit, or without one.
     Normal,
-    /// Above that: soon writes will be refused.
+    /// From 80 % of the limit on: writes may soon be refused.
     High,
     /// Writes that add data are refused.
     Full,
 }
 
 impl MemoryLevel {
-    /// Its name in HEALTH and INFO.
+    /// The name of the level in HEALTH and INFO.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -89,7 +89,7 @@ pub(crate) struct Memory {
     pub(crate) fills: Arc<Fills>,
 }
 
-/// Sizes of the process at which something changes.
+/// In bytes of resident memory. The module's documentation explains both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Thresholds {
     limit: u64,
@@ -105,7 +105,7 @@ struct Count {
     ended: Instant,
 }
 
-/// Judges the size of the process, one reading after the other.
+/// Derives the memory level from successive readings, with hysteresis.
 #[derive(Debug)]
 struct Judge {
     thresholds: Thresholds,
@@ -119,7 +119,7 @@ struct Judge {
     is_full: bool,
 }
 
-/// One judge for the limit, and one for which the memory is full where the reserve begins.
+/// Tracks the memory against two thresholds: the limit, and the beginning of the reserve.
 #[derive(Debug)]
 struct Judges {
     limit: Judge,
@@ -167,7 +167,7 @@ impl Thresholds {
 }
 
 impl Count {
-    /// What the keys need now: a process that has grown since has no free memory for its new keys.
+    /// Estimates what the keys need now. Growth of the process since the count is attributed to new keys.
     fn needed(&self, resident: u64) -> u64 {
         self.bytes.saturating_add(resident.saturating_sub(self.resident))
     }
@@ -197,8 +197,7 @@ impl Judge {
             self.is_full || resident >= resident_min && needed.is_none_or(|needed| needed >= needed_min);
     }
 
-    /// The bytes that writes can still add. None if they are to be refused, which ends only when something has
-    /// clearly changed.
+    /// The bytes that writes can still add; none if they are refused. Hysteresis prevents flapping.
     fn room_at(&mut self, resident: u64, needed: Option<u64>) -> Option<u64> {
         let Thresholds { limit, ceiling } = self.thresholds;
         // A process can come to its limit while much of it is free, as after a restore.
@@ -266,7 +265,6 @@ impl Memory {
         Some(thresholds)
     }
 
-    /// The limit; none if there is none.
     pub(crate) fn limit_bytes(&self) -> Option<u64> {
         self.thresholds.lock().map(|thresholds| thresholds.limit)
     }
@@ -290,8 +288,8 @@ impl Memory {
         }
     }
 
-    /// Puts a judgement in force, and logs what an operator has to know. If the server `has_shares`, a user can
-    /// be refused as soon as the reserve begins.
+    /// Publishes the memory level to requests, and logs its changes. With `has_shares`, a user can be refused
+    /// as soon as the reserve begins.
     fn apply(&self, Judges { limit: judge, reserve }: &Judges, resident: u64, has_shares: bool) {
         let limit = judge.thresholds.limit;
         self.reserve.set_in_use(reserve.is_full, limit);
@@ -392,7 +390,7 @@ pub(crate) async fn check_restore(gateway: &Gateway, bytes: u64) -> Result<(), E
     if resident.saturating_add(bytes) <= limit {
         return Ok(());
     }
-    // Much of that may be free.
+    // Much of the resident memory may be free.
     let needed = count(Arc::downgrade(&gateway.0)).await.ok_or_else(errors::closed)?.bytes;
     if needed.saturating_add(bytes) <= limit { Ok(()) } else { Err(errors::restore_too_large(bytes)) }
 }

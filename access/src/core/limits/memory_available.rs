@@ -40,7 +40,7 @@ fn available_below(root: &Path) -> Option<u64> {
     let total = kibibytes(&read("proc/meminfo"), "MemTotal:");
     let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
     let limits = mounts.lines().filter_map(|mount| group_limit(root, &groups, mount));
-    // Without a limit, version 1 states one that no machine has.
+    // Without a limit, cgroup v1 reports more than any machine has.
     limits.chain(total).min()
 }
 

@@ -23,7 +23,7 @@ use vaylix_proto::{ErrorReply, Permission, Text};
 use crate::core::write::effects::{Effect, Value};
 use crate::core::{Effects, Identity, Policy, errors};
 
-/// The reserve is one in so many bytes of the memory limit, and a share one in so many of the reserve.
+/// The reserve is 1/8 of the memory limit, and a share is 1/4 of the reserve.
 const RESERVE_PARTS: u64 = 8;
 const SHARE_PARTS: u64 = 4;
 
@@ -45,13 +45,13 @@ pub(super) fn has_share(identity: &Identity, policy: &Policy) -> bool {
 pub(crate) struct Reserve {
     /// 0 while the process is below the reserve.
     share_bytes: AtomicU64,
-    /// At most one for each user, and none below the reserve.
+    /// Bytes by user. Empty while the process is below the reserve.
     charges: Mutex<HashMap<Text, u64>>,
-    /// One for each user, and none below the reserve.
+    /// Has every user after [`settle`](Self::settle). Empty while the process is below the reserve.
     baselines: Mutex<HashMap<Text, Baseline>>,
 }
 
-/// What a user could have when the process entered the reserve, or when the user got these grants.
+/// The bytes attributable to a user when the process entered the reserve, or the user got these grants.
 #[derive(Debug)]
 struct Baseline {
     write_patterns: Vec<Text>,
@@ -59,7 +59,6 @@ struct Baseline {
 }
 
 impl Reserve {
-    /// Whether the process is in the reserve.
     pub(crate) fn is_in_use(&self) -> bool {
         self.share_bytes.load(Ordering::Relaxed) > 0
     }
@@ -107,7 +106,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Lowers the charges to what their users can have added in this state. Those far from the share can wait.
+    /// Lowers each charge to what its user can have added. Charges of up to half a share can wait.
     pub(super) fn settle(&self, root: &StateView, policy: &Policy) {
         let half_bytes = self.share_bytes.load(Ordering::Relaxed) / 2;
         if half_bytes == 0 {
@@ -155,7 +154,7 @@ fn writable_bytes(root: &StateView, policy: &Policy, user: &str) -> u64 {
     let mut counted: Option<&str> = None;
     let mut bytes = 0;
     for prefix in prefixes {
-        // The prefixes inside another one follow it directly.
+        // In sorted order, nested prefixes directly follow the enclosing prefix.
         if counted.is_none_or(|enclosing| !prefix.starts_with(enclosing)) {
             bytes += root.usage_under(prefix).bytes;
             counted = Some(prefix);
@@ -202,7 +201,7 @@ mod tests {
         decode(&records)
     }
 
-    /// How many of 30 writes of 1,000 bytes a user gets through. They go to so many keys.
+    /// How many of 30 writes of 1,000 bytes are accepted. They cycle through `key_count` keys.
     fn accepted(reserve: &Reserve, policy: &Policy, user: &str, key_count: usize) -> usize {
         accepted_in(&mut State::new(), reserve, policy, user, key_count)
     }

@@ -1,4 +1,4 @@
-//! The fixed limits of this crate; all others are settings.
+//! Limits on memory, rates, sizes and concurrency, and the constants that bound requests and their audit.
 
 pub(crate) mod concurrency_limit;
 pub(crate) mod fill;

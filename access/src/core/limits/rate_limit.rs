@@ -70,7 +70,7 @@ impl Bucket {
     }
 }
 
-/// The number of [`Buckets`] from which those that are full again are removed.
+/// From this number of [`Buckets`] on, full buckets are removed.
 const SWEEP_AT_MIN: usize = 1024;
 
 /// A bucket for each name. The names must be those of things that exist, not any input of clients.

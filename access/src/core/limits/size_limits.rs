@@ -13,9 +13,6 @@ const TRANSACTION_ITEMS_MAX: usize = 1024;
 ///
 /// Names, permission names and patterns count as keys; passwords, paths and addresses as values; a document
 /// sent for restoring or verifying may be as long as a request. The text of PING has no limit of its own.
-///
-/// # Errors
-/// `SRV-013`.
 pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply> {
     use Command as C;
     let key =
@@ -80,9 +77,6 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
 }
 
 /// Refuses a key or a value that is too long.
-///
-/// # Errors
-/// `SRV-013`.
 pub(crate) fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) -> Result<(), ErrorReply> {
     let key = key.as_ref();
     within(key.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
@@ -98,9 +92,6 @@ pub(crate) fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) 
 }
 
 /// Refuses a pattern that is too long, or whose match would not take linear time.
-///
-/// # Errors
-/// `SRV-013`.
 pub(crate) fn check_pattern(pattern: &str, limits: &Limits) -> Result<(), ErrorReply> {
     within(pattern.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
     if Pattern::new(pattern).is_linear() {

@@ -31,7 +31,7 @@ impl Edit {
         }
     }
 
-    /// Whether it writes what nodes below feature level 4 do not understand.
+    /// Whether the record uses a feature that nodes below feature level 4 do not understand.
     pub(crate) fn needs_level_4(&self) -> bool {
         let Self { key, record: Some(bytes) } = self else { return false };
         let lacks_password = |user: User| user.password_hash.is_empty();
@@ -64,7 +64,7 @@ impl Gateway {
             }
         };
         let ((result, drops_user, replaced), _) = self.write(authority, None, draft).await?;
-        // First, because it keeps the values that other users have written.
+        // Before `end_orphans`, because only this step keeps the values that other users have written.
         if let Err(error) = lost_grants::end_leases(self, Some(replaced)).await {
             tracing::warn!(%error, "the rules have changed; the leader will end the leases that lack a grant");
         }
@@ -99,10 +99,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// The access rules, on a server with authentication.
-    ///
-    /// # Errors
-    /// `SRV-016` without authentication.
+    /// The access rules. Fails on a server without authentication.
     pub(crate) fn policy_with_users(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
         if self.auth.requires_login { self.policy() } else { Err(errors::without_users()) }
     }

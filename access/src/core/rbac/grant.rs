@@ -14,7 +14,6 @@ use vaylix_proto::permission::{Permission, Permissions};
 /// The pattern of a grant that holds everywhere.
 pub(crate) const EVERYWHERE: &str = "*";
 
-/// One permission on one pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Grant {
     /// By name: grants sort as they are shown.
@@ -55,7 +54,7 @@ impl fmt::Display for Grant {
 pub(crate) struct Rights {
     /// Granted on `*`, as `WHOAMI` shows it.
     held: Permissions,
-    /// The same with what `admin` implies.
+    /// `held`, and the permissions that `admin` implies.
     everywhere: Permissions,
     /// Grants on narrower patterns that `everywhere` does not already include.
     scoped: Vec<Scoped>,
@@ -73,7 +72,6 @@ impl Rights {
         Self { held: Permissions::OF_ADMIN, everywhere: Permissions::ALL, scoped: Vec::new() }
     }
 
-    /// The union of `grants`.
     pub(crate) fn of<'a>(grants: impl Iterator<Item = &'a Grant> + Clone) -> Self {
         let held = grants
             .clone()
@@ -97,18 +95,16 @@ impl Rights {
         self.scoped.iter().map(|grant| Grant::new(grant.permission, grant.pattern.clone()))
     }
 
-    /// Whether they are the permission `evaluate` and no other.
+    /// Whether `evaluate` is the user's only permission.
     pub(crate) fn only_evaluate(&self) -> bool {
         let all = self.scoped.iter().fold(self.everywhere, |all, grant| all.with(grant.permission));
         all == Permission::Evaluate.into()
     }
 
-    /// Whether all of `needed` hold everywhere.
     pub(crate) fn allow_everywhere(&self, needed: Permissions) -> bool {
         needed.without(self.everywhere).is_empty()
     }
 
-    /// Whether all of `needed` hold on `key`.
     pub(crate) fn allow_key(&self, needed: Permissions, key: impl AsRef<[u8]>) -> bool {
         needed.without(self.everywhere).iter().all(|permission| {
             self.scoped.iter().any(|grant| {

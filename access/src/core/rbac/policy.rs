@@ -29,12 +29,11 @@ pub(crate) struct Policy {
     pub(crate) tokens: BTreeMap<Text, Token>,
     pub(crate) bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
-    /// Two of the users without `admin` who may write a key, if there are so many. Only
-    /// [`decode`](Self::decode) sets it.
+    /// Up to two users without `admin` who may write a key. Set only by [`decode`](Self::decode).
     some_writers: Vec<Text>,
     /// Empty unless the gateway has loaded these rules from its state.
     pub(crate) prefixes: ManagedPrefixes,
-    /// Those of them that are audited.
+    /// The managed prefixes that are audited.
     pub(crate) audited: AuditedPrefixes,
 }
 
@@ -67,8 +66,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// A user as these records have it, without decoding those of other users. None also if one is
-    /// unreadable.
+    /// Identifies a user by these records, without decoding other users. None also for an unreadable record.
     pub(crate) fn identity_in(records: &SystemRecords, name: &str) -> Option<Identity> {
         let record = |key: String| records.get_key_value(&*key).map(|(key, bytes)| (&**key, &**bytes));
         let own = record(format!("{USER_PREFIX}{name}"))?;
@@ -82,7 +80,6 @@ impl Policy {
         self.revision
     }
 
-    /// Whether maintenance mode is on.
     pub(crate) fn in_maintenance(&self) -> bool {
         self.in_maintenance
     }
@@ -97,7 +94,7 @@ impl Policy {
         self.identify_with(name, Proof::Lasting)
     }
 
-    /// The same for a login that ends when the password changes.
+    /// A new login that ends when the user's password changes.
     pub(crate) fn identify_by_password(&self, name: &str) -> Option<Identity> {
         self.identify_with(name, Proof::Password(self.password_hash(name)?.to_owned()))
     }
@@ -134,7 +131,7 @@ impl Policy {
         self.users.get_key_value(name).filter(|(_, user)| !user.disabled)
     }
 
-    /// Whether a user may have the permission on a key under these rules, and lack it under the other ones.
+    /// Whether a user may have the permission on some key under `self`, and lack it under `other`.
     pub(crate) fn exceeds(&self, other: &Self, name: &str, permission: Permission) -> bool {
         let Some((_, user)) = self.enabled_user(name) else { return false };
         let same =
@@ -172,7 +169,7 @@ impl Policy {
                 .is_some_and(|grants| grants.iter().any(|grant| grant.permission() == Permission::Admin))
     }
 
-    /// Whether the user holds such a role.
+    /// Whether the user holds an [admin role](Self::is_admin_role).
     pub(crate) fn is_privileged(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.iter().any(|role| self.is_admin_role(role)))
     }
@@ -207,7 +204,6 @@ pub(crate) fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Gran
         .collect()
 }
 
-/// The record of a role with these grants.
 pub(crate) fn role_record(grants: &BTreeSet<Grant>) -> record::Role {
     record::Role {
         grants: grants

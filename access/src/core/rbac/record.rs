@@ -27,20 +27,13 @@ use crate::core::errors;
 /// The format version that this release writes.
 const VERSION: u8 = 1;
 
-/// Prefix of the keys of all access records.
 pub(crate) const PREFIX: &str = "access/";
-/// Prefix of the keys of users.
 pub(crate) const USER_PREFIX: &str = "access/user/";
-/// Prefix of the keys of roles.
 pub(crate) const ROLE_PREFIX: &str = "access/role/";
-/// Prefix of the keys of API tokens.
 pub(crate) const TOKEN_PREFIX: &str = "access/token/";
-/// Key of the maintenance record.
 pub(crate) const MAINTENANCE_KEY: &str = "access/maintenance";
-/// Key of the bootstrap record.
 pub(crate) const BOOTSTRAP_KEY: &str = "access/bootstrap";
 
-/// A user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct User {
     /// The access revision that created the user: it distinguishes the user from a dropped one of the same name.
@@ -77,7 +70,6 @@ impl User {
     }
 }
 
-/// A role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Role {
     /// (permission name, pattern), sorted.
@@ -88,15 +80,15 @@ pub(crate) struct Role {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Token {
-    /// The user whose rights it has. A change that drops the user removes the token too.
+    /// The token has this user's rights. Dropping the user removes the token in the same change.
     pub(crate) user: String,
-    /// What its creator calls it; may be empty.
+    /// A label chosen by the token's creator; may be empty.
     pub(crate) name: String,
     /// SHA-256 of its text, in hexadecimal digits.
     pub(crate) sha256: String,
     /// Time of the log, in unix milliseconds.
     pub(crate) created_at_ms: u64,
-    /// The same; none if it never expires.
+    /// Time of the log, in unix milliseconds; none if the token never expires.
     pub(crate) expires_at_ms: Option<u64>,
 }
 
@@ -118,24 +110,16 @@ pub(crate) struct Bootstrap {
 /// Whether maintenance mode is on. No record means that it never was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Maintenance {
-    /// Whether it is.
     pub(crate) enabled: bool,
 }
 
-/// A record as bytes.
-///
-/// # Errors
-/// `SRV-025` when MessagePack fails, which these types do not cause.
+/// The version byte, then MessagePack. Encoding does not fail for the types of this module.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, ErrorReply> {
     let mut bytes = vec![VERSION];
     rmp_serde::encode::write_named(&mut bytes, record).map_err(errors::record_unwritable)?;
     Ok(bytes)
 }
 
-/// A record from bytes.
-///
-/// # Errors
-/// `SRV-026` for an unknown version, a malformed record or trailing bytes.
 pub(crate) fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, ErrorReply> {
     let Some((&VERSION, mut body)) = bytes.split_first() else {
         return Err(errors::record_unreadable(format_args!("{key}: unknown format version")));

@@ -19,7 +19,6 @@ pub struct AuthorizedRequest {
     pub(crate) context: RequestContext,
 }
 
-/// An authorized command without the context of its request.
 #[derive(Clone)]
 pub(crate) struct AuthorizedCommand {
     pub(crate) command: Command,
@@ -33,25 +32,24 @@ pub(crate) struct AuthorizedCommand {
     pub(crate) kind: ExecutionKind,
     /// Whether a read must be linearizable, on a follower too.
     pub(crate) linearizable: bool,
-    /// Which write of the client it is, if that numbers its writes.
+    /// The number of the write, if the client numbers its writes.
     pub(crate) write: Option<WriteId>,
     /// Bytes that the answer to a transaction may take as the payload of a response.
     pub(crate) answer_bytes_max: usize,
-    /// What it needed when it was admitted.
+    /// What the write rules demanded at admission.
     pub(crate) needs: rules::Needs,
     /// Why the client makes the change.
     pub(crate) message: Option<Arc<str>>,
 }
 
 impl AuthorizedCommand {
-    /// Its author, if a history may need one.
+    /// The author of the write, if a key history may record it.
     pub(crate) fn author(&self) -> Option<Arc<Author>> {
         let identity = self.identity.as_ref()?;
         self.needs.author.then(|| write::author(identity, self.message.as_ref()))
     }
 }
 
-/// How a command is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExecutionKind {
     /// Answered from the current state.
@@ -63,7 +61,7 @@ pub(crate) enum ExecutionKind {
 }
 
 impl AuthorizedRequest {
-    /// The command.
+    /// The command, read-only so that it cannot change after its authorization.
     #[must_use]
     pub fn command(&self) -> &Command {
         &self.authorized.command
@@ -76,14 +74,14 @@ impl AuthorizedRequest {
         self.authorized.kind == ExecutionKind::Write
     }
 
-    /// Whether it is a write that may be submitted while earlier ones of its session are in flight. A write of
-    /// a flag may not: its check has to see them. Nor may the end of a lease whose keys are looked up.
+    /// Whether this is a write that may be submitted while its session has writes in flight. False if it must
+    /// see their results: it writes a flag, looks up a lease's keys, or ends the leases of etcd's API.
     #[must_use]
     pub fn may_follow_writes(&self) -> bool {
         self.is_write() && !self.authorized.needs.sees_earlier_writes()
     }
 
-    /// Makes this the write with that id, so that the client can repeat it, and limits its answer if it is a transaction.
+    /// Numbers the write, so that the client can repeat it, and limits the answer to a transaction or range.
     #[must_use]
     pub fn for_client(mut self, write: Option<WriteId>, answer_bytes_max: usize) -> Self {
         self.authorized.write = write;
@@ -174,8 +172,8 @@ pub enum Admission {
     /// [`Gateway::admit`](crate::Gateway::admit) again with this command: executed now, it could overtake a write that
     /// has to be authorized again.
     AfterWrites(DeferredCommand),
-    /// The state of this node would refuse it, and may be old.
-    /// Call [`Gateway::catch_up`](crate::Gateway::catch_up), then ask again.
+    /// This node would refuse the command, but its state may be stale. Call
+    /// [`Gateway::catch_up`](crate::Gateway::catch_up), then admit the command again.
     AfterCatchUp(DeferredCommand),
     /// Answer. An open transaction must not be executed any more: EXEC answers
     /// [`errors::transaction_aborted`](crate::core::errors::transaction_aborted).
@@ -186,9 +184,9 @@ pub enum Admission {
 
 /// A command to be authorized later.
 pub struct DeferredCommand {
-    /// The command.
+    /// The command, which is not authorized yet.
     pub command: Command,
-    /// The context of its request.
+    /// Dropping the context records the request with an unknown outcome.
     pub context: RequestContext,
 }
 
@@ -202,7 +200,7 @@ impl fmt::Debug for DeferredCommand {
 /// The state of a session that the gateway needs besides the client context.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SessionState {
-    /// Its transaction.
+    /// Decides whether a command is queued or executed.
     pub transaction: Transaction,
     /// Whether submitted writes are still in flight.
     pub writes_in_flight: bool,
@@ -211,10 +209,10 @@ pub struct SessionState {
 /// The transaction of a session.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Transaction {
-    /// There is none.
+    /// The session is outside MULTI.
     #[default]
     Closed,
-    /// It waits for EXEC.
+    /// The session queues commands until EXEC.
     Open {
         /// Commands queued so far, without MULTI.
         queued: usize,

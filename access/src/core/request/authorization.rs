@@ -33,7 +33,7 @@ pub(crate) struct AccessRules {
     reload_lock: Mutex<()>,
     /// Held while this node changes access rules: its concurrent changes would invalidate each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
-    /// Under these rules, this node has ended the leases with keys that their user may not write.
+    /// The last rules under which this node has ended the leases with keys that their user may not write.
     pub(crate) leases_checked: Mutex<Option<Arc<Policy>>>,
 }
 
@@ -184,8 +184,8 @@ impl Gateway {
         if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
     }
 
-    /// Whether a request is owed the newest state, which this node may lack. That holds for writes at a node that
-    /// believes that it leads, and for linearizable reads.
+    /// Whether a request needs the newest state, and this node may lack it. Linearizable reads need that
+    /// state, and so do writes at a node that considers itself the leader.
     pub(crate) fn may_refuse_wrongly(&self, client: &ClientContext, is_for_leader: bool) -> bool {
         let is_owed = if is_for_leader { self.node.is_leader() } else { client.has_linearizable_reads() };
         is_owed && self.node.try_read(Consistency::Linearizable).is_none()
@@ -246,7 +246,7 @@ impl Gateway {
         Ok(self.rules.policy.load())
     }
 
-    /// The audited prefixes. None while the access rules are unreadable: every request is refused then.
+    /// The audited prefixes. Empty while the access rules are unreadable: every request is refused then.
     pub(crate) fn audited_prefixes(&self) -> AuditedPrefixes {
         self.policy().map(|policy| policy.audited.clone()).unwrap_or_default()
     }
@@ -312,7 +312,6 @@ impl Gateway {
         Ok(())
     }
 
-    /// Whether one of these sessions belongs to an administrator.
     fn touches_administrators(&self, choice: &SessionChoice, policy: &Policy) -> bool {
         match choice {
             SessionChoice::User(user) => policy.is_privileged(user),
@@ -332,7 +331,6 @@ impl Gateway {
     }
 }
 
-/// Answers with a refusal.
 #[cold]
 fn refuse(context: RequestContext, refusal: ErrorReply) -> Admission {
     let is_expired = refusal.known_code() == Some(Code::TransactionExpired);
@@ -360,7 +358,7 @@ fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command
         }
     }
     if let Command::Txn { compares, .. } = command {
-        // A condition tells what it compares. Every step needs its own permission, whichever branch is executed.
+        // A condition reveals the data that it compares. Each step of both branches needs its own permission.
         let compared = compares.iter().map(|compare| &compare.key);
         if !compares.is_empty() && !is_covered(Needs::Keys(Permission::Read.into()), identity, compared, None)
         {

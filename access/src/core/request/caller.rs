@@ -1,7 +1,7 @@
 //! A request of the control plane, on its way through the gateway.
 //!
-//! Each method of [`Caller`] has one command or operation authorized, executes it, has it audited and returns its typed
-//! result. The methods for keys, leases, backups and so on are in the modules of these subjects.
+//! A [`Caller`] authorizes, executes and audits one command or operation at a time, and returns its typed
+//! result. The features beside the core, such as keys, locks and backups, take the caller as an argument.
 
 use std::time::{Duration, Instant};
 
@@ -33,11 +33,11 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 pub struct CallError {
     /// What the data plane would answer.
     pub reply: ErrorReply,
-    /// What its code does not tell.
+    /// Information beyond the error code.
     pub detail: Option<ErrorDetail>,
 }
 
-/// What the code of an error does not tell. It travels between nodes, so the variants keep their names.
+/// Information beyond the error code. Nodes exchange it, so the variants must keep their names.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ErrorDetail {
     /// The backup does not exist.
@@ -94,8 +94,8 @@ impl Caller {
         Self { span, login_check, ..self }
     }
 
-    /// Has the leader execute the commands of this caller, each within `time_max`. Without a leader that
-    /// takes commands, this node answers them.
+    /// Forwards this caller's commands to the leader, with `time_max` for each. Without a leader that takes
+    /// commands, this node answers them.
     #[must_use]
     pub fn at_leader(self, time_max: Duration) -> Self {
         Self { leader_time_max: Some(time_max), ..self }
@@ -107,13 +107,13 @@ impl Caller {
         self.executor.clone().unwrap_or_else(|| Executor::of(&self.gateway))
     }
 
-    /// The gateway.
+    /// The gateway of this node, even if commands are forwarded to the leader.
     #[must_use]
     pub fn gateway(&self) -> &Gateway {
         &self.gateway
     }
 
-    /// The client.
+    /// The connection and the current login.
     #[must_use]
     pub fn client(&self) -> &ClientContext {
         &self.client
@@ -180,7 +180,7 @@ impl Caller {
         })
     }
 
-    /// Has a command authorized, and does not execute it. The audit event says so.
+    /// Authorizes a command without executing it. The audit event marks the dry run.
     pub fn dry_run(&mut self, command: Command) -> CallFuture<'_, ()> {
         let execution = Execution { is_dry_run: true, ..Execution::default() };
         Box::pin(async move { self.execute(command, execution).await.map(drop) })
@@ -274,7 +274,7 @@ impl Caller {
         })
     }
 
-    /// Has an operation authorized, executes it with `work`, and has it audited.
+    /// Authorizes an operation, executes it with `work`, and audits the result.
     pub(crate) fn operate<'a, T: Send, F: Future<Output = Result<T, CallError>> + Send>(
         &'a mut self,
         operation: Operation,
@@ -286,7 +286,7 @@ impl Caller {
         })
     }
 
-    /// The same as [`dry_run`](Self::dry_run), for an operation.
+    /// Authorizes an operation without executing it. The audit event marks the dry run.
     pub(crate) async fn validate(&mut self, operation: Operation) -> Result<(), CallError> {
         self.authorize_operation(&operation).await.map(RequestContext::finish_dry_run)
     }
@@ -326,7 +326,7 @@ impl Caller {
         self.or_leader(context.conclude(Err(refusal))).await
     }
 
-    /// The same for an operation that reads these keys.
+    /// Authorizes an operation that reads `keys`, and reserves audit slots if the keys are audited.
     pub(crate) async fn authorize_read(
         &mut self,
         operation: &Operation,
@@ -370,7 +370,7 @@ impl Caller {
         })
     }
 
-    /// The result. If only the leader can do this, a client of the control plane gets the leader's address.
+    /// Adds the leader's address to an `SRV-037` for a client of the control plane.
     pub(crate) async fn or_leader<T, E: Into<CallError>>(
         &self,
         result: Result<T, E>,

@@ -29,9 +29,8 @@ impl Entry {
         u32::from(self.is_always_audited()) + command_events + key_events_max(self.audited_reads())
     }
 
-    /// Whether the request gets an event of the type `command`, whatever its outcome. Unlike those that are
-    /// always audited, it is executed while the log cannot be written: a delete must be possible on a full
-    /// disk.
+    /// Whether the request gets an event of the type `command`, whatever its outcome. An unwritable log does
+    /// not refuse a request for that event alone: a delete must be possible on a full disk.
     pub(super) fn has_command_event(&self) -> bool {
         let names_keys = || match self.operation {
             AuditOperation::Command(opcode) => {
@@ -89,12 +88,12 @@ impl Entry {
         }
     }
 
-    /// Whether the request has something to say in an event.
+    /// Whether the request has details or keys for an event.
     fn is_described(&self) -> bool {
         self.audit_details.is_some() || self.keys().is_some() || self.audited_reads().is_some()
     }
 
-    /// The events of a request that was executed, or may have been. Those of changes have no limit.
+    /// Writes the events of a request that was or may have been executed. Changes are not rate-limited.
     fn record_execution(&self, events: &mut Events<'_>) {
         match self.keys() {
             Some(keys) if self.has_changed == Some(false) && !events.audit.settings().commands => {
@@ -124,7 +123,7 @@ impl Entry {
         if !events.audit.admit_event(kind, &events.header) {
             return;
         }
-        // It names the prefix or the limit, which a client of etcd's API is not told.
+        // The message names the prefix or the limit. A client of etcd's API does not get it.
         details.extend(matches!(kind, SuppressionKind::Quota).then_some(("reason", &*reply.message)));
         if events.audit.settings().commands || self.audit_details.is_none() {
             events.write("command", &details, kind);
@@ -165,7 +164,6 @@ fn key_events_max(keys: Option<&NamedKeys>) -> u32 {
     u32::try_from(keys.map_or(0, NamedKeys::events_max)).unwrap_or(u32::MAX).min(AUDIT_KEY_EVENTS_MAX)
 }
 
-/// Writes the events of one request.
 struct Events<'a> {
     audit: &'a Log,
     header: EventHeader<'a>,

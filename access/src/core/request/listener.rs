@@ -22,7 +22,7 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// The ids of its connections count from here, on every node and in every release.
+    /// The listener's connection ids count from here, on every node and in every release.
     #[must_use]
     pub const fn connection_id_base(self) -> u64 {
         match self {
@@ -39,7 +39,7 @@ impl Listener {
         others.into_iter().find(|listener| id >= listener.connection_id_base()).unwrap_or(Self::DataPlane)
     }
 
-    /// Its connection with this id.
+    /// A connection of this listener. `id` already includes the [base](Self::connection_id_base).
     #[must_use]
     pub const fn connection(self, id: u64, peer: SocketAddr) -> Connection {
         Connection { listener: self, id, peer }
@@ -49,9 +49,9 @@ impl Listener {
 /// The connection of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Connection {
-    /// Who has accepted it.
+    /// The listener that accepted the connection.
     pub listener: Listener,
-    /// Its number in the audit log; 0 is the server itself.
+    /// The `connection_id` in the audit log; 0 is the server itself.
     pub id: u64,
     /// The address of the client.
     pub peer: SocketAddr,
@@ -60,7 +60,7 @@ pub struct Connection {
 /// A connection whose requests run side by side, as those of HTTP do, and share one rate limit.
 #[derive(Debug)]
 pub struct SharedConnection {
-    /// The connection.
+    /// Identifies the client in every request of the connection.
     pub client: Connection,
     rate: Mutex<Bucket>,
 }

@@ -49,13 +49,12 @@ pub struct ClientContext {
     identity: Option<Identity>,
     /// Whether its reads must be linearizable, on a follower too.
     pub(crate) linearizable_reads: bool,
-    /// Whether `SRV-017` tells it which permission is missing.
+    /// Whether `SRV-017` names the missing permission.
     pub(crate) explained_denials: bool,
-    /// Why it changes keys, for their history.
+    /// The client's reason for its changes, which the key history records.
     pub(crate) message: Option<Arc<str>>,
 }
 
-/// The connection of a client.
 pub(crate) struct ClientInfo {
     recorder: Arc<Recorder>,
     connection: Connection,
@@ -64,9 +63,8 @@ pub(crate) struct ClientInfo {
     since_ms: u64,
     /// Whether an administrator has terminated the session: the client must log in again.
     is_terminated: AtomicBool,
-    /// How often that has happened.
+    /// How often the session has been terminated.
     terminations: AtomicU64,
-    /// The number of its watches.
     watches: AtomicUsize,
 }
 
@@ -102,7 +100,6 @@ impl ClientInfo {
         self.terminations.fetch_add(1, Ordering::Release);
     }
 
-    /// How often the session was terminated.
     pub(crate) fn terminations(&self) -> u64 {
         self.terminations.load(Ordering::Acquire)
     }
@@ -207,7 +204,7 @@ impl ClientContext {
         }
     }
 
-    /// Refuses a client that cannot log in again on its stream, once an administrator has ended that.
+    /// Fails once an administrator has terminated the session: a stream cannot log in again.
     pub(crate) fn check_not_terminated(&self) -> Result<(), ErrorReply> {
         if self.info.terminations() == 0 { Ok(()) } else { Err(errors::login_required()) }
     }
@@ -239,8 +236,8 @@ impl ClientContext {
         Some(RequestContext(Some(entry)))
     }
 
-    /// Waits until the audit queue has slots for the events of a request. While the audit log cannot be written,
-    /// requests that are always audited are refused (`SRV-004`) instead.
+    /// Waits until the audit queue has slots for the events of a request. While the log cannot be written,
+    /// refuses requests that are always audited: `SRV-004`, or `SRV-005` for a login at a cluster member.
     pub fn wait_for_context(
         &self,
         id: RequestId,
@@ -256,7 +253,7 @@ impl ClientContext {
         })
     }
 
-    /// The same for the control plane. With `details`, the request is audited even if others of its kind are not.
+    /// Waits for audit slots, and returns a new context. With `details`, the request is always audited.
     pub(crate) async fn reserve(
         &self,
         id: RequestId,
@@ -344,14 +341,13 @@ struct Entry {
     begun: Instant,
     /// Whether the node has caught up with its cluster since the request arrived.
     has_caught_up: bool,
-    /// The span of the request, if it is traced.
     span: Option<Box<Span>>,
     reservation: Option<AuditReservation>,
     audit_details: Option<Box<AuditDetails>>,
     /// Whether the leader has executed the request, and so writes its events.
     is_forwarded: bool,
     names: Option<Box<Names>>,
-    /// Whether it may change a key under an audited prefix.
+    /// Whether the request may change a key under an audited prefix.
     changes_audited_keys: bool,
     /// Known for an executed write whose events name its keys.
     has_changed: Option<bool>,
@@ -360,9 +356,9 @@ struct Entry {
 /// The keys in the events of a request. One box for both: sessions move an [`Entry`] several times.
 #[derive(Debug, Default)]
 struct Names {
-    /// For the event of the type `command`: the keys that it changes, or is denied.
+    /// For the event of the type `command`: the keys that the request changes, or is denied.
     keys: Option<NamedKeys>,
-    /// What it reads under audited prefixes.
+    /// What the request reads under audited prefixes.
     audited_reads: Option<NamedKeys>,
 }
 
@@ -389,7 +385,6 @@ impl RequestContext {
         self
     }
 
-    /// The id of the request.
     pub(crate) fn request_id(&self) -> RequestId {
         self.0.as_ref().map(|entry| entry.id).unwrap_or_default()
     }
@@ -443,13 +438,12 @@ impl RequestContext {
         self.conclude_as(Reply::Ok, result.map_err(Into::into))
     }
 
-    /// The same, with the reply that the audit log takes a success for.
+    /// Audits `result` and returns it. The audit log records a success as `reply`.
     pub(crate) fn conclude_as<T>(self, reply: Reply, result: Result<T, CallError>) -> Result<T, CallError> {
         drop(self.answer(result.as_ref().map(|_| reply).map_err(|error| error.reply.clone())));
         result
     }
 
-    /// Sets the audit details of the request.
     pub(crate) fn set_audit_details(&mut self, audit_details: Option<AuditDetails>) {
         if let (Some(entry), Some(audit_details)) = (&mut self.0, audit_details) {
             entry.audit_details = Some(Box::new(audit_details));
@@ -461,8 +455,7 @@ impl RequestContext {
         self.0.as_ref().is_some_and(Entry::has_command_event)
     }
 
-    /// Adds the keys that a write changes to its audit event, if it gets one. It does if one of them is
-    /// `audited`.
+    /// Names the changed keys in the write's audit event, if any. Changing an `audited` key causes an event.
     pub(crate) fn name_changes(&mut self, audited: &AuditedPrefixes, effects: &Effects<'_>) {
         let Some(entry) = &mut self.0 else { return };
         entry.changes_audited_keys |= !audited.is_empty()
@@ -507,7 +500,6 @@ impl RequestContext {
         }
     }
 
-    /// Whether the request gets an event for its reads.
     pub(crate) fn has_audited_reads(&self) -> bool {
         self.0.as_ref().is_some_and(|entry| entry.audited_reads().is_some())
     }
@@ -518,7 +510,7 @@ impl RequestContext {
         StreamAudit { id: self.request_id(), operation, is_audited: self.has_audited_reads() }
     }
 
-    /// If a permission is missing, names the keys for which it is, before all others.
+    /// After a permission denial, puts the denied keys first in the audit event.
     pub(crate) fn name_denial<'k>(
         &mut self,
         refusal: Option<&ErrorReply>,
@@ -537,7 +529,7 @@ impl RequestContext {
         self.0.as_ref().is_some_and(|entry| entry.keys().is_some() || entry.audit_details.is_some())
     }
 
-    /// Replaces what the write has asked for by what it has done. If that is nothing, its events say so.
+    /// Replaces the requested effects by the executed ones. The events mark a write that changed nothing.
     pub(crate) fn name_executed(&mut self, executed: &Effects<'_>) {
         let Some(entry) = &mut self.0 else { return };
         entry.has_changed = Some(!executed.is_empty());
@@ -592,7 +584,7 @@ impl RequestContext {
             return true;
         }
         let audit = &entry.client.recorder.audit;
-        // While the log fails, the slow way decides whether the request is refused.
+        // While the log fails, `reserve_audit_slots` decides whether the request is refused.
         if audit.is_failing() {
             return false;
         }
@@ -615,9 +607,6 @@ impl RequestContext {
     }
 
     /// Waits for the slots of its [audited reads](Self::name_reads).
-    ///
-    /// # Errors
-    /// As [`reserve_audit_slots`](Self::reserve_audit_slots).
     pub(crate) async fn reserve_for_reads(&mut self) -> Result<(), ErrorReply> {
         // Boxed: every read would have to carry this future along.
         if self.has_audited_reads() { Box::pin(self.reserve_audit_slots()).await } else { Ok(()) }
@@ -626,7 +615,7 @@ impl RequestContext {
     /// Waits for the slots that the request [lacks](Self::lacks_audit_slot).
     ///
     /// # Errors
-    /// `SRV-004` while the audit log cannot be written.
+    /// `SRV-004` while the audit log cannot be written, if the request is always audited.
     pub(crate) async fn reserve_audit_slots(&mut self) -> Result<(), ErrorReply> {
         if !self.lacks_audit_slot() {
             return Ok(());
@@ -680,8 +669,8 @@ impl Drop for RequestContext {
     }
 }
 
-/// Records in the span of a request how it ended. What the client should not have asked for is no error of the server. Other tasks may still hold the span, so it is entered once more: its
-/// end is the time at which it was left last.
+/// Records the outcome in the span of a request. A client's mistake is no server error. A span ends at its
+/// last exit, and other tasks may still hold this span, so it is entered once more.
 fn finish(span: &Span, result: &Result<Reply, ErrorReply>) {
     if let Err(refusal) = result {
         span.record("error.type", &*refusal.code);
@@ -697,7 +686,7 @@ fn finish(span: &Span, result: &Result<Reply, ErrorReply>) {
 #[must_use = "the response must be sent"]
 #[derive(Debug)]
 pub struct AuditedResponse {
-    /// None once it has been audited.
+    /// None once the request has been audited.
     entry: Option<Entry>,
     /// Half the size of a `Duration`: sessions move an answer several times.
     latency_ns: u64,

@@ -18,13 +18,13 @@ pub(crate) struct Operation {
     pub(crate) kind: OperationKind,
     /// None for operations that only read.
     pub(crate) details: Option<AuditDetails>,
-    /// The keys that it reads; none for every key.
+    /// The keys that the operation reads; none for every key.
     pub(crate) pattern: Option<Text>,
-    /// The sessions that it ends.
+    /// The sessions that the operation ends.
     pub(crate) sessions: Option<SessionChoice>,
-    /// The user whose credentials it is about, and who needs no permission for it.
+    /// The user whose credentials the operation concerns. That user needs no permission.
     pub(crate) owner: Option<Text>,
-    /// Whether it only gives locks back, which maintenance mode allows.
+    /// Whether the operation only releases locks, which maintenance mode allows.
     pub(crate) gives_back: bool,
 }
 
@@ -33,13 +33,12 @@ impl Operation {
         Self { kind, details: None, pattern: None, sessions: None, owner: None, gives_back: false }
     }
 
-    /// The keys on which the table demands a permission for it.
+    /// The keys on which the operation needs a permission.
     pub(crate) fn keys(&self) -> Option<Keys<'_>> {
         let pattern = self.pattern.as_deref().unwrap_or(EVERYWHERE);
         matches!(self.kind.rules().needs, Needs::Pattern(_)).then_some(Keys::Matching(pattern))
     }
 
-    /// Sets its [owner](Self::owner).
     pub(crate) fn of_user(self, owner: Option<Text>) -> Self {
         Self { owner, ..self }
     }

@@ -7,7 +7,7 @@ use crate::core::latency::Latencies;
 
 /// Takes the audit events and the metrics of requests. It needs no node.
 pub(crate) struct Recorder {
-    /// Whether the node has peers, to which it can leave its clients while its audit log fails.
+    /// Whether the node has peers that can serve its clients while its audit log fails.
     pub(crate) is_clustered: bool,
     pub(crate) audit: audit::Log,
     pub(crate) token_uses: TokenUses,

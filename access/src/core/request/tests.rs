@@ -22,7 +22,6 @@ use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Limits, List
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits for what the thread of the log does.
 async fn wait_until(condition: impl Fn() -> bool) {
     let begun = Instant::now();
     while !condition() {
@@ -127,7 +126,7 @@ async fn while_the_log_cannot_be_written_audited_requests_are_refused_and_the_ot
     assert_eq!(call(&gateway, &mut client, auth()).await, Ok(Reply::Ok));
 
     is_full.store(true, Ordering::SeqCst);
-    // This one is answered before the disk has refused its event, which is kept.
+    // This login is answered before the disk refuses its event. The event is kept.
     assert_eq!(call(&gateway, &mut client, auth()).await, Ok(Reply::Ok));
     wait_until(|| log.is_failing()).await;
     let txn = |step| Command::Txn { compares: vec![], then: vec![step], otherwise: vec![] };
@@ -214,7 +213,7 @@ async fn a_request_is_recorded_without_a_node() {
     let mut context = client.context([1; 16], Some(Opcode::Clear), now).unwrap();
     context.set_audit_details(AuditDetails::of(&Command::Clear));
     assert_eq!(context.answer(Ok(Reply::Ok)).complete(), Ok(Reply::Ok));
-    // Dropped because its connection is gone, it is recorded too.
+    // A request that is dropped with its connection is recorded too.
     drop(client.context([2; 16], Some(Opcode::Get), now).unwrap());
     assert_eq!(recorder.latencies.of(RequestClass::Write).len(), 1);
     assert_eq!(recorder.latencies.of(RequestClass::Read).len(), 1);

@@ -41,7 +41,7 @@ impl BatchReader {
         Self { position, events: Vec::new(), bytes: 0, first_revision: None, resumed_revision }
     }
 
-    /// The next batch; none if the turn has ended within a revision. Adds what it has done to `spent`.
+    /// The next batch; none if the turn has ended within a revision. Adds the work done to `spent`.
     pub(super) fn read(
         &mut self,
         history: &History,

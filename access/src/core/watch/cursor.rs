@@ -20,11 +20,11 @@ use crate::core::{Gateway, errors};
 
 /// What a watch does next.
 pub(super) enum Next {
-    /// It sends this; the revision is that up to which the client has everything.
+    /// Send this frame. The client then has every change up to the revision.
     Send(Push, u64),
-    /// It needs another turn.
+    /// The watch needs another turn.
     Again,
-    /// Nothing until its client is woken.
+    /// The watch is idle until its client is woken.
     Wait,
 }
 
@@ -32,14 +32,14 @@ pub(super) struct WatchCursor {
     options: WatchOptions,
     has_absolute_expiry: bool,
     pub(super) slot: Arc<Slot>,
-    /// The first part of its tokens: the cluster.
+    /// Identifies the cluster in resume tokens.
     cluster: Text,
     stage: Stage,
-    /// Whether the client waits for a first token. Without the state, nothing else tells it how far the watch is.
+    /// Whether the client waits for a first token. A client that skips the state has no other resume point.
     needs_token: bool,
-    /// Whether it has sent a frame since the last sign of life was due.
+    /// Whether the watch has sent a frame since the last progress notification was due.
     has_spoken: bool,
-    /// The last sign of life that was due.
+    /// The hub's progress counter when a notification was last due.
     progress: u64,
 }
 
@@ -58,7 +58,7 @@ enum Stage {
     },
     Following {
         reader: BatchReader,
-        /// There may be matching events from there on for which the slot is not marked.
+        /// Matching events may follow the reader's position although the slot is not marked.
         is_behind: bool,
         /// The last frame had only a part of its last revision.
         is_within_revision: bool,
@@ -67,7 +67,7 @@ enum Stage {
 
 /// The state on its way to the client.
 struct Transfer {
-    /// The hub frees it when the time to read it is over.
+    /// The hub frees the view after [`TRANSFER_TIME_MAX`].
     view: Weak<StateView>,
     /// The last key that was looked at.
     after: Option<Key>,
@@ -91,7 +91,8 @@ impl Stage {
 }
 
 impl WatchCursor {
-    /// Begins behind `after`, a revision that the state has reached; without one, with the state or what comes next.
+    /// Resumes after the revision `after`, which the state has reached. Without `after`, begins with the
+    /// state, or under `skip_state` with the next change.
     pub(super) fn new(
         options: WatchOptions,
         has_absolute_expiry: bool,
@@ -124,9 +125,6 @@ impl WatchCursor {
 
     /// The next frame, for a client that accepts frames of `frame_len_max` bytes. Adds the keys and events
     /// that it has examined to `spent`.
-    ///
-    /// # Errors
-    /// Why the watch cannot go on.
     pub(super) fn next(
         &mut self,
         gateway: &Gateway,
@@ -167,7 +165,7 @@ impl WatchCursor {
         if self.has_absolute_expiry { 0 } else { gateway.now_ms() }
     }
 
-    /// Sends the state if one frame takes all of it. That holds no view, so it needs no permit.
+    /// Sends the state if it fits in one frame. No view is held then, so no permit is needed.
     fn send_small_state(
         &mut self,
         gateway: &Gateway,
@@ -268,7 +266,7 @@ impl WatchCursor {
             return Ok(Ok(Next::Again));
         };
         let history = gateway.reader.history();
-        // In this order: what was looked up before has marked the slot.
+        // Read `examined` first: every matching event before it has already marked the slot.
         let examined = gateway.watches.examined();
         let due = self.slot.take_due();
         if !*is_behind {
@@ -294,7 +292,7 @@ impl WatchCursor {
         let needs_token = std::mem::take(&mut self.needs_token);
         if batch.events.is_empty() && !must_end_revision {
             if needs_token {
-                // Without it, a client that loses its connection now would miss what happens until the next one.
+                // Without a token, a client that disconnects now would miss the changes until it reconnects.
                 return Ok(Ok(Next::Send(
                     Push::Progress { token: self.token(batch.complete) },
                     batch.complete,
@@ -314,7 +312,7 @@ impl WatchCursor {
         Ok(Ok(Next::Send(Push::Changes { token, continued: batch.continued, changes }, batch.complete)))
     }
 
-    /// A sign of life if one is due, and nothing else to say.
+    /// Sends a progress notification if one is due, unless the watch has sent a frame in this period.
     fn wait(&mut self, gateway: &Gateway) -> Result<Next, ResyncReason> {
         let Stage::Following { reader, .. } = &self.stage else { return Ok(Next::Again) };
         let due = gateway.watches.progress();

@@ -32,14 +32,16 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Watches end when their node has had no leader for this long: it learns of no changes.
 const LEADERLESS_MAX: Duration = Duration::from_secs(1);
 
-/// A quiet watch gets a sign of life in this time, or when half of a full history has passed: its token could be lost soon.
+/// The interval of progress notifications for idle watches. They are sent earlier when half of a full history
+/// has been replaced, because the resume token could soon be too old.
 const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 
-/// The signs of life are spread over about this time, in this many steps: 10,000 sessions at once would delay all other clients.
+/// Progress notifications are spread over about this time, in this many steps: waking 10,000 sessions at once
+/// would delay all other clients.
 const PROGRESS_SPREAD: Duration = Duration::from_secs(2);
 const PROGRESS_STEPS: u32 = 500;
 
-/// The history takes at most this part of the memory limit (1/8), but at least this.
+/// The history is limited to 1/8 of the memory limit, or to [`HISTORY_BYTES_MIN`] if that is more.
 const MEMORY_PART: usize = 8;
 const HISTORY_BYTES_MIN: usize = 64 << 10;
 
@@ -47,7 +49,7 @@ const HISTORY_BYTES_MIN: usize = 64 << 10;
 /// recording costs fast writers a tenth of their speed. A member of a cluster always records, because the
 /// watches of other nodes can fail over to it.
 const COVERED_TIME_MIN: Duration = Duration::from_secs(2);
-/// The ticks of twice that time: recording begins again only when writes are clearly slower.
+/// Twice [`COVERED_TIME_MIN`], in ticks: recording resumes only when writes are clearly slower.
 const COVERED_TICKS: usize = 16;
 
 /// What the hub spends on matching one pattern with the events of one stretch. Beyond that it wakes the
@@ -57,11 +59,11 @@ const MATCH_WORK_MAX: usize = 8;
 /// Hashing this many bytes of a prefix counts as examining one key.
 const PREFIX_BYTES_PER_KEY: usize = 128;
 
-/// The hub finds a watch by so many bytes of its prefix. It hashes a key once for each length that occurs, so the
-/// work for one key grows with the square of this.
+/// The hub indexes at most this many bytes of a watch's prefix. It hashes a key once for each prefix length
+/// in use, so the work per key is quadratic in this limit.
 const INDEXED_BYTES_MAX: usize = 1024;
 
-/// No event.
+/// The value of [`Slot::due`] while no event is due.
 const NONE: u64 = u64::MAX;
 
 /// Wakes the task of a client.
@@ -87,13 +89,13 @@ impl Signal {
         std::mem::take(&mut self.marked.lock())
     }
 
-    /// Ready if the signal was set since this was ready last.
+    /// Ready if the signal was set since the last `Ready`.
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.is_set.swap(false, Ordering::AcqRel) {
             return Poll::Ready(());
         }
         *self.waker.lock() = Some(context.waker().clone());
-        // It may have been set before the waker was there.
+        // The signal may have been set before the waker was stored.
         if self.is_set.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending }
     }
 }
@@ -101,11 +103,11 @@ impl Signal {
 /// What a new watch tells the hub.
 pub(crate) struct Interest<'a> {
     pub(crate) user: &'a Text,
-    /// It must share no larger buffer.
+    /// Must not be a slice of a larger buffer, which the watch would keep alive.
     pub(crate) pattern: Text,
-    /// The bytes of keys that the watch keeps besides.
+    /// The bytes of keys that the watch holds in addition to its pattern.
     pub(crate) key_bytes: usize,
-    /// Names the watch to a client that has too many to look at all of them.
+    /// Tells a client with many watches which one is due, so that it need not poll all.
     pub(crate) tag: Option<i64>,
 }
 
@@ -143,7 +145,7 @@ impl Slot {
         work
     }
 
-    /// Has the watch look at an event, if it need not look at an earlier one anyway.
+    /// Marks the event at `position` as due, unless an earlier event is due already.
     fn mark(&self, position: u64) {
         if self.due.fetch_min(position, Ordering::AcqRel) == NONE {
             if let Some(tag) = self.tag {
@@ -153,7 +155,7 @@ impl Slot {
         }
     }
 
-    /// The number of the first event to look at. It is then up to the watch to go on to the end.
+    /// Takes the number of the first due event. The watch must then read to the end of the history.
     pub(crate) fn take_due(&self) -> Option<u64> {
         match self.due.swap(NONE, Ordering::AcqRel) {
             NONE => None,
@@ -166,19 +168,18 @@ impl Slot {
 #[derive(Default)]
 pub(crate) struct Hub {
     registry: Mutex<Registry>,
-    /// The number of watches.
     open: AtomicUsize,
     /// The number of the first event that was not looked up.
     examined: AtomicU64,
     /// Changes when every watch has to check its rights.
     checks: AtomicU64,
-    /// Changes when quiet watches have to give a sign of life.
+    /// Changes when idle watches have to send a progress notification.
     progress: AtomicU64,
     /// Why watches cannot go on.
     obstacle: Mutex<Option<ErrorReply>>,
     pub(super) transfers: Transfers,
     news: Arc<Notify>,
-    /// Signs of life are due.
+    /// Wakes [`wake_for_progress`](Self::wake_for_progress).
     progress_due: Notify,
 }
 
@@ -187,7 +188,7 @@ struct Registry {
     last_id: u64,
     /// By the literal prefix of their patterns.
     by_prefix: HashMap<Text, HashMap<u64, Arc<Slot>>>,
-    /// The lengths of these prefixes, with the number of prefixes.
+    /// The number of prefixes in `by_prefix`, by their length in bytes.
     prefix_lens: BTreeMap<usize, usize>,
     clients: HashMap<u64, Arc<Signal>>,
     usage: Usage,
@@ -210,9 +211,6 @@ impl Hub {
     }
 
     /// From now on, events that match the pattern wake the client.
-    ///
-    /// # Errors
-    /// `SRV-013` if the user has no room for the watch.
     pub(crate) fn add(
         &self,
         Interest { user, pattern, key_bytes, tag }: Interest<'_>,
@@ -266,12 +264,11 @@ impl Hub {
         }
     }
 
-    /// The number of watches.
     pub(crate) fn open(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// The same for each user who has any.
+    /// The number of watches of each user who has any.
     pub(crate) fn open_by_user(&self) -> HashMap<Text, usize> {
         self.registry.lock().usage.counts()
     }
@@ -281,12 +278,10 @@ impl Hub {
         self.examined.load(Ordering::Acquire)
     }
 
-    /// See [`Hub::checks`].
     pub(crate) fn checks(&self) -> u64 {
         self.checks.load(Ordering::Acquire)
     }
 
-    /// See [`Hub::progress`].
     pub(crate) fn progress(&self) -> u64 {
         self.progress.load(Ordering::Acquire)
     }
@@ -296,7 +291,7 @@ impl Hub {
         self.obstacle.lock().clone()
     }
 
-    /// Has every watch check its rights.
+    /// Wakes all clients, so that every watch checks its rights again.
     pub(crate) fn check_all(&self) {
         self.checks.fetch_add(1, Ordering::AcqRel);
         self.registry.lock().clients.values().for_each(|signal| signal.set());
@@ -356,7 +351,7 @@ impl Hub {
         has_none
     }
 
-    /// Wakes all clients, a few at a time, whenever signs of life are due. Never returns.
+    /// Wakes all clients, a few at a time, whenever progress notifications are due. Never returns.
     async fn wake_for_progress(&self) {
         loop {
             self.progress_due.notified().await;
@@ -370,8 +365,8 @@ impl Hub {
 }
 
 impl Registry {
-    /// Finds the watches whose prefixes the keys of events have, for as many events as one turn takes.
-    /// `first` is the number of the first event. Also returns the number of the first one that is left.
+    /// Finds the watches whose prefix matches the key of an event, for one turn of work. `first` is the
+    /// number of the first event. Also returns the number of the first event that was not looked up.
     fn look_up<'e>(&self, entries: &'e [Entry], first: u64) -> (u64, Vec<Candidates<'e>>) {
         let mut found = HashMap::<&str, Candidates<'e>>::new();
         let (mut next, mut work) = (first, 0);
@@ -408,7 +403,7 @@ struct Checks {
     /// The number of expired API tokens at the last tick: an expiry raises no access revision.
     expired_tokens: usize,
     leaderless_since: Option<Instant>,
-    /// When quiet watches gave a sign of life last, and the number of the next event then.
+    /// When progress notifications were last due, and the end of the history at that time.
     progress: (Instant, u64),
     /// The end of the history at earlier times, to tell its age.
     ends: VecDeque<(Instant, u64)>,
@@ -527,7 +522,7 @@ fn check_watches(gateway: &Gateway, checks: &mut Checks, is_tick: bool) {
     }
 }
 
-/// Why this node cannot tell its watchers what happens.
+/// Why this node cannot serve watches now.
 fn watch_obstacle(gateway: &Gateway, leaderless_since: &mut Option<Instant>) -> Option<ErrorReply> {
     let node = &gateway.node;
     if node.is_quarantined() {

@@ -4,7 +4,7 @@
 //! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and
 //!   [`transfers`] lets it hold a large state.
 //! - [`usage`] limits the watches of each user, in number and in bytes.
-//! - [`spans`] has the watches of etcd's API, which share the hub.
+//! - The watches of etcd's API, in `crate::etcd::watches`, share the hub.
 //! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
 //!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
 //!   that came after the right to see it had ended.
@@ -60,7 +60,7 @@ pub struct Watches {
     each: Vec<Watch>,
     /// The watch whose turn is next.
     turn: usize,
-    /// The last check of rights.
+    /// The hub's check counter when the rights were last checked.
     checks: u64,
     is_busy: bool,
     /// The work since other tasks ran.
@@ -70,7 +70,7 @@ pub struct Watches {
 }
 
 struct Watch {
-    /// That of its request.
+    /// The id of the `WATCH` request.
     id: RequestId,
     authorized: AuthorizedCommand,
     cursor: WatchCursor,
@@ -100,8 +100,7 @@ impl Gateway {
         }
     }
 
-    /// The token after which a watch has every change of the state at this revision; empty while the cluster has no
-    /// revisions.
+    /// The token that resumes a watch after this revision; empty while the cluster has no revisions.
     #[must_use]
     pub fn watch_token(&self, revision: u64) -> String {
         if revision == 0 { String::new() } else { format!("{}-{revision}", token_prefix(self)) }
@@ -126,7 +125,7 @@ async fn resume_at(gateway: &Gateway, token: &str) -> Result<Result<u64, ResyncR
     // The state shows a revision shortly before the history has its events.
     let is_ahead = || revision > gateway.reader.history().end().revision;
     if is_ahead() {
-        // The client has it from a node that is ahead of this one.
+        // The token may come from a node that is ahead of this node.
         gateway.view(true).await?;
     }
     Ok(if is_ahead() { Err(ResyncReason::HistoryLost) } else { Ok(revision) })
@@ -148,7 +147,7 @@ fn could_read_since(gateway: &Gateway, revision: u64, identity: &Identity, patte
 /// Refuses a watch while the state has no revisions. That is final only if an upgrade is not finalized.
 async fn check_revisions(gateway: &Gateway) -> Result<(), ErrorReply> {
     if gateway.revision() == 0 {
-        // This node may not have applied the entry that activates them yet.
+        // This node may not have applied the entry that activates revisions yet.
         gateway.view(true).await.map_err(|_| errors::not_ready_for_watches())?;
     }
     match gateway.revision() {
@@ -226,9 +225,9 @@ impl Watches {
             after.and_then(|revision| Some(revision).filter(is_allowed).ok_or(ResyncReason::HistoryLost))
         });
         let interest = Interest { user: identity.user(), pattern: pattern.clone(), key_bytes: 0, tag: None };
-        // Before it finds its place in the history, so that it misses nothing.
+        // Register the watch before it finds its position in the history, so that it misses no event.
         let slot = match self.gateway.watches.add(interest, &self.signal, usage::allowance(&self.gateway)) {
-            // The watch has had room on another node. After this code its client keeps its keys, and tries again.
+            // A resumed watch fitted on another node. After `SRV-012` its client keeps its keys and retries.
             Err(refusal) if after.is_some() => return Err(errors::busy(format_args!("{}", refusal.message))),
             added => added?,
         };
@@ -256,7 +255,7 @@ impl Watches {
         self.info.set_watches(self.each.len());
     }
 
-    /// Whether there are none.
+    /// Whether the client has no open watch.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.each.is_empty()
@@ -274,7 +273,7 @@ impl Watches {
         let checks = self.gateway.watches.checks();
         let must_check = std::mem::replace(&mut self.checks, checks) != checks;
         if must_check && let Some(ended) = self.check() {
-            // The others are checked after this frame.
+            // The remaining watches are checked after this frame.
             self.checks = checks.wrapping_sub(1);
             return Some(ended);
         }
@@ -388,7 +387,7 @@ impl Watch {
         spent: &mut usize,
     ) -> Result<Next, ErrorReply> {
         let next = self.cursor.next(gateway, frame_len_max, spent)?;
-        // The events are those that the state had by now, so rules that ended a right before one of them are known.
+        // Checked after the events are read, so that any revocation that precedes one of them is seen.
         gateway.reauthorize(&mut self.authorized)?;
         Ok(next)
     }

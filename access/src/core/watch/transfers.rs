@@ -22,7 +22,6 @@ pub(super) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
 /// All users together have this many shares.
 const SHARES: usize = 4;
 
-/// The transfers of a node.
 #[derive(Default)]
 pub(super) struct Transfers(Mutex<Permits>);
 
@@ -53,7 +52,7 @@ impl Transfers {
         self.end(share, |_, begun| now.saturating_duration_since(begun) > TRANSFER_TIME_MAX);
     }
 
-    /// Takes a watch that ends out of the queue.
+    /// Removes an ending watch from the queue.
     pub(super) fn leave(&self, slot: &Slot) {
         if let Some(queue) = self.0.lock().waiting.get_mut(&slot.user) {
             queue.remove(&slot.id);

@@ -14,11 +14,11 @@ const WATCH_BYTES: usize = 1024;
 /// All watches take at most this part of the memory limit (1/4).
 const MEMORY_PART: usize = 4;
 
-/// While the memory is high, the watches of a user take at most this part of the limit (1/32). Programs still
-/// come back then, for example to delete keys.
+/// While the memory is high, the watches of a user take at most 1/32 of the limit. Programs must still be
+/// able to reconnect, for example to delete keys.
 const HIGH_MEMORY_PART: usize = 32;
 
-/// The log has one refusal in this time.
+/// At most one refusal is logged in this time.
 const WARNING_EVERY: Duration = Duration::from_secs(60);
 
 /// What the watches of a node may take at present.
@@ -43,7 +43,7 @@ pub(crate) fn allowance(gateway: &Gateway) -> Allowance {
     }
 }
 
-/// The memory of a watch that keeps so many bytes of keys and patterns.
+/// The memory of a watch that holds `text_bytes` of keys and patterns.
 pub(crate) fn bytes_of_watch(text_bytes: usize) -> usize {
     WATCH_BYTES + text_bytes
 }
@@ -54,7 +54,6 @@ struct Held {
     bytes: usize,
 }
 
-/// The watches of all users.
 #[derive(Default)]
 pub(crate) struct Usage {
     /// A user is removed with the last watch.
@@ -64,15 +63,11 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// The number of watches of each user who has any.
     pub(crate) fn counts(&self) -> HashMap<Text, usize> {
         self.by_user.iter().map(|(user, held)| (user.clone(), held.count)).collect()
     }
 
-    /// Counts a further watch.
-    ///
-    /// # Errors
-    /// `SRV-013`.
+    /// Counts a further watch, or refuses it if it exceeds the allowance.
     pub(crate) fn add(&mut self, user: &Text, bytes: usize, allowance: Allowance) -> Result<(), ErrorReply> {
         // The client retries a refused resume silently, so the node logs the reason for the operator.
         self.try_to_add(user, bytes, allowance).inspect_err(|refusal| {

@@ -1,4 +1,4 @@
-//! What a write may do to keys and leases. Every rule for writes reads this, and none reads a command.
+//! What a write may do to keys and leases. The rules for writes read these effects, never a command.
 
 use smallvec::SmallVec;
 use vaylix_consensus::Committed;
@@ -11,7 +11,6 @@ use vaylix_proto::Reply;
 /// One thing that a write does if its conditions hold.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Effect<'a> {
-    /// Writes a key.
     Put(&'a [u8], Value<'a>),
     /// Sets or removes the deadline of a key.
     Expire(&'a [u8]),
@@ -33,7 +32,7 @@ pub(crate) enum Value<'a> {
     Given(&'a [u8]),
     /// The key keeps its value.
     Kept,
-    /// A counter.
+    /// The result of `INCR` or `DECR`.
     Counted,
     /// A key that is deleted in the same step.
     Moved {
@@ -91,8 +90,8 @@ impl<'a> Effects<'a> {
         effects
     }
 
-    /// Those that have happened: of the executed branches, without the steps whose replies say that they have
-    /// changed nothing.
+    /// The effects that have happened: those of the executed branches, except for steps whose replies report
+    /// no change.
     pub(crate) fn executed(op: &'a Op<'_>, committed: &Committed) -> Self {
         let mut effects = Self::default();
         match (op, committed.etcd.as_deref()) {
@@ -181,7 +180,7 @@ impl<'a> Effects<'a> {
                 Some((_, replies)) => (otherwise, replies),
                 None => return,
             },
-            // Their reply is the previous value.
+            // With `return_previous`, the reply is the previous value.
             (
                 Op::Set { return_previous: true, when, .. }
                 | Op::SetLeased { return_previous: true, when, .. },

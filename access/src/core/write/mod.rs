@@ -1,8 +1,8 @@
 //! The one way to the log.
 //!
-//! [`Gateway::write`] authorizes a write, has its caller draft it, checks the [rules], reserves its audit
-//! events, sets its author and proposes it. The state refuses a write that was authorized under earlier access
-//! rules, and then all of that is repeated.
+//! [`Gateway::write`] authorizes a write, gets a draft from its caller, checks the [rules], reserves its
+//! audit events, sets its author and proposes it. The state refuses a write that was authorized under earlier
+//! access rules, and then all these steps are repeated.
 //!
 //! Commands in a pipeline take a short cut for their first attempt: [`Gateway::admit`] checks the same rules,
 //! and [`Gateway::try_submit`] proposes them without waiting. A repetition comes here.
@@ -49,7 +49,7 @@ pub(crate) struct Attempt {
     caller: u64,
     message: Option<Arc<str>>,
     write: Option<WriteId>,
-    /// Whether [`Gateway::admit`] has seen the write, and has charged its user for the memory reserve.
+    /// Whether the memory reserve needs no charge: [`Gateway::admit`] has charged it, or the node writes.
     is_admitted: bool,
 }
 
@@ -62,7 +62,7 @@ impl Attempt {
 /// What an attempt proposes.
 pub(crate) enum Draft<'a> {
     Propose(Payload),
-    /// A payload that was made from the state. It answers `false` if that has changed, and is drafted again.
+    /// A payload derived from the state. If the state has changed, the reply is `false` and it is redrafted.
     Guarded(Payload),
     /// A restore whose entries are in the log.
     Restore(&'a RestoreSession),
@@ -72,7 +72,7 @@ impl Draft<'_> {
     fn op(&self) -> Option<Op<'_>> {
         match self {
             Self::Propose(payload) | Self::Guarded(payload) => payload.op(),
-            // Its entries have their memory already. What is left is to remove the present keys.
+            // The restored entries already occupy their memory. The commit only removes the present keys.
             Self::Restore(_) => Some(Op::Clear),
         }
     }
@@ -81,7 +81,7 @@ impl Draft<'_> {
 /// Why a write has no result.
 #[derive(Debug)]
 pub(crate) enum WriteError {
-    /// It was not proposed.
+    /// The write was not proposed.
     Refused(ErrorReply),
     /// [`ProposeError::Stale`] says that the rules or the state have changed under every attempt.
     Failed(ProposeError),
@@ -136,7 +136,7 @@ impl Gateway {
                 return Ok((value, Committed::unchanged(Reply::Bool(false), self.revision())));
             };
             let is_guarded = matches!(drafted, Draft::Guarded(_));
-            // From this level on, the state ends them itself.
+            // From `ENDED_LEASES` on, the state itself ends the leases of etcd's API.
             let leaves_leases = self.feature_level() < FeatureLevel::ENDED_LEASES
                 && drafted.op().is_some_and(|op| self.leaves_etcd_leases(&Effects::of(&op)));
             let described = match (&drafted, &request) {
@@ -169,7 +169,7 @@ impl Gateway {
         Err(WriteError::Failed(ProposeError::Stale))
     }
 
-    /// The same for a payload that is made without waiting.
+    /// [`write`](Self::write) for a payload that is built without waiting.
     pub(crate) async fn write_payload(
         &self,
         authority: Authority<'_>,
@@ -213,7 +213,8 @@ impl Gateway {
         let ends_etcd_leases = needs.end_of_etcd_leases && !matches!(op, Op::Txn { .. });
         drop(effects);
         drop(op);
-        // Also before the write: this node may not learn its outcome. Only a condition must be awaited.
+        // End the leases before the write too, because this node may not learn its outcome. Only a
+        // conditional transaction has to wait for its result.
         if ends_etcd_leases && !Box::pin(self.is_repeated(attempt.write)).await? {
             Box::pin(leases::end_etcd_leases_before(self, u64::MAX)).await?;
         }
@@ -254,7 +255,7 @@ impl Gateway {
 
 impl Authority<'_> {
     fn authorize(&mut self, gateway: &Gateway) -> Result<Attempt, ErrorReply> {
-        // First: if the rules change before the checks below, the attempt is stale and does not count.
+        // Load the rules first: if they change before the checks below, the attempt is stale and is repeated.
         let policy = Guard::into_inner(gateway.policy()?);
         let (client, write) = match self {
             Self::Node => (None, None),
@@ -301,7 +302,6 @@ impl Authority<'_> {
     }
 }
 
-/// The author of a change.
 pub(crate) fn author(identity: &Identity, message: Option<&Arc<str>>) -> Arc<Author> {
     Arc::new(Author {
         user: identity.user().clone(),

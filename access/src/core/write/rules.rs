@@ -10,18 +10,18 @@ use crate::core::{Gateway, Identity, Listener, Policy, errors, size_limits};
 /// What an allowed write needs on its way to the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Needs {
-    /// It can change a key with history, which records the author.
+    /// The write can change a key with history, which records the author.
     pub(crate) author: bool,
     /// A feature's [rule](crate::core::hooks::WriteRule) has to check the write against the state.
     pub(crate) state_check: bool,
-    /// It ends a lease, whose keys may be audited.
+    /// The write ends a lease, whose keys may be audited.
     pub(crate) keys_of_lease: bool,
-    /// It may delete all keys, and the feature level leaves it to the leader to end the leases of etcd's API.
+    /// The write may delete all keys, and at this feature level the leader must end the leases of etcd's API.
     pub(crate) end_of_etcd_leases: bool,
 }
 
 impl Needs {
-    /// Whether it reads the state before it is proposed, and so has to wait for the writes of its session.
+    /// Whether the write reads the state before its proposal, and so waits for its session's earlier writes.
     pub(crate) fn sees_earlier_writes(self) -> bool {
         self.state_check || self.keys_of_lease || self.end_of_etcd_leases
     }
@@ -72,9 +72,6 @@ impl Gateway {
     }
 
     /// Charges a user for what a write takes of the memory reserve.
-    ///
-    /// # Errors
-    /// `SRV-101` if the user has taken its share.
     pub(crate) fn charge_reserve(
         &self,
         identity: &Identity,

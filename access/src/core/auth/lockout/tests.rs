@@ -75,7 +75,7 @@ fn a_correct_password_delays_no_other_user() {
     for attempt in checked {
         attempt.succeeded(now);
     }
-    // Those that have ended are not counted twice.
+    // Released attempts are not subtracted twice.
     let _others = [begin(&failures, "a", "10.0.0.1", now), begin(&failures, "a", "10.0.0.1", now)];
     assert!(matches!(failures.begin("a", ip("10.0.0.1"), now), Begin::Wait));
     drop(next);
@@ -185,7 +185,7 @@ fn parallel_attempts_get_no_extra_tries() {
         assert_eq!(attempt.failed(now), at == 2);
     }
     assert!(is_locked(&failures, "a", "10.0.0.1", now));
-    // An attempt that came to nothing counts as nothing.
+    // An attempt that is dropped without a result does not count.
     drop(begin(&failures, "b", "10.0.0.1", now));
     assert!(!fail(&failures, "b", "10.0.0.1", now));
     assert!(!fail(&failures, "b", "10.0.0.1", now));
@@ -310,7 +310,7 @@ fn memory_is_bounded_and_locks_are_evicted_last() {
     assert_eq!(failures.locked_count(now + 60 * SECOND), 1);
 }
 
-/// What a record costs, so that the bound on their number is one on memory.
+/// The limit on the number of records must also bound their memory.
 #[test]
 fn records_are_small() {
     let pair = size_of::<super::UserAtAddress>() + size_of::<super::Record>();
