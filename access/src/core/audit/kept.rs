@@ -15,7 +15,7 @@ use std::path::Path;
 use super::files::{self, ClosedFile};
 
 /// The kept events take at most half the size limit of a file.
-pub(super) const FILE_PART: u64 = 2;
+pub(super) const FILE_DIVISOR: u64 = 2;
 
 /// Bytes by user, and by the kind of its events.
 type Sizes = BTreeMap<String, BTreeMap<String, u64>>;

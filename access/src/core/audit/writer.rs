@@ -27,7 +27,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(if cfg!(test) { 2 } else { 2
 const FAILURES_PER_WARNING: u64 = 50;
 /// An upper bound on the bytes between two syncs: [`AUDIT_UNSYNCED_BYTES_MAX`] before the last write, as much
 /// in that write, and a few more events.
-const UNPROVEN_BYTES_MAX: u64 = 4 * AUDIT_UNSYNCED_BYTES_MAX as u64;
+const REWRITTEN_BYTES_MAX: u64 = 4 * AUDIT_UNSYNCED_BYTES_MAX as u64;
 /// How often the numbers of suppressed events are written.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
@@ -342,7 +342,7 @@ impl Writer {
     fn delete_old_files(&mut self) -> io::Result<()> {
         while self.closed.len() > self.settings.closed_files_max {
             let (oldest, last) = &self.closed[0];
-            let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_PART;
+            let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_DIVISOR;
             let kept = kept::add(&self.settings.path, oldest, kept_bytes_max);
             if let Err(error) = kept.and_then(|()| self.directory.sync_all()) {
                 // The deletion goes on: a full disk needs it.
@@ -379,7 +379,7 @@ pub(super) fn check(path: &Path) -> io::Result<()> {
 fn make_durable(path: &Path) -> io::Result<()> {
     let len = fs::metadata(path)?.len();
     if len > 0 {
-        vaylix_engine::disk::rewrite(path, len.saturating_sub(UNPROVEN_BYTES_MAX)..len)?;
+        vaylix_engine::disk::rewrite(path, len.saturating_sub(REWRITTEN_BYTES_MAX)..len)?;
     }
     Ok(())
 }

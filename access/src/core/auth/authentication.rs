@@ -24,7 +24,7 @@ use crate::core::settings::are_default_credentials;
 use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Listener, Metric, errors};
 
 /// How long a login waits in [`await_administrator`].
-const LOGIN_WAIT_MAX: Duration = Duration::from_secs(5);
+const ADMINISTRATOR_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Authenticator {
     pub(crate) requires_login: bool,
@@ -223,7 +223,7 @@ async fn confirm_rules(gateway: &Gateway) -> bool {
 pub(super) async fn await_administrator(gateway: &Gateway, user: &str) -> Result<(), ErrorReply> {
     let mut unsettled = gateway.auth.unsettled_administrator.subscribe();
     let is_free = |name: &Option<Text>| name.as_deref() != Some(user);
-    let wait = if gateway.policy()?.users.is_empty() { Duration::ZERO } else { LOGIN_WAIT_MAX };
+    let wait = if gateway.policy()?.users.is_empty() { Duration::ZERO } else { ADMINISTRATOR_WAIT_MAX };
     let is_settled = timeout(wait, unsettled.wait_for(is_free)).await.is_ok();
     if is_settled { Ok(()) } else { Err(errors::users_unknown()) }
 }

@@ -134,7 +134,7 @@ pub(crate) struct Attempt {
     /// Whether this attempt is counted in [`Record::in_flight`].
     is_in_flight: bool,
     /// Whether it counts as a failure if it is dropped.
-    is_suspect: bool,
+    fails_on_drop: bool,
 }
 
 impl Failures {
@@ -210,7 +210,7 @@ impl Failures {
         }
         record.in_flight += 1;
         drop(state);
-        Begin::Go(Attempt { failures: Arc::clone(self), pair, is_in_flight: true, is_suspect: false })
+        Begin::Go(Attempt { failures: Arc::clone(self), pair, is_in_flight: true, fails_on_drop: false })
     }
 
     /// How long the name stays locked for this address, if it is.
@@ -350,9 +350,9 @@ impl Attempt {
     /// Waits for the check whether a wrong password is harmless. If the client leaves meanwhile, the attempt
     /// counts as a failure: the delay has told it that the password is wrong.
     pub(crate) async fn excuse<T>(&mut self, check: impl Future<Output = T>) -> T {
-        self.is_suspect = true;
+        self.fails_on_drop = true;
         let result = check.await;
-        self.is_suspect = false;
+        self.fails_on_drop = false;
         result
     }
 
@@ -404,7 +404,7 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        if self.is_suspect {
+        if self.fails_on_drop {
             self.count_failure(Instant::now());
         }
         self.release();

@@ -37,7 +37,7 @@ const DECOY: &str =
 /// Most concurrent hashes, however many cores there are.
 const CONCURRENCY_MAX: usize = 4;
 /// Several concurrent hashes take at most this part of the memory limit (1/8).
-const MEMORY_PART: u64 = 8;
+const MEMORY_DIVISOR: u64 = 8;
 
 /// Time limit of a hash at the lowest priority. Several times what it takes on an idle machine.
 const LOW_PRIORITY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -233,7 +233,8 @@ async fn run_low_priority<T: Send + 'static>(
 /// How many hashes run at once. Each may have a second attempt, which takes as much memory.
 fn concurrency(cores: usize, memory_limit_bytes: Option<u64>) -> usize {
     let hash_bytes = 2 * 1024 * u64::from(MEMORY_KIB);
-    let fitting = memory_limit_bytes.and_then(|limit| usize::try_from(limit / MEMORY_PART / hash_bytes).ok());
+    let fitting =
+        memory_limit_bytes.and_then(|limit| usize::try_from(limit / MEMORY_DIVISOR / hash_bytes).ok());
     cores.saturating_sub(1).min(fitting.unwrap_or(usize::MAX)).clamp(1, CONCURRENCY_MAX)
 }
 

@@ -50,7 +50,7 @@ const COUNT_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The answers that are being sent take at most this part of the memory limit (1/8), within these bounds.
-const MEMORY_PART: u64 = 8;
+const MEMORY_DIVISOR: u64 = 8;
 const ANSWER_BYTES: (u32, u32) = (64 << 20, 1 << 30);
 
 /// How close the process is to its memory limit.
@@ -370,7 +370,7 @@ impl Gateway {
     /// a Txn of etcd's API.
     #[must_use]
     pub fn room_bytes(&self) -> u32 {
-        let share = self.memory.limit_bytes().unwrap_or(u64::MAX) / MEMORY_PART;
+        let share = self.memory.limit_bytes().unwrap_or(u64::MAX) / MEMORY_DIVISOR;
         u32::try_from(share).unwrap_or(u32::MAX).clamp(ANSWER_BYTES.0, ANSWER_BYTES.1)
     }
 }

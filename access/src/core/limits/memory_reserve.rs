@@ -24,15 +24,15 @@ use crate::core::write::effects::{Effect, Value};
 use crate::core::{Effects, Identity, Policy, errors};
 
 /// The reserve is 1/8 of the memory limit, and a share is 1/4 of the reserve.
-const RESERVE_PARTS: u64 = 8;
-const SHARE_PARTS: u64 = 4;
+const RESERVE_DIVISOR: u64 = 8;
+const SHARE_DIVISOR: u64 = 4;
 
 /// The charge for a lease, or for a put without a given value, besides the key.
 const SMALL_WRITE_BYTES: u64 = 384;
 
 /// The size of the process at which the reserve begins.
 pub(super) fn begin_bytes(limit_bytes: u64) -> u64 {
-    limit_bytes - limit_bytes / RESERVE_PARTS
+    limit_bytes - limit_bytes / RESERVE_DIVISOR
 }
 
 /// Whether the writes of this user are charged.
@@ -71,7 +71,7 @@ impl Reserve {
 
     /// Begins or ends the charges.
     pub(super) fn set_in_use(&self, is_in_use: bool, limit_bytes: u64) {
-        let share_bytes = if is_in_use { limit_bytes / RESERVE_PARTS / SHARE_PARTS } else { 0 };
+        let share_bytes = if is_in_use { limit_bytes / RESERVE_DIVISOR / SHARE_DIVISOR } else { 0 };
         self.share_bytes.store(share_bytes, Ordering::Relaxed);
         if !is_in_use {
             self.charges.lock().clear();

@@ -38,7 +38,7 @@ pub(super) struct WatchCursor {
     /// Whether the client waits for a first token. A client that skips the state has no other resume point.
     needs_token: bool,
     /// Whether the watch has sent a frame since the last progress notification was due.
-    has_spoken: bool,
+    has_sent_frame: bool,
     /// The hub's progress counter when a notification was last due.
     progress: u64,
 }
@@ -118,7 +118,7 @@ impl WatchCursor {
             cluster,
             stage,
             needs_token: options.skip_state,
-            has_spoken: false,
+            has_sent_frame: false,
             progress: 0,
         }
     }
@@ -152,7 +152,7 @@ impl WatchCursor {
                 }
             },
         };
-        self.has_spoken |= matches!(next, Next::Send(..));
+        self.has_sent_frame |= matches!(next, Next::Send(..));
         Ok(next)
     }
 
@@ -320,7 +320,7 @@ impl WatchCursor {
             return Ok(Next::Wait);
         }
         self.progress = due;
-        if std::mem::take(&mut self.has_spoken) {
+        if std::mem::take(&mut self.has_sent_frame) {
             return Ok(Next::Wait);
         }
         let complete = gateway.reader.history().read(reader.position, 0, |_| true)?.complete;

@@ -42,7 +42,7 @@ const PROGRESS_SPREAD: Duration = Duration::from_secs(2);
 const PROGRESS_STEPS: u32 = 500;
 
 /// The history is limited to 1/8 of the memory limit, or to [`HISTORY_BYTES_MIN`] if that is more.
-const MEMORY_PART: usize = 8;
+const MEMORY_DIVISOR: usize = 8;
 const HISTORY_BYTES_MIN: usize = 64 << 10;
 
 /// A standalone node without watches records no changes while the whole history would cover less than this:
@@ -461,7 +461,8 @@ pub(crate) async fn serve(gateway: Gateway) {
 fn fit_history(gateway: &Gateway, checks: &mut Checks) {
     let limit = gateway.memory.limit_bytes();
     if std::mem::replace(&mut checks.memory_limit_bytes, limit) != limit {
-        let share = limit.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX) / MEMORY_PART;
+        let share =
+            limit.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX) / MEMORY_DIVISOR;
         gateway.reader.history().set_bytes_max(checks.history_bytes.min(share.max(HISTORY_BYTES_MIN)));
     }
 }

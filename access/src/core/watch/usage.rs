@@ -12,11 +12,11 @@ use crate::core::{Gateway, errors};
 const WATCH_BYTES: usize = 1024;
 
 /// All watches take at most this part of the memory limit (1/4).
-const MEMORY_PART: usize = 4;
+const MEMORY_DIVISOR: usize = 4;
 
 /// While the memory is high, the watches of a user take at most 1/32 of the limit. Programs must still be
 /// able to reconnect, for example to delete keys.
-const HIGH_MEMORY_PART: usize = 32;
+const HIGH_MEMORY_DIVISOR: usize = 32;
 
 /// At most one refusal is logged in this time.
 const WARNING_EVERY: Duration = Duration::from_secs(60);
@@ -34,10 +34,10 @@ pub(crate) struct Allowance {
 pub(crate) fn allowance(gateway: &Gateway) -> Allowance {
     let memory = &gateway.memory;
     let limit = memory.limit_bytes().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-    let part = if memory.level() == MemoryLevel::Normal { MEMORY_PART } else { HIGH_MEMORY_PART };
+    let part = if memory.level() == MemoryLevel::Normal { MEMORY_DIVISOR } else { HIGH_MEMORY_DIVISOR };
     Allowance {
         count_per_user: gateway.limits().watches_per_user_max,
-        bytes: limit / MEMORY_PART,
+        bytes: limit / MEMORY_DIVISOR,
         bytes_per_user: limit / part,
         is_shared: gateway.requires_login(),
     }
