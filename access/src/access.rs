@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vaylix_consensus::{BoxFuture, ForwardHandler, Node, host};
 use vaylix_engine::dump::Purpose;
-use vaylix_proto::{Command, Dump, ErrorReply, Permission, Reply};
+use vaylix_proto::{Command, Dump, ErrorReply, Reply};
 
 use crate::archive::Archive;
 use crate::backup::{Backups, Scope, verification_reply};
@@ -108,8 +108,8 @@ impl Access {
         let identity = authorized.identity.clone().ok_or_else(errors::login_required)?;
         match &authorized.command {
             Command::Info => reports.info(&gateway.root().await?),
-            Command::Metrics => Ok(Reply::Entries(reports.counters().entries())),
-            Command::MetricsProm => Ok(Reply::Value(reports.counters().prometheus().into())),
+            Command::Metrics => Ok(Reply::Entries(reports.updated_counters().entries())),
+            Command::MetricsProm => Ok(Reply::Value(reports.updated_counters().prometheus().into())),
             Command::Health => reports.health(),
             Command::WhoAmI => Ok(show_whoami(&identity)),
             Command::ShowLeases => locks::show_leases(gateway, authorized.answer_bytes_max).await,

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use vaylix_consensus::Payload;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::{Key, is_binary, text_start};
 use vaylix_engine::state::key_history::{At, Moment, Record};
 use vaylix_engine::state::{Entry, StateView};
-use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
+use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 
 use super::{Configuration, check_key, check_reads_prefix};
 use crate::core::convert::rfc3339;

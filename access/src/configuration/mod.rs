@@ -12,10 +12,9 @@ pub(crate) mod quotas;
 use std::fmt::Display;
 
 use vaylix_engine::key::Shown;
-use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::Unavailable;
-use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, api_token};
+use vaylix_proto::{Code, ErrorReply, Permission};
 
 use crate::core::convert::rfc3339;
 use crate::core::rbac::edit::{Edit, edit_payload};

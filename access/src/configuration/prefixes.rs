@@ -14,7 +14,6 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::quotas::{PrefixUse, sees_usage};
 use super::{Configuration, edit_settings};
-use crate::configuration;
 use crate::core::errors::{self, invalid};
 use crate::core::execute::proposal_error;
 use crate::core::rbac::edit::Edit;

@@ -6,13 +6,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use tracing::Span;
 use vaylix_consensus::{BoxFuture, Committed, Consistency, Payload, Proposal, ProposeError, ReadError, View};
-use vaylix_engine::dump::Purpose;
 use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::table::{Class, Needs, Rules};
 use vaylix_proto::{
-    Code, Command, Dump, ErrorReply, Expiration, NamedValue, Reply, ScanPage, SetOptions, Text, WriteId,
+    Code, Command, ErrorReply, Expiration, NamedValue, Reply, ScanPage, SetOptions, Text, WriteId,
 };
 
 use crate::core::limits::KEYS_INLINE_MAX;

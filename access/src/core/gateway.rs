@@ -5,15 +5,11 @@
 //! authorized, [`execute`](crate::core::execute) executes only what was authorized, and
 //! [`recorder`](crate::core::request::recorder) takes its audit events and metrics when it is answered.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
-use vaylix_archive::Archiver;
-use vaylix_consensus::{BoxFuture, MemberRelease, Node, ProposeError, Status, host};
-use vaylix_engine::BackupDir;
+use vaylix_consensus::{BoxFuture, Node, ProposeError, Status, host};
 use vaylix_engine::state::Reader;
 use vaylix_fairness::Rooms;
 use vaylix_proto::{ErrorReply, api_token};

@@ -11,7 +11,7 @@ use crate::core::auth::secret::Secret;
 use crate::core::limits::rate_limit::Rate;
 use crate::core::server_info::ServerInfo;
 
-/// How long a token of etcd's API stays valid after its last use, by default.
+/// How long a token of etcd's API holds without a use, unless the operator says otherwise.
 pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(60 * 60);
 
 /// The limits of requests and of users. All count bytes or items and are inclusive.

@@ -52,7 +52,7 @@ impl Etcd {
             {
                 return Ok(None);
             }
-            let root = self.view(false).await?;
+            let root = self.state_for_read(false).await?;
             if !root.has_binary_keys() {
                 return Ok(None);
             }

@@ -210,7 +210,7 @@ impl Etcd {
         context: &mut RequestContext,
     ) -> Result<StateView, ErrorReply> {
         // The view comes first: `etcdctl endpoint health` takes a denial as proof that a majority answers.
-        let root = self.view(is_local).await?;
+        let root = self.state_for_read(is_local).await?;
         // The state that the read has waited for may have other rules.
         self.gateway.check_operation(&mut caller.client, operation)?;
         rights::authorize_txn(caller, txn, context)?;
@@ -272,7 +272,7 @@ impl Etcd {
                 txn.compares.push(Compare { span, relation: Relation::Equal, operand });
             } else {
                 // A condition needs `read`. So does contending, so no contender can rewrite the key now.
-                let root = self.view(false).await?;
+                let root = self.state_for_read(false).await?;
                 if root.get(&span.key, 0).is_none_or(|entry| root.revisions_of(entry).1 != modified) {
                     return Ok(());
                 }
@@ -286,7 +286,7 @@ impl Etcd {
         Box::pin(async move {
             let context = self.begin(caller, &Operation::new(OperationKind::EtcdLeases)).await?;
             let outcome = async {
-                let (root, identity) = (self.view(false).await?, caller.logged_in()?.clone());
+                let (root, identity) = (self.state_for_read(false).await?, caller.logged_in()?.clone());
                 let list = move || {
                     let mut ids: Vec<_> = match identity.is_admin() {
                         true => root.leases_from(0).map(|(id, _)| id).collect(),
@@ -370,14 +370,16 @@ impl Etcd {
     /// # Errors
     /// `SRV-037` if no majority answers.
     pub fn require_majority(&self) -> BoxFuture<'_, Result<(), ErrorReply>> {
-        Box::pin(async move { self.view(false).await.map(drop) })
+        Box::pin(async move { self.state_for_read(false).await.map(drop) })
     }
 
     /// Refuses a key that is not UTF-8 below its feature level. The leader may be unable to decode it.
     async fn check_binary_keys(&self) -> Result<(), Error> {
         let has_level = |level| level >= FeatureLevel::BINARY_KEYS;
         // This node may not have applied the upgrade yet.
-        if has_level(self.gateway.feature_level()) || has_level(self.view(false).await?.feature_level()) {
+        if has_level(self.gateway.feature_level())
+            || has_level(self.state_for_read(false).await?.feature_level())
+        {
             Ok(())
         } else {
             Err(Refusal::BinaryKeyTooEarly.into())
@@ -385,7 +387,7 @@ impl Etcd {
     }
 
     /// The state for a read that begins now.
-    pub(crate) async fn view(&self, is_local: bool) -> Result<StateView, ErrorReply> {
+    pub(crate) async fn state_for_read(&self, is_local: bool) -> Result<StateView, ErrorReply> {
         let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
         if self.gateway.node.try_read(consistency).is_none() {
             let deadline = Instant::now() + LEADER_WAIT_MAX;

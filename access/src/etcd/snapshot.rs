@@ -48,7 +48,7 @@ impl Etcd {
                 Operation::audited(OperationKind::EtcdSnapshot, "backup_save", &[("format", "etcd")]);
             self.await_level().await?;
             let context = caller.authorize_read(&operation, Keys::Under("")).await?;
-            let root = conclude(context, self.view(false).await.map_err(Error::from))?;
+            let root = conclude(context, self.state_for_read(false).await.map_err(Error::from))?;
             Ok(Snapshot { gateway: self.gateway.clone(), root })
         })
     }

@@ -10,7 +10,6 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission};
 use super::{Flags, SetName, Snapshot, check_permission};
 use crate::core::request::events::StreamAudit;
 use crate::core::{CallFuture, Caller, Keys, Metric, errors};
-use crate::flags;
 
 /// The versions of a flag set. [`Flags::run`] must be running to deliver them.
 pub struct FlagStream {

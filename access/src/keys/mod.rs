@@ -6,14 +6,12 @@ pub(crate) mod forget;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use vaylix_consensus::Payload;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::{Key, is_binary, text_len_max};
 use vaylix_engine::state::key_history::{At, Origin};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{Command, ErrorReply, Expiration, OperationKind, Reply, SetOptions, Text};
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
 use self::folders::Grouping;
 use crate::configuration::history::check_reached;

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use vaylix_consensus::{ClusterStatus, NodeId, Obstacle, Phase, Role, Status};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::StateView;
-use vaylix_proto::permission::Permission;
 use vaylix_proto::{ErrorReply, Reply};
 
 use self::tls::Tls;
@@ -115,7 +114,7 @@ impl Reports {
     }
 
     /// Updates the gauges of the node, and returns all metrics.
-    pub(crate) fn counters(&self) -> &Counters {
+    pub(crate) fn updated_counters(&self) -> &Counters {
         let status = self.gateway.node.status();
         let counters = self.gateway.counters();
         counters.set(Metric::Snapshots, status.snapshots.taken);
@@ -276,7 +275,7 @@ impl Reports {
         let status = self.gateway.node.status();
         let mut entries = Entries::default();
         entries.add("health.status", Health::of(&status).name());
-        let counters = self.counters();
+        let counters = self.updated_counters();
         for metric in Metric::ALL {
             entries.add(format!("metrics.{}", metric.name()), counters.get(*metric));
         }

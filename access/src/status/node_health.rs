@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{BoxFuture, LeaderReport, Obstacle, Phase, Role, Status};
+use vaylix_consensus::{Obstacle, Phase, Role, Status};
 
 use super::{Health, Reports, disk};
 use crate::core::limits::memory::MemoryLevel;

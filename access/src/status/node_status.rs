@@ -1,10 +1,7 @@
 //! The data of the status commands, for the control plane.
 
-use std::collections::BTreeMap;
-
 use vaylix_consensus::{MemberStatus, NodeId, Status};
-use vaylix_proto::permission::Permission;
-use vaylix_proto::{Command, ErrorReply, Text};
+use vaylix_proto::{Command, ErrorReply};
 
 use super::Reports;
 use super::node_health::NodeHealth;
@@ -91,7 +88,11 @@ impl Reports {
     /// `SRV-026` when the access records are unreadable.
     pub fn unauthenticated_metrics(&self) -> Result<MetricsReport, ErrorReply> {
         let requests = self.gateway.recorder.latencies.get();
-        Ok(MetricsReport { contract: self.counters().prometheus(), requests, overview: self.node_report()? })
+        Ok(MetricsReport {
+            contract: self.updated_counters().prometheus(),
+            requests,
+            overview: self.node_report()?,
+        })
     }
 
     /// The members by name; a node that was started alone lists itself.

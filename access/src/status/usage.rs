@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::quotas::Quota;
-use vaylix_engine::state::{PrefixUsage, StateView};
+use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::Reports;

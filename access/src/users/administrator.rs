@@ -7,10 +7,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use vaylix_consensus::{BoxFuture, Node, host};
 use vaylix_engine::{FeatureLevel, StorageError};
-use vaylix_proto::{ErrorReply, Text};
+use vaylix_proto::ErrorReply;
 
 use super::{Users, change};
 use crate::core::audit::{Event, SuppressionKind};

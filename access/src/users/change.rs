@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use vaylix_engine::op::SystemChange;
 use vaylix_engine::state::STAMP_PREFIX;
 use vaylix_proto::permission::{Permission, Permissions};
 use vaylix_proto::{Command, ErrorReply, Text, api_token};

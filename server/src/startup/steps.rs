@@ -80,7 +80,7 @@ pub(crate) async fn serve(
     Ok(Ended::Cleanly)
 }
 
-/// A server that has its ports, and has touched no data. Only its control plane answers.
+/// A server that has its ports. Until [`serve`](Self::serve), only its control plane answers.
 struct Bound {
     config: Config,
     signals: Signals,
@@ -130,7 +130,7 @@ impl Bound {
         // accepted only after recovery.
         let socket = bind(&config.options.bind, config.options.port).await?;
         let address = socket.local_addr().map_err(|source| BindError::new(&config.options.bind, source))?;
-        let bound = BoundListeners::bind(&config.options)?;
+        let admin = BoundListeners::bind(&config.options)?;
         let etcd = etcd::Bound::bind(&config.options)?;
         let openfeature = openfeature::Bound::bind(&config.options.openfeature)?;
         let token_key = match &config.cluster {
@@ -141,12 +141,12 @@ impl Bound {
             None => TokenKey::random().map_err(|error| ServerError::Open(error.into()))?,
         };
         let other_connections =
-            bound.connections_max() + etcd.connections_max() + openfeature.connections_max();
+            admin.connections_max() + etcd.connections_max() + openfeature.connections_max();
         config.options.max_connections =
             open_files::sessions_max(config.options.max_connections, other_connections);
 
         let cluster_config =
-            config.cluster.as_ref().map(|cluster| cluster.config(&config.options, address, &bound));
+            config.cluster.as_ref().map(|cluster| cluster.config(&config.options, address, &admin));
         let cluster_config = cluster_config.transpose()?;
         let advertised = match &cluster_config {
             Some(cluster) => cluster.address.clone(),
@@ -170,7 +170,7 @@ impl Bound {
         let lifecycle = Lifecycle::starting(all_settings, control.handlers.clone(), move || {
             control_plane::startup_progress(&progress)
         });
-        let listeners = bound.serve(control.connections, &lifecycle, tls.as_ref(), &config.options);
+        let listeners = admin.serve(control.connections, &lifecycle, tls.as_ref(), &config.options);
 
         let bound = Self {
             config,

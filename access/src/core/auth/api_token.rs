@@ -21,7 +21,7 @@ use crate::core::convert::hex;
 use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
-use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, errors};
+use crate::core::{AuditDetails, ClientContext, Connection, Identity, Metric, errors};
 
 /// The id and the text of a new token.
 pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
@@ -190,7 +190,7 @@ mod tests {
 
     use crate::core::limits::TOKEN_LOGIN_EVENTS;
     use crate::core::request::tests::{call, settings};
-    use crate::{Administrator, Authentication, Caller, Gateway, Settings, TokenRequest};
+    use crate::{Administrator, Authentication, Caller, Settings, TokenRequest};
 
     #[tokio::test]
     async fn tokens_cost_no_hash_cause_no_lockout_and_do_not_flood_the_audit_log() {

@@ -1,7 +1,6 @@
 //! The first step of a request: which user sends it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;

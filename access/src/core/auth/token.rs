@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use vaylix_proto::ErrorReply;
-use vaylix_proto::api_token::{claimed_id, id_of};
+use vaylix_proto::api_token::id_of;
 
 use super::api_token;
 use super::session::SessionView;

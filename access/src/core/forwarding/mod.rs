@@ -10,14 +10,11 @@ pub(crate) mod login;
 pub(crate) mod requests;
 
 use std::fmt::Display;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
-use vaylix_consensus::{
-    BoxFuture, Consistency, ForwardHandler, ForwardTarget, LeaderReport, NodeId, Unreachable,
-};
+use vaylix_consensus::{BoxFuture, Consistency, ForwardTarget, LeaderReport, NodeId, Unreachable};
 use vaylix_proto::{Code, ErrorReply};
 
 use self::format::Format;

@@ -2,13 +2,12 @@
 
 pub(crate) mod lost_grants;
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use vaylix_consensus::{Payload, ProposeError};
+use vaylix_consensus::ProposeError;
 use vaylix_engine::Key;
 use vaylix_engine::state::StateView;
-use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
 use crate::core::audit::prefixes::AuditedPrefixes;
 use crate::core::auth::identity::ANONYMOUS;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::quotas::bytes_of;
 use vaylix_engine::state::StateView;
-use vaylix_proto::{ErrorReply, Permission, Text};
+use vaylix_proto::{ErrorReply, Text};
 
 use crate::core::write::effects::{Effect, Value};
 use crate::core::{Effects, Identity, Policy, errors};

@@ -6,8 +6,8 @@ use arc_swap::Guard;
 use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::SystemChange;
+use vaylix_proto::ErrorReply;
 use vaylix_proto::permission::{Permission, Permissions};
-use vaylix_proto::{Command, ErrorReply, Reply, api_token};
 
 use super::record::{self, ROLE_PREFIX, Role, TOKEN_PREFIX, USER_PREFIX, User};
 use crate::core::execute::proposal_error;

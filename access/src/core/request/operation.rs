@@ -3,11 +3,8 @@
 //! They go through the same gateway: the same checks in the same order, a context for every request, and the same audit
 //! log. Their rules are in the table of [`vaylix_proto::table`].
 
-use std::sync::atomic::Ordering;
-
-use vaylix_consensus::{BoxFuture, RotationError};
 use vaylix_proto::table::Needs;
-use vaylix_proto::{ErrorReply, OperationKind, Text};
+use vaylix_proto::{OperationKind, Text};
 
 use crate::core::auth::session::SessionChoice;
 use crate::core::rbac::grant::EVERYWHERE;
