@@ -121,15 +121,8 @@ impl Fixture {
         settings.limits.value_bytes_max = VALUE_BYTES_MAX;
         let access = crate::Access::open(node.clone(), settings).await.unwrap();
         let mut fixture = Self { access, node, lease: 0, dir };
-        for (prefix, flags) in [("h/", None), ("f/", Some("shop".to_owned()))] {
-            let update = PrefixUpdate { flags, ..PrefixUpdate::default() };
-            let mut caller = fixture.caller(Listener::ControlPlane);
-            fixture
-                .access
-                .configuration
-                .change_prefix(&mut caller, prefix.into(), Some(update), false)
-                .await
-                .unwrap();
+        for (prefix, flags) in [("h/", None), ("f/", Some("shop"))] {
+            fixture.manage(prefix, flags).await.unwrap();
         }
         let Reply::Count(lease) = fixture.run("lease 1000").await else { panic!("no lease") };
         fixture.lease = lease;
@@ -139,6 +132,16 @@ impl Fixture {
     async fn close(self) {
         self.access.gateway.close().await;
         self.node.shutdown().await.unwrap();
+    }
+
+    async fn manage(&self, prefix: &str, flags: Option<&str>) -> Result<(), crate::CallError> {
+        let update = PrefixUpdate { flags: flags.map(str::to_owned), ..PrefixUpdate::default() };
+        let mut caller = self.caller(Listener::ControlPlane);
+        self.access
+            .configuration
+            .change_prefix(&mut caller, prefix.into(), Some(update), false)
+            .await
+            .map(drop)
     }
 
     fn caller(&self, listener: Listener) -> Caller {
@@ -247,12 +250,8 @@ impl Fixture {
     }
 
     async fn etcd(&self, step: Step) -> Result<(), ErrorReply> {
-        match self
-            .access
-            .etcd
-            .call(&mut self.caller(Listener::Etcd), &LeaderCall::Change(Change::Txn(Txn::of(step))))
-            .await
-        {
+        let call = LeaderCall::Change(Change::Txn(Txn::of(step)));
+        match self.access.etcd.call(&mut self.caller(Listener::Etcd), &call).await {
             Ok(_) => Ok(()),
             Err(Error::Failed(refusal)) => Err(refusal),
             Err(Error::Refused(refusal)) => Err(ErrorReply::new(refusal.code(), refusal.to_string())),
@@ -336,12 +335,8 @@ async fn a_full_memory_refuses_exactly_the_writes_that_add_data() {
 async fn a_quota_refuses_exactly_the_writes_that_make_its_prefix_grow() {
     let fixture = Fixture::open().await;
     let set_quota = async |bytes| {
-        fixture
-            .access
-            .configuration
-            .set_quota(&mut fixture.caller(Listener::ControlPlane), "h/q/".into(), bytes, false)
-            .await
-            .unwrap();
+        let mut caller = fixture.caller(Listener::ControlPlane);
+        fixture.access.configuration.set_quota(&mut caller, "h/q/".into(), bytes, false).await.unwrap();
     };
     for (does, way) in table() {
         // A counter gets one more character either way.
@@ -478,12 +473,8 @@ async fn only_a_whole_set_returns_to_a_flag_that_is_left_out() {
             with_binary_keys: false,
             expected: None,
         };
-        let refusal = fixture
-            .access
-            .configuration
-            .apply(&mut fixture.caller(Listener::ControlPlane), request)
-            .await
-            .err();
+        let mut caller = fixture.caller(Listener::ControlPlane);
+        let refusal = fixture.access.configuration.apply(&mut caller, request).await.err();
         assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected, "{prefix}");
     }
     fixture.close().await;
@@ -500,13 +491,7 @@ async fn a_new_prefix_takes_no_flag_away() {
         ("f/other/", None, None),
         ("f/team/", Some("team"), None),
     ] {
-        let update = PrefixUpdate { flags: flags.map(str::to_owned), ..PrefixUpdate::default() };
-        let refusal = fixture
-            .access
-            .configuration
-            .change_prefix(&mut fixture.caller(Listener::ControlPlane), prefix.into(), Some(update), false)
-            .await
-            .err();
+        let refusal = fixture.manage(prefix, flags).await.err();
         assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected, "{prefix}");
     }
     fixture.close().await;
