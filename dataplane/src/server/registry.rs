@@ -2,10 +2,9 @@
 //!
 //! - **Handshakes** have not completed their hello. They cost little more than a socket, so many are accepted. When
 //!   that limit is reached, the oldest one is closed, so silent sockets can never keep a client out.
-//! - **Sessions** have completed it. When that limit is reached, a new client becomes a *guest*: only its login
-//!   tells who it is. It then takes the place of the session that has been idle longest *without ever having logged
-//!   in*, or else of the newest session of the user who has the most. A user who has its share is refused.
-//!   A server without logins has one user, and rejects the hello.
+//! - **Sessions** have completed it. When that limit is reached, a new client becomes a guest of [`Connections`].
+//!   Only a session that has *never logged in* is closed for being idle. A server without logins has one user,
+//!   and rejects the hello.
 //!
 //! **Peers**, connections of authenticated nodes, are counted apart from both.
 //!
@@ -21,7 +20,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use vaylix_fairness::{Claim, Holders, User, oldest_of_most_frequent};
+use vaylix_fairness::{Claim, Connections, Evicted, User};
 
 use super::limits::{GUESTS_MAX, PEERS_MAX};
 
@@ -35,37 +34,24 @@ pub(crate) struct Full;
 
 /// The connections of one listener.
 pub(crate) struct Registry {
-    sessions_max: usize,
     handshakes_max: usize,
     /// Origin of the milliseconds in [`Idle`].
     opened_at: Instant,
     connections: Mutex<OpenConnections>,
 }
 
-#[derive(Default)]
 struct OpenConnections {
     last_id: u64,
     is_closing: bool,
     handshakes: BTreeMap<ConnectionId, oneshot::Sender<()>>,
-    sessions: HashMap<ConnectionId, SessionSlot>,
-    /// With the addresses of their clients.
-    guests: BTreeMap<ConnectionId, (User, SessionSlot)>,
-    holders: Holders,
+    sessions: Connections<SessionSlot>,
     peers: HashMap<ConnectionId, oneshot::Sender<()>>,
 }
 
-impl OpenConnections {
-    fn remove_session(&mut self, id: ConnectionId) {
-        self.sessions.remove(&id);
-        self.guests.remove(&id);
-        self.holders.remove(id.0);
-    }
-
-    /// The session without a login that has been idle longest.
-    fn longest_idle(&self) -> Option<ConnectionId> {
-        let sessions = self.sessions.iter().map(|(id, slot)| (slot.idle.0.load(Ordering::Relaxed), *id));
-        sessions.filter(|(since, _)| *since != PROTECTED).min().map(|(_, id)| id)
-    }
+/// The session without a login that has been idle longest.
+fn longest_idle(sessions: &Connections<SessionSlot>) -> Option<u64> {
+    let sessions = sessions.places().map(|(id, slot)| (slot.idle.0.load(Ordering::Relaxed), id));
+    sessions.filter(|(since, _)| *since != PROTECTED).min().map(|(_, id)| id)
 }
 
 /// The slot of a session. Dropping it closes the session.
@@ -83,7 +69,14 @@ const PROTECTED: u64 = u64::MAX;
 impl Registry {
     /// An empty registry with these bounds.
     pub(crate) fn new(sessions_max: usize, handshakes_max: usize, now: Instant) -> Arc<Self> {
-        Arc::new(Self { sessions_max, handshakes_max, opened_at: now, connections: Mutex::default() })
+        let connections = OpenConnections {
+            last_id: 0,
+            is_closing: false,
+            handshakes: BTreeMap::new(),
+            sessions: Connections::new(sessions_max, GUESTS_MAX),
+            peers: HashMap::new(),
+        };
+        Arc::new(Self { handshakes_max, opened_at: now, connections: Mutex::new(connections) })
     }
 
     /// Registers a new connection, which has not completed its hello.
@@ -119,7 +112,6 @@ impl Registry {
         connections.is_closing = true;
         connections.handshakes.clear();
         connections.sessions.clear();
-        connections.guests.clear();
     }
 
     /// Closes the connections of nodes.
@@ -161,25 +153,17 @@ impl ConnectionSlot {
     /// [`Full`] for a client that needs no login; the connection stays without a session.
     pub(crate) fn acquire_session(&mut self, now: Instant, stranger: Option<User>) -> Result<(), Full> {
         let mut connections = self.registry.connections.lock();
-        let is_full = connections.sessions.len() >= self.registry.sessions_max;
-        if is_full && stranger.is_none() {
+        if connections.sessions.is_full() && stranger.is_none() {
             return Err(Full);
         }
         // Without an entry the connection has to close already; `close_requested` completes.
         let Some(keep_open) = connections.handshakes.remove(&self.id) else { return Ok(()) };
         self.idle.0.store(self.registry.millis(now), Ordering::Relaxed);
         let slot = SessionSlot { idle: Arc::clone(&self.idle), _keep_open: keep_open };
-        match stranger {
-            Some(stranger) if is_full => {
-                if connections.guests.len() >= GUESTS_MAX {
-                    let guests = connections.guests.iter().map(|(id, (stranger, _))| (id.0, *stranger));
-                    let oldest = oldest_of_most_frequent(guests).expect("there are guests");
-                    connections.remove_session(ConnectionId(oldest));
-                }
-                connections.guests.insert(self.id, (stranger, slot));
-            }
-            _ => drop(connections.sessions.insert(self.id, slot)),
-        }
+        // The table reads the address only for a guest, and each guest is a stranger.
+        let address = stranger.unwrap_or(User::NODE);
+        // Dropping the replaced guest closes it.
+        drop(connections.sessions.enter(self.id.0, address, slot));
         Ok(())
     }
 
@@ -208,31 +192,19 @@ impl ConnectionSlot {
         self.is_authenticated = true;
         self.idle.0.store(PROTECTED, Ordering::Relaxed);
         let mut connections = self.registry.connections.lock();
-        if connections.guests.contains_key(&self.id)
-            && connections.sessions.len() >= self.registry.sessions_max
-        {
-            let of_other_user = || connections.holders.to_close_for(claim).map(ConnectionId);
-            let closed = connections.longest_idle().or_else(of_other_user).ok_or(Full)?;
-            if connections.holders.user_of(closed.0).is_some() {
-                tracing::warn!(
-                    target: "server.connection", connection_id = closed.0,
-                    "--max-connections is reached: closed a session of the user with the most, for another user"
-                );
-            }
-            connections.remove_session(closed);
-        }
-        if let Some((_, slot)) = connections.guests.remove(&self.id) {
-            connections.sessions.insert(self.id, slot);
-        }
-        if connections.sessions.contains_key(&self.id) {
-            connections.holders.insert(self.id.0, claim);
+        let evicted = connections.sessions.claim(self.id.0, claim, longest_idle).map_err(|_| Full)?;
+        if let Some(Evicted { id, had_login: true, .. }) = evicted {
+            tracing::warn!(
+                target: "server.connection", connection_id = id,
+                "--max-connections is reached: closed a session of the user with the most, for another user"
+            );
         }
         Ok(())
     }
 
     /// The session renews a lease, or is about to.
     pub(crate) fn note_lease(&self) {
-        self.registry.connections.lock().holders.note_lease(self.id.0);
+        self.registry.connections.lock().sessions.note_lease(self.id.0);
     }
 
     /// The session handles requests.
@@ -275,7 +247,7 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut connections = self.registry.connections.lock();
         connections.handshakes.remove(&self.id);
-        connections.remove_session(self.id);
+        connections.sessions.remove(self.id.0);
         connections.peers.remove(&self.id);
     }
 }

@@ -21,7 +21,7 @@ pub struct Claim {
 
 /// The users of the connections of one listener. A newer connection has a greater id.
 #[derive(Default)]
-pub struct Holders {
+pub(crate) struct Holders {
     /// A user is removed with its last connection.
     by_user: HashMap<User, Held>,
     by_connection: HashMap<u64, User>,
@@ -37,7 +37,7 @@ struct Held {
 
 impl Holders {
     /// Counts a connection for this user, and no longer for an earlier one.
-    pub fn insert(&mut self, connection: u64, Claim { user, is_administrator }: Claim) {
+    pub(crate) fn insert(&mut self, connection: u64, Claim { user, is_administrator }: Claim) {
         self.remove(connection);
         self.by_connection.insert(connection, user);
         let held = self.by_user.entry(user).or_default();
@@ -47,14 +47,14 @@ impl Holders {
     }
 
     /// Notes that a connection renews a lease of its user.
-    pub fn note_lease(&mut self, connection: u64) {
+    pub(crate) fn note_lease(&mut self, connection: u64) {
         if let Some(held) = self.by_connection.get(&connection).and_then(|user| self.by_user.get_mut(user)) {
             held.without_lease.remove(&connection);
         }
     }
 
     /// Forgets a connection.
-    pub fn remove(&mut self, connection: u64) {
+    pub(crate) fn remove(&mut self, connection: u64) {
         let Some(user) = self.by_connection.remove(&connection) else { return };
         let held = self.by_user.get_mut(&user).expect("the user has this connection");
         held.connections.remove(&connection);
@@ -65,14 +65,12 @@ impl Holders {
     }
 
     /// The number of connections of a user.
-    #[must_use]
-    pub fn count(&self, user: User) -> usize {
+    pub(crate) fn count(&self, user: User) -> usize {
         self.by_user.get(&user).map_or(0, |held| held.connections.len())
     }
 
     /// The user of a connection.
-    #[must_use]
-    pub fn user_of(&self, connection: u64) -> Option<User> {
+    pub(crate) fn user_of(&self, connection: u64) -> Option<User> {
         self.by_connection.get(&connection).copied()
     }
 
@@ -80,8 +78,7 @@ impl Holders {
     ///
     /// The user with the most connections gives up its newest, if it has at least twice as many as the
     /// claimant will have. That margin keeps two users from closing each other's connections in turn.
-    #[must_use]
-    pub fn to_close_for(&self, claim: Claim) -> Option<u64> {
+    pub(crate) fn to_close_for(&self, claim: Claim) -> Option<u64> {
         let wanted = self.count(claim.user) + 1;
         let is_privileged = claim.is_administrator && wanted <= ADMINISTRATOR_CONNECTIONS;
         let must_give = |held: &&Held| {

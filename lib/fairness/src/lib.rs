@@ -4,19 +4,21 @@
 //! |---|---|
 //! | the time of the threads that serve connections | [`Turns`] |
 //! | memory, and places in a queue | [`Rooms`] |
-//! | connections | [`Holders`] |
+//! | connections | [`Connections`] |
 //!
 //! Each task of a listener works for one [`User`]. The listener names it with [`work_for`], and the queues
 //! further down ask for it with [`current`]. So no path to a queue can forget the user.
 
 mod by_user;
+mod connections;
 mod holders;
 mod ready_tasks;
 mod turns;
 mod user;
 
 pub use by_user::Rooms;
-pub use holders::{Claim, Holders, oldest_of_most_frequent};
+pub use connections::{Connections, Evicted, NoPlace};
+pub use holders::{Claim, oldest_of_most_frequent};
 pub use ready_tasks::after_ready_tasks;
 pub use turns::{Turns, current, inherit, spawn, work_for};
 pub use user::User;

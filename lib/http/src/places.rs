@@ -1,15 +1,13 @@
 //! The connections of a listener, and which one is closed when it is full.
 //!
-//! Only a request tells who a client is. So a full listener still accepts a connection, as a *guest*. A guest
-//! can ask what needs no login, such as probes. With a login it claims a *place*: that of an idle connection,
-//! or one of the user who has the most.
+//! A guest of [`Connections`] can ask what needs no login, such as probes.
 
-use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use vaylix_fairness::{Claim, Holders, User, oldest_of_most_frequent};
+pub use vaylix_fairness::NoPlace;
+use vaylix_fairness::{Claim, Connections, User};
 
 use crate::activity::Activity;
 use crate::limits::{IDLE_PROTECTION, Limits};
@@ -18,91 +16,41 @@ use crate::limits::{IDLE_PROTECTION, Limits};
 #[derive(Clone)]
 pub(crate) struct Places(Arc<Mutex<Table>>);
 
-struct Table {
-    places_max: usize,
-    guests_max: usize,
-    places: HashMap<u64, Arc<Activity>>,
-    guests: BTreeMap<u64, (User, Arc<Activity>)>,
-    holders: Holders,
-}
-
-/// A listener has no place for a connection: it has this many, and the user has its share of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoPlace(pub usize);
+type Table = Connections<Arc<Activity>>;
 
 impl Places {
     pub(crate) fn new(places_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Table {
-            places_max,
-            guests_max: Limits::guests_max(places_max),
-            places: HashMap::new(),
-            guests: BTreeMap::new(),
-            holders: Holders::default(),
-        })))
+        Self(Arc::new(Mutex::new(Table::new(places_max, Limits::guests_max(places_max)))))
     }
 
-    /// Registers a new connection. Where there are too many guests, it replaces one of the address that has
-    /// the most.
     pub(crate) fn enter(&self, id: u64, address: IpAddr) -> Place {
         let activity = Arc::new(Activity::default());
-        let mut table = self.0.lock();
-        if table.places.len() < table.places_max {
-            table.places.insert(id, Arc::clone(&activity));
-        } else {
-            if table.guests.len() >= table.guests_max {
-                let guests = table.guests.iter().map(|(id, (stranger, _))| (*id, *stranger));
-                let oldest = oldest_of_most_frequent(guests);
-                table.close(oldest.expect("there are guests"));
-            }
-            table.guests.insert(id, (User::at(address), Arc::clone(&activity)));
+        if let Some(replaced) = self.0.lock().enter(id, User::at(address), Arc::clone(&activity)) {
+            replaced.evict();
         }
         let holder = Mutex::new(Holder { user: User::at(address), claimed: None });
         Place(Arc::new(Entry { places: self.clone(), id, activity, holder }))
     }
 
     pub(crate) fn close_all(&self) {
-        let table = self.0.lock();
-        let guests = table.guests.values().map(|(_, activity)| activity);
-        table.places.values().chain(guests).for_each(|activity| activity.evict());
-    }
-}
-
-impl Table {
-    fn remove(&mut self, id: u64) -> Option<Arc<Activity>> {
-        self.holders.remove(id);
-        self.places.remove(&id).or_else(|| self.guests.remove(&id).map(|(_, activity)| activity))
+        self.0.lock().iter().for_each(|activity| activity.evict());
     }
 
-    fn close(&mut self, id: u64) {
-        if let Some(activity) = self.remove(id) {
-            activity.evict();
-        }
-    }
-
-    fn claim(&mut self, id: u64, claim: Claim) -> Result<(), NoPlace> {
-        if self.guests.contains_key(&id) {
-            if self.places.len() >= self.places_max {
-                let closed = self.idle_for(claim.user).or_else(|| self.holders.to_close_for(claim));
-                self.close(closed.ok_or(NoPlace(self.places_max))?);
-            }
-            self.places.extend(self.guests.remove(&id).map(|(_, activity)| (id, activity)));
-        }
-        // A connection that is being closed has no entry, and finishes its requests.
-        if self.places.contains_key(&id) {
-            self.holders.insert(id, claim);
+    fn claim(&self, id: u64, claim: Claim) -> Result<(), NoPlace> {
+        if let Some(evicted) = self.0.lock().claim(id, claim, |table| longest_idle(table, claim.user))? {
+            evicted.connection.evict();
         }
         Ok(())
     }
+}
 
-    /// The connection that has been idle for longest. That of a user with fewer connections is protected for
-    /// a while: it may only be between two requests.
-    fn idle_for(&self, claimant: User) -> Option<u64> {
-        let count = self.holders.count(claimant);
-        let has_fewer = |id| self.holders.user_of(id).is_some_and(|user| self.holders.count(user) < count);
-        let idle = self.places.iter().filter_map(|(id, activity)| Some((activity.idle_since()?, *id)));
-        let unprotected = idle.filter(|(since, id)| since.elapsed() > IDLE_PROTECTION || !has_fewer(*id));
-        unprotected.min().map(|(_, id)| id)
-    }
+/// The connection that has been idle for longest. That of a user with fewer connections is protected for
+/// a while: it may only be between two requests.
+fn longest_idle(table: &Table, claimant: User) -> Option<u64> {
+    let idle = table.places().filter_map(|(id, activity)| Some((activity.idle_since()?, id)));
+    let unprotected =
+        idle.filter(|(since, id)| since.elapsed() > IDLE_PROTECTION || !table.user_has_fewer(*id, claimant));
+    unprotected.min().map(|(_, id)| id)
 }
 
 /// A connection among those of its listener.
@@ -135,14 +83,14 @@ impl Place {
         if holder.claimed == Some(Ok(())) && holder.user == claim.user {
             return Ok(());
         }
-        let claimed = places.0.lock().claim(*id, claim);
+        let claimed = places.claim(*id, claim);
         *holder = Holder { user: claim.user, claimed: Some(claimed) };
         claimed.inspect_err(|_| activity.evict())
     }
 
     /// Notes that the connection renews a lease, so that its user loses others first.
     pub fn note_lease(&self) {
-        self.0.places.0.lock().holders.note_lease(self.0.id);
+        self.0.places.0.lock().note_lease(self.0.id);
     }
 
     /// The user of the latest request with a login; before that, the client's address.
@@ -209,8 +157,7 @@ mod tests {
         let newest = connect(&places, 5, "shop").unwrap();
         assert_eq!(closed(&all), [1]);
         drop((all, newest));
-        let table = places.0.lock();
-        assert!(table.places.is_empty() && table.guests.is_empty());
+        assert_eq!(places.0.lock().iter().count(), 0);
     }
 
     #[test]
