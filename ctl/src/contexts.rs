@@ -1,8 +1,10 @@
 //! Reads and writes the contexts file.
 
 use std::fs::File;
+use std::io::Write as _;
 use std::path::Path;
 
+use vaylix_files::{DirectorySync, Draft, Existing, directory_of};
 use vaylix_settings::{Contexts, FileError};
 
 use crate::error::{Error, file_error};
@@ -27,7 +29,7 @@ pub(crate) fn read(path: &Path) -> Result<Contexts, Error> {
 /// Keeps other processes from changing the file, until the result is dropped. None where the file system has no
 /// such locks.
 pub(crate) fn lock(path: &Path) -> Result<Option<File>, Error> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = directory_of(path);
     std::fs::create_dir_all(folder).map_err(file_error(folder))?;
     let opened = File::open(folder).map_err(file_error(folder))?;
     Ok(opened.lock().is_ok().then_some(opened))
@@ -39,9 +41,10 @@ pub(crate) fn write(contexts: &Contexts, path: &Path) -> Result<(), Error> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).map_err(file_error(folder))?;
     }
-    let draft = path.with_extension("toml.draft");
-    std::fs::write(&draft, text).map_err(file_error(&draft))?;
-    std::fs::rename(&draft, path).map_err(file_error(path))
+    let name = path.with_extension("toml.draft");
+    let mut draft = Draft::create(&name, 0o666).map_err(file_error(&name))?;
+    draft.file().write_all(text.as_bytes()).map_err(file_error(&name))?;
+    draft.publish(path, Existing::Replace, DirectorySync::IfPossible).map_err(file_error(path))
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Reads and writes the small files that the server generates: secrets, certificates and settings.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
+
+use vaylix_files::{DirectorySync, Draft, Existing};
 
 use crate::error::ServerError;
 
@@ -55,20 +57,19 @@ pub(crate) fn create_directory(dir: &Path, mode: u32) -> Result<(), ServerError>
 pub(crate) fn write(path: &Path, content: &[u8], readers: Readers) -> Result<(), ServerError> {
     let next = path.with_added_extension("tmp");
     let prepare = || {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        let mut draft = Draft::create(&next, 0o600)?;
+        let file = draft.file();
         let mode = match readers {
             Readers::Owner => 0o600,
-            Readers::Group(group) => fchown(&file, None, Some(group)).map(|()| 0o640)?,
+            Readers::Group(group) => fchown(&*file, None, Some(group)).map(|()| 0o640)?,
             Readers::All => 0o644,
         };
         file.set_permissions(Permissions::from_mode(mode))?;
         file.write_all(content)?;
-        file.sync_all()
+        Ok(draft)
     };
-    prepare().map_err(failed(&next))?;
-    fs::rename(&next, path).map_err(failed(path))?;
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+    let draft = prepare().map_err(failed(&next))?;
+    draft.publish(path, Existing::Replace, DirectorySync::Required).map_err(failed(path))
 }
 
 pub(crate) fn failed(path: &Path) -> impl FnOnce(io::Error) -> ServerError {

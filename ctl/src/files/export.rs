@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use vaylix_files::{DirectorySync, Draft, Existing};
 
 use super::documents::Choice;
 use super::like::{Model, Unusable};
@@ -208,17 +209,16 @@ impl<'a> Target<'a> {
         let folder = path.parent().unwrap_or(&path);
         // The error of a temporary file would name that file.
         folder.metadata()?;
-        let mut draft =
-            tempfile::Builder::new().permissions(Permissions::from_mode(0o666 & mask)).tempfile_in(folder)?;
+        let mut draft = Draft::beside(&path, 0o666 & mask)?;
+        let file = draft.file();
         if let Ok(old) = path.metadata() {
             // Only root can give a file away. The file of another user then becomes ours, as with an editor.
-            drop(fchown(&draft, None, Some(old.gid())).and_then(|()| fchown(&draft, Some(old.uid()), None)));
-            draft.as_file().set_permissions(Permissions::from_mode(old.mode() & mask))?;
+            drop(fchown(&*file, None, Some(old.gid())).and_then(|()| fchown(&*file, Some(old.uid()), None)));
+            file.set_permissions(Permissions::from_mode(old.mode() & mask))?;
         }
-        draft.write_all(content)?;
-        draft.as_file().sync_all()?;
-        if self.may_replace { draft.persist(path) } else { draft.persist_noclobber(path) }?;
-        Ok(())
+        file.write_all(content)?;
+        let existing = if self.may_replace { Existing::Replace } else { Existing::Refuse };
+        draft.publish(&path, existing, DirectorySync::IfPossible)
     }
 
     /// A directory that exists stays, with its owner and mode: it may be a mount point, or the working directory.

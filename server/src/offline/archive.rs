@@ -1,14 +1,13 @@
 //! `vaylix archive`: its output.
 
-use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use vaylix_archive::{Archive, DrillOutcome, Error, Patience, Restored, Survey, Verification, shown_time};
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::{Kek, dump};
+use vaylix_files::{DirectorySync, Draft, Existing};
 use vaylix_settings::shown;
 
 use super::{line, or_none, print};
@@ -163,22 +162,10 @@ fn write_prefix(
 fn export(restored: &Restored, prefix: &str, path: &Path) -> Result<u64, ServerError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}.tmp", std::process::id()));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temporary)
-        .map_err(not_written(path))?;
-    let mut write = || {
-        let count = write_prefix(restored, prefix, &mut file, not_written(path))?;
-        file.sync_all().and_then(|()| fs::rename(&temporary, path)).map_err(not_written(path))?;
-        Ok(count)
-    };
-    write().inspect_err(|_| {
-        if let Err(error) = fs::remove_file(&temporary) {
-            tracing::warn!(%error, file = %temporary.display(), "cannot delete the unfinished export");
-        }
-    })
+    let mut draft = Draft::create_new(temporary.as_ref(), 0o600).map_err(not_written(path))?;
+    let count = write_prefix(restored, prefix, draft.file(), not_written(path))?;
+    draft.publish(path, Existing::Replace, DirectorySync::IfPossible).map_err(not_written(path))?;
+    Ok(count)
 }
 
 fn not_written(path: &Path) -> impl Fn(io::Error) -> ServerError {

@@ -1,10 +1,11 @@
 //! A local file that appears whole or not at all.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use tempfile::TempPath;
+use vaylix_files::{DirectorySync, directory_of, sync_directory};
 
 use super::manifest_of;
 use crate::error::{Error, file_error};
@@ -35,8 +36,7 @@ impl<'a> Draft<'a> {
         if target.file_name().is_none() {
             return Err(Error::file(target, "is not a file name"));
         }
-        let directory =
-            target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = directory_of(target);
         if let Some(content) = unnamed::create(directory) {
             return Ok(Self { content, name: None, target, directory, replaces });
         }
@@ -69,13 +69,7 @@ impl<'a> Draft<'a> {
         if is_replacement && manifest.exists() {
             fs::remove_file(&manifest).map_err(file_error(&manifest))?;
         }
-        match File::open(directory).and_then(|directory| directory.sync_all()) {
-            // A directory may be only writable, and some network file systems sync none.
-            Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => {
-                Ok(())
-            }
-            synced => synced.map_err(file_error(directory)),
-        }
+        sync_directory(directory, DirectorySync::IfPossible).map_err(file_error(directory))
     }
 }
 

@@ -3,14 +3,14 @@
 //! The file is JSON: `{"vaylix_cache": 1, "layers": [[PREFIX, {NAME: VALUE}]]}`, with values in Base64.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
+use vaylix_files::{DirectorySync, Draft, Existing};
 
 use super::{Snapshot, Values};
 use crate::tasks::configuration::tell_problem;
@@ -70,13 +70,9 @@ impl Cache {
 
     /// Only the owner can read the file, and a crash leaves the old one or the new one.
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        let path = std::path::absolute(&self.path)?;
-        let folder = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
-        let mut draft = NamedTempFile::new_in(folder)?;
-        draft.write_all(&encode(snapshot, &self.naming)?)?;
-        draft.as_file().sync_all()?;
-        draft.persist(&path)?;
-        File::open(folder)?.sync_all()
+        let mut draft = Draft::beside(&self.path, 0o600)?;
+        draft.file().write_all(&encode(snapshot, &self.naming)?)?;
+        draft.publish(&self.path, Existing::Replace, DirectorySync::Required)
     }
 }
 
