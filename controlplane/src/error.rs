@@ -417,26 +417,9 @@ fn grpc_code(code: Code) -> GrpcCode {
 /// succeed on another node.
 fn http_status(grpc: GrpcCode, code: Option<Code>) -> StatusCode {
     match code {
-        Some(Code::FollowerWriteRejected) => return StatusCode::SERVICE_UNAVAILABLE,
-        Some(Code::MemoryLimitReached) => return StatusCode::INSUFFICIENT_STORAGE,
-        _ => {}
-    }
-    match grpc {
-        GrpcCode::Ok => StatusCode::OK,
-        GrpcCode::Unauthenticated => StatusCode::UNAUTHORIZED,
-        GrpcCode::PermissionDenied => StatusCode::FORBIDDEN,
-        GrpcCode::NotFound => StatusCode::NOT_FOUND,
-        GrpcCode::AlreadyExists | GrpcCode::Aborted => StatusCode::CONFLICT,
-        GrpcCode::InvalidArgument | GrpcCode::FailedPrecondition | GrpcCode::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
-        GrpcCode::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        GrpcCode::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        GrpcCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        GrpcCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        GrpcCode::Cancelled | GrpcCode::Unknown | GrpcCode::Internal | GrpcCode::DataLoss => {
-            StatusCode::INTERNAL_SERVER_ERROR
-        }
+        Some(Code::FollowerWriteRejected) => StatusCode::SERVICE_UNAVAILABLE,
+        Some(Code::MemoryLimitReached) => StatusCode::INSUFFICIENT_STORAGE,
+        _ => vaylix_http::grpc::http_status(grpc),
     }
 }
 

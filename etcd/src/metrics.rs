@@ -10,6 +10,7 @@ use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use vaylix_access::etcd::Figures;
 use vaylix_access::{MetricsPage, NodeReport, Role, SharedDurationHistogram, resident_bytes};
+use vaylix_http::grpc::http_status;
 
 use crate::cluster::VERSION;
 use crate::health::text;
@@ -248,7 +249,7 @@ pub(crate) async fn page(origin: &Origin, headers: &HeaderMap) -> Response<Body>
     let advice = "/metrics needs the API token or the client certificate of a user with the permission `metrics`; \
                   the port of --metrics-bind needs no login";
     let lacks_login = [Status::NO_USER, Status::LOGIN_FAILED, Status::INVALID_TOKEN].contains(&status);
-    let code = if lacks_login { StatusCode::UNAUTHORIZED } else { status.code.http() };
+    let code = if lacks_login { StatusCode::UNAUTHORIZED } else { http_status(status.code) };
     let mut response = text(code, format!("{}\n{advice}\n", status.message));
     if lacks_login {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -110,7 +110,8 @@ impl Messages {
             return grpc::stream(messages.map_err(|status| grpc_status(&status)));
         }
         let first = if may_wait { messages.next().await } else { None };
-        let status = if let Some(Err(refusal)) = &first { refusal.code.http() } else { StatusCode::OK };
+        let status =
+            if let Some(Err(refusal)) = &first { grpc::http_status(refusal.code) } else { StatusCode::OK };
         let lines = stream::iter(first).chain(messages).map(|message| message.unwrap_or_else(error_line));
         let mut response = json_response(Body::from_stream(lines.map(Ok::<_, Infallible>)));
         *response.status_mut() = status;
@@ -163,13 +164,13 @@ impl AsRef<[u8]> for Large {
 }
 
 pub(crate) fn grpc_status(status: &Status) -> grpc::Status {
-    grpc::Status::new(status.code as u16, &status.message)
+    grpc::Status::new(status.code, &status.message)
 }
 
 fn json_refusal(status: &Status) -> Response<Body> {
     let document = json!({ "error": status.message, "code": status.code as u8, "message": status.message });
     let mut response = json_response(document.to_string().into());
-    *response.status_mut() = status.code.http();
+    *response.status_mut() = grpc::http_status(status.code);
     response
 }
 
@@ -182,7 +183,7 @@ pub(crate) fn json_response(body: Body) -> Response<Body> {
 /// The last line of a stream in JSON that has failed. etcd 3.7 writes `code`; clients of earlier releases read
 /// `grpc_code` and `http_code`.
 fn error_line(Status { code, message, .. }: Status) -> Bytes {
-    let http_code = code.http().as_u16();
+    let http_code = grpc::http_status(code).as_u16();
     let code = code as u8;
     let error = json!({ "code": code, "grpc_code": code, "http_code": http_code, "message": message });
     format!("{}\n", json!({ "error": error })).into()

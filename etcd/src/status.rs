@@ -2,47 +2,13 @@
 
 use std::borrow::Cow;
 
-use http::StatusCode;
 use vaylix_access::etcd::{self, Refusal};
 use vaylix_access::{CallError, errors};
 use vaylix_http::ClientCertificate;
+pub(crate) use vaylix_http::grpc::Code;
 use vaylix_proto::{self as proto, ErrorReply};
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
-
-/// The codes of gRPC that are used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Code {
-    Unknown = 2,
-    InvalidArgument = 3,
-    DeadlineExceeded = 4,
-    NotFound = 5,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    OutOfRange = 11,
-    Unimplemented = 12,
-    Internal = 13,
-    Unavailable = 14,
-    Unauthenticated = 16,
-}
-
-impl Code {
-    /// The status of the same error in JSON.
-    pub(crate) fn http(self) -> StatusCode {
-        match self {
-            Self::Unknown | Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-            Self::InvalidArgument | Self::FailedPrecondition | Self::OutOfRange => StatusCode::BAD_REQUEST,
-            Self::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-            Self::NotFound => StatusCode::NOT_FOUND,
-            Self::PermissionDenied => StatusCode::FORBIDDEN,
-            Self::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            Self::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Unauthenticated => StatusCode::UNAUTHORIZED,
-        }
-    }
-}
 
 /// Why a call has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,10 +7,11 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use serde_json::{Value, json};
 use vaylix_access::errors::invalid;
 use vaylix_http::grpc;
+pub(crate) use vaylix_http::grpc::Code as Status;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
 
@@ -59,36 +60,24 @@ pub(crate) struct Call<'r> {
     pub(crate) message: &'r [u8],
 }
 
-/// The codes of gRPC that the listener sends.
-#[derive(Clone, Copy)]
-pub(crate) enum Status {
-    InvalidArgument = 3,
-    DeadlineExceeded = 4,
-    NotFound = 5,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    Unimplemented = 12,
-    Unavailable = 14,
-    DataLoss = 15,
-    Unauthenticated = 16,
-}
-
-impl Status {
-    /// Its name in Connect, and the status of HTTP that goes with it.
-    fn in_connect(self) -> (&'static str, StatusCode) {
-        match self {
-            Self::InvalidArgument => ("invalid_argument", StatusCode::BAD_REQUEST),
-            Self::DeadlineExceeded => ("deadline_exceeded", StatusCode::GATEWAY_TIMEOUT),
-            Self::NotFound => ("not_found", StatusCode::NOT_FOUND),
-            Self::PermissionDenied => ("permission_denied", StatusCode::FORBIDDEN),
-            Self::ResourceExhausted => ("resource_exhausted", StatusCode::TOO_MANY_REQUESTS),
-            Self::FailedPrecondition => ("failed_precondition", StatusCode::BAD_REQUEST),
-            Self::Unimplemented => ("unimplemented", StatusCode::NOT_IMPLEMENTED),
-            Self::Unavailable => ("unavailable", StatusCode::SERVICE_UNAVAILABLE),
-            Self::DataLoss => ("data_loss", StatusCode::INTERNAL_SERVER_ERROR),
-            Self::Unauthenticated => ("unauthenticated", StatusCode::UNAUTHORIZED),
-        }
+fn name_in_connect(status: Status) -> &'static str {
+    match status {
+        Status::Ok | Status::Unknown => "unknown",
+        Status::Cancelled => "canceled",
+        Status::InvalidArgument => "invalid_argument",
+        Status::DeadlineExceeded => "deadline_exceeded",
+        Status::NotFound => "not_found",
+        Status::AlreadyExists => "already_exists",
+        Status::PermissionDenied => "permission_denied",
+        Status::ResourceExhausted => "resource_exhausted",
+        Status::FailedPrecondition => "failed_precondition",
+        Status::Aborted => "aborted",
+        Status::OutOfRange => "out_of_range",
+        Status::Unimplemented => "unimplemented",
+        Status::Internal => "internal",
+        Status::Unavailable => "unavailable",
+        Status::DataLoss => "data_loss",
+        Status::Unauthenticated => "unauthenticated",
     }
 }
 
@@ -116,11 +105,11 @@ impl From<&ErrorReply> for Failure {
 
 impl Failure {
     fn in_grpc(&self) -> grpc::Status {
-        grpc::Status::new(self.status as u16, &self.message)
+        grpc::Status::new(self.status, &self.message)
     }
 
     fn in_connect(&self) -> Value {
-        json!({ "code": self.status.in_connect().0, "message": self.message })
+        json!({ "code": name_in_connect(self.status), "message": self.message })
     }
 
     fn end_of_stream(&self) -> Bytes {
@@ -206,7 +195,7 @@ impl Form {
             Self::Stream(_) => self.response(failure.end_of_stream().into()),
             Self::Unary(_) => {
                 let mut response = Self::Unary(Codec::Json).response(failure.in_connect().to_string().into());
-                *response.status_mut() = failure.status.in_connect().1;
+                *response.status_mut() = grpc::http_status(failure.status);
                 response
             }
         }

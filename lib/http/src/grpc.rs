@@ -10,9 +10,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::Frame;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+pub use tonic::Code;
 
 /// What precedes a message: whether it is compressed, and its length.
 pub const PREFIX_LEN: usize = 5;
@@ -43,6 +44,26 @@ pub fn message_len(&[is_compressed, len @ ..]: &[u8; PREFIX_LEN]) -> Option<usiz
     (is_compressed == 0).then_some(u32::from_be_bytes(len) as usize)
 }
 
+/// The HTTP status for a code, as in `google.rpc.Code`. A cancelled call gets 500: 499 is no standard status.
+#[must_use]
+pub fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
+    }
+}
+
 /// How a call has ended, as the trailers that say it.
 #[derive(Debug)]
 pub struct Status(HeaderMap);
@@ -50,10 +71,10 @@ pub struct Status(HeaderMap);
 impl Status {
     /// A failure with a code of gRPC.
     #[must_use]
-    pub fn new(code: u16, message: &str) -> Self {
+    pub fn new(code: Code, message: &str) -> Self {
         let message = utf8_percent_encode(message, ESCAPED).to_string();
         let mut trailers = HeaderMap::with_capacity(2);
-        trailers.insert("grpc-status", code.into());
+        trailers.insert("grpc-status", i32::from(code).into());
         trailers.insert("grpc-message", message.try_into().expect("only visible ASCII is left"));
         Self(trailers)
     }
@@ -118,7 +139,7 @@ mod tests {
 
     #[test]
     fn any_message_of_a_failure_fits_into_a_header() {
-        let refusal = refusal(Status::new(3, "100% \0\n\x7f é"));
+        let refusal = refusal(Status::new(Code::InvalidArgument, "100% \0\n\x7f é"));
         assert_eq!(refusal.headers()["grpc-status"], "3");
         assert_eq!(refusal.headers()["grpc-message"], "100%25 %00%0A%7F %C3%A9");
     }
