@@ -5,6 +5,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::Value;
 
 use crate::process::TIMEOUT;
 
@@ -69,6 +71,23 @@ pub fn request(
         sent.context("the body was not accepted")?;
     }
     parse(&answer?, method)
+}
+
+/// Sends a request with this `authorization` header, or with none. Returns the status and the JSON of the answer.
+///
+/// # Errors
+/// When there is no complete response, or its body is not JSON.
+pub fn exchange_json(
+    server: SocketAddr,
+    method: &str,
+    path: &str,
+    authorization: Option<&str>,
+    body: &str,
+) -> Result<(u16, Value)> {
+    let header = authorization.map(|value| ("authorization", value));
+    let response = request(server, method, path, header.as_slice(), body.as_bytes())?;
+    let answer = serde_json::from_slice(&response.body);
+    Ok((response.status, answer.with_context(|| format!("{method} {path}: {}", response.text()))?))
 }
 
 /// A stream of Server-Sent Events, read as a browser does.
@@ -234,17 +253,7 @@ fn decode_chunks(mut rest: &[u8]) -> Result<Vec<u8>> {
 /// The value of an `authorization` header with a user name and a password.
 #[must_use]
 pub fn basic(user: &str, password: &str) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::from("Basic ");
-    for group in format!("{user}:{password}").as_bytes().chunks(3) {
-        let bits =
-            group.iter().fold(0_u32, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - group.len()));
-        for at in 0..4 {
-            let digit = DIGITS[(bits >> (18 - 6 * at)) as usize & 63];
-            text.push(if at <= group.len() { char::from(digit) } else { '=' });
-        }
-    }
-    text
+    format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}")))
 }
 
 #[cfg(test)]

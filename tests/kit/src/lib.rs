@@ -5,6 +5,8 @@
 //! and slowed down ([`Network`]), disks that hang ([`Stall`]), are small ([`Mount`]) or lose a write ([`FailingDisk`]), and clients that record their
 //! operations ([`Workload`]) or what they watch ([`Watcher`]) for `vaylix-checker`, or the times at which a cluster accepts writes ([`ContinuousWriters`]).
 //!
+//! The clients are [`wire`] for the data plane, [`control`] and [`etcd`] for JSON, [`grpc`], and [`ctl`].
+//!
 //! A program under test gets nothing from the machine but what its test passes to it: [`process::isolated`] creates the
 //! command for any program, and [`binary::Program::command`] for those of Vaylix.
 //!
@@ -15,12 +17,17 @@ pub mod certificates;
 pub mod clocks;
 pub mod cluster;
 pub mod continuous_writer;
+pub mod control;
+pub mod ctl;
+pub mod etcd;
 pub mod failing_disk;
+pub mod grpc;
 pub mod http;
 pub mod measurement;
 pub mod mount;
 pub mod network;
 pub mod noise;
+pub mod outcome;
 pub mod port;
 pub mod process;
 pub mod reference;

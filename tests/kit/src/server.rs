@@ -93,6 +93,12 @@ impl Server {
         address_after(&self.startup_log, METRICS_READY)
     }
 
+    /// The address of etcd's API. Panics if the server runs without it.
+    #[must_use]
+    pub fn etcd_address(&self) -> SocketAddr {
+        address_after(self.startup_log(), "etcd's API listens on ").expect("the server has --etcd-port")
+    }
+
     /// Its data directory.
     #[must_use]
     pub fn data_dir(&self) -> &Path {

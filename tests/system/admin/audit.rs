@@ -6,8 +6,9 @@ use vaylix_admin_proto::v1::audit_service_client::AuditServiceClient;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Command;
 use vaylix_testkit::cluster::node_name;
+use vaylix_testkit::outcome::Outcome;
 use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Server, binary, wait};
+use vaylix_testkit::{Server, ctl, wait};
 
 use crate::support::{
     admin_address, by_admin, call, call_as, caught_up_leader, channel, run, stable_cluster,
@@ -114,15 +115,6 @@ fn the_newest_events_come_first_on_request() {
     assert_eq!(pages, ["r4 r3", "r2 r1", "r0"]);
 }
 
-/// The exit status, the output and the messages of `vaylixctl`.
-fn ctl(server: &Server, words: &str) -> (i32, String, String) {
-    let mut command = binary::CTL.command().unwrap();
-    command.env("VAYLIX_PASSWORD", "vaylix").args(["--endpoint", &admin_address(server).to_string()]);
-    let output = command.args(words.split(' ')).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
-}
-
 #[test]
 fn a_list_in_pages_of_one_event_ends_and_a_token_of_another_cluster_is_refused() {
     let server = Server::start(&[]).unwrap();
@@ -146,11 +138,11 @@ fn a_list_in_pages_of_one_event_ends_and_a_token_of_another_cluster_is_refused()
 #[test]
 fn a_list_says_from_when_the_log_is_complete() {
     let server = Server::start(&["--audit-max-bytes", "4096", "--audit-retain-files", "1"]).unwrap();
-    assert_eq!(ctl(&server, "audit list").2, "");
+    assert_eq!(ctl::run(&server, "audit list").stderr, "");
     for number in 0..40 {
         create_role(&server, &format!("r{number}"));
     }
-    let (status, _, message) = ctl(&server, "audit list --limit 1000");
+    let Outcome { status, stderr: message, .. } = ctl::run(&server, "audit list --limit 1000");
     assert!(status == 0 && message.contains("the log is complete from 20"), "{message}");
 }
 
@@ -167,7 +159,7 @@ fn a_secret_in_the_place_of_a_name_stays_out_of_the_log() {
     {
         assert_eq!(log_in(user, password).0, 401);
     }
-    let (_, failed, _) = ctl(&server, "audit list --type auth --status error --json");
+    let failed = ctl::run(&server, "audit list --type auth --status error --json").stdout;
     let name = |line| serde_json::from_str::<Value>(line).unwrap()["details"]["username"].clone();
     let names: Vec<_> = failed.lines().map(name).collect();
     assert_eq!(names, ["…", &format!("{}…", &api_token[1..21]), "…", "nobody"]);
@@ -185,7 +177,7 @@ fn refusals_are_limited_also_when_all_commands_are_audited() {
         for _ in 0..REFUSALS {
             session.call(&denied).unwrap().unwrap_err();
         }
-        ctl(&server, "audit list --type suppressed --json").1.contains("denied").then_some(())
+        ctl::run(&server, "audit list --type suppressed --json").stdout.contains("denied").then_some(())
     });
 }
 
@@ -225,8 +217,8 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
     let mut output = String::new();
     let mut from = String::new();
     for node in (0..3).cycle() {
-        let (status, page, message) =
-            ctl(cluster.server(node).unwrap(), &format!("{list} --json --limit 2{from}"));
+        let Outcome { status, stdout: page, stderr: message } =
+            ctl::run(cluster.server(node).unwrap(), &format!("{list} --json --limit 2{from}"));
         assert_eq!(status, 0, "{message}");
         output += &page;
         let Some((_, rest)) = message.split_once("continue with") else { break };
@@ -234,7 +226,7 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
     }
     assert_eq!(keys_of(&output), denied);
     let last_use_of_rare = |server| {
-        let (status, table, message) = ctl(server, "token list rare");
+        let Outcome { status, stdout: table, stderr: message } = ctl::run(server, "token list rare");
         assert_eq!(status, 0, "{message}");
         (table.rsplit("  ").next().unwrap().trim().to_owned(), message)
     };
@@ -243,7 +235,8 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
         last_use.starts_with("20") && last_use.ends_with('Z') && message.is_empty(),
         "{last_use} {message}"
     );
-    let (_, table, message) = ctl(cluster.server(asked).unwrap(), &format!("{list} --after 0"));
+    let Outcome { stdout: table, stderr: message, .. } =
+        ctl::run(cluster.server(asked).unwrap(), &format!("{list} --after 0"));
     assert!(
         !table.contains("NODE") && message.contains(&format!("node {} only", node_name(asked))),
         "{message}"
@@ -252,20 +245,21 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
     denied.retain(|(_, node)| *node != node_name(other));
     let missing = format!("node {} is missing", node_name(other));
     cluster.freeze(other).unwrap();
-    let (status, output, message) = ctl(cluster.server(asked).unwrap(), &format!("{list} --json"));
+    let Outcome { status, stdout: output, stderr: message } =
+        ctl::run(cluster.server(asked).unwrap(), &format!("{list} --json"));
     assert!(status == 3 && message.contains(&missing), "{status} {message}");
     assert_eq!(keys_of(&output), denied);
 
     cluster.kill(other).unwrap();
     let server = cluster.server(asked).unwrap();
-    let (status, table, message) = ctl(server, list);
+    let Outcome { status, stdout: table, stderr: message } = ctl::run(server, list);
     assert!(status == 3 && message.contains(&missing) && table.contains("NODE"), "{status} {message}");
     let tokens = change(server, "GET", "/v1/tokens?user=app", Value::Null);
     assert_eq!(
         (&tokens["tokens"][0]["id"], &tokens["tokens"][0]["lastUseKnown"]),
         (&json!(id), &Value::Null)
     );
-    let (status, table, message) = ctl(server, "token list rare");
+    let Outcome { status, stdout: table, stderr: message } = ctl::run(server, "token list rare");
     assert!(
         status == 0 && table.trim().ends_with("unknown") && message.contains(&missing),
         "{table} {message}"

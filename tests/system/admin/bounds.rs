@@ -8,10 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request};
-use tonic_prost::ProstCodec;
 use tonic_types::StatusExt as _;
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_client::HealthClient;
@@ -20,7 +17,7 @@ use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
 use vaylix_admin_proto::v1::{CreateRoleRequest, GetStatusRequest, GetStatusResponse};
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::{Server, http, skip, wait};
+use vaylix_testkit::{Server, grpc, http, skip, wait};
 
 use crate::measurement::print_measurement;
 use crate::support::{
@@ -279,13 +276,11 @@ fn calls_without_messages_do_not_block_administrators() {
         for _ in 0..3 {
             let channel = channel(admin_address(&server)).await;
             for _ in 0..30 {
-                let mut client = Grpc::new(channel.clone());
+                let channel = channel.clone();
                 calls.spawn(async move {
-                    client.ready().await.unwrap();
-                    let codec = ProstCodec::<GetStatusRequest, GetStatusResponse>::default();
-                    let path = PathAndQuery::from_static("/vaylix.admin.v1.ClusterService/GetStatus");
-                    let messages = Request::new(tokio_stream::pending());
-                    client.streaming(messages, path, codec).await.map(drop)
+                    let path = "/vaylix.admin.v1.ClusterService/GetStatus";
+                    let messages = Request::new(tokio_stream::pending::<GetStatusRequest>());
+                    grpc::streaming::<GetStatusResponse>(&channel, path, messages).await.map(drop)
                 });
             }
         }

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use vaylix_proto::{Command, Dump, Reply, Text};
-use vaylix_testkit::http::{self, Events};
-use vaylix_testkit::port::Port;
+use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::http::Events;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set, set_command};
 use vaylix_testkit::{Server, wait};
@@ -283,21 +283,9 @@ fn secrets_are_masked_until_a_user_reveals_them_which_is_audited() {
 
 #[test]
 fn no_listener_returns_a_forgotten_value_also_after_a_restart() {
-    let port = Port::reserve();
-    let mut server = managed(&["--etcd-port", &port.number.to_string()]);
-    let etcd = |path: &str, body: Value, token: &str| {
-        let address = port.address();
-        let headers = [("authorization", token)];
-        let headers = &headers[..usize::from(!token.is_empty())];
-        http::request(address, "POST", path, headers, body.to_string().as_bytes()).unwrap().text()
-    };
-    let etcd_token = || {
-        let login = etcd("/v3/auth/authenticate", json!({ "name": ADMIN.0, "password": ADMIN.1 }), "");
-        serde_json::from_str::<Value>(&login).unwrap()["token"].as_str().unwrap().to_owned()
-    };
+    let mut server = managed(&["--etcd-port", "0"]);
     let token = get(&server, "/v1/keys")["token"].as_str().unwrap().to_owned();
-    // `shop/k` and `leaked`.
-    etcd("/v3/kv/put", json!({ "key": "c2hvcC9r", "value": "bGVha2Vk" }), &etcd_token());
+    Etcd::of_admin(&server).put(b"shop/k", "leaked").unwrap();
     let history = get(&server, "/v1/history?key=shop/k");
     assert_eq!(rows(&history["changes"], &["/user", "/after/text"]), ["vaylix leaked"]);
     let leak = history["changes"][0]["revision"].as_str().unwrap().to_owned();
@@ -309,7 +297,7 @@ fn no_listener_returns_a_forgotten_value_also_after_a_restart() {
             read(&format!("/v1/keys?values&atRevision={leak}")),
             read(&format!("/v1/keys/shop/k?after={token}")),
             try_apply(server, json!({ "undoRevision": replaced, "validateOnly": true })).1.to_string(),
-            etcd("/v3/kv/range", json!({ "key": "c2hvcC9r", "revision": leak }), &etcd_token()),
+            Etcd::of_admin(server).post("kv/range", &json!({ "key": "c2hvcC9r", "revision": leak })).text(),
         ];
         answers.map(|answer| answer.contains("leaked") || answer.contains("bGVha2Vk"))
     };

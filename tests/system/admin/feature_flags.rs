@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Status, Streaming};
 use vaylix_proto::Command;
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Server, http, wait};
+use vaylix_testkit::{Server, grpc, http, wait};
 
 use crate::support::{call, channel, run};
 use crate::tokens::{by_token, change, create_application, create_token};
@@ -51,11 +51,9 @@ struct Synced {
 }
 
 async fn sync(address: SocketAddr, method: &str, selector: &str) -> Result<Streaming<Synced>, Status> {
-    let mut client = tonic::client::Grpc::new(channel(address).await);
-    client.ready().await.unwrap();
-    let path = PathAndQuery::try_from(format!("/flagd.sync.v1.FlagSyncService/{method}")).unwrap();
-    let request = tonic::Request::new(Synced { selector: selector.into(), ..Synced::default() });
-    Ok(client.server_streaming(request, path, tonic_prost::ProstCodec::default()).await?.into_inner())
+    let path = format!("/flagd.sync.v1.FlagSyncService/{method}");
+    let request = tokio_stream::once(Synced { selector: selector.into(), ..Synced::default() });
+    grpc::streaming(&channel(address).await, &path, tonic::Request::new(request)).await
 }
 
 async fn next_flags(stream: &mut Streaming<Synced>) -> Value {
@@ -93,14 +91,11 @@ fn the_leader_refuses_an_invalid_flag_on_every_port() {
         let expected = r#"invalid flag "f/a": targeting: unknown operator "ends""#;
         assert_eq!((status, &answer["code"], &answer["detail"]), (400, &json!("SRV-110"), &json!(expected)));
     }
-    let etcd = address_after(server.startup_log(), "etcd's API listens on ").unwrap();
     let put = json!({ "key": BASE64_STANDARD.encode("f/a"), "value": BASE64_STANDARD.encode(&invalid) });
     let nested = json!({ "failure": [{ "request_txn": { "success": [{ "request_put": put }] } }] });
     let (_, token) = create_token(&server, "vaylix", 0);
-    for (path, body) in [("/v3/kv/put", put), ("/v3/kv/txn", nested)] {
-        let body = body.to_string();
-        let response =
-            http::request(etcd, "POST", path, &[("authorization", &token)], body.as_bytes()).unwrap();
+    for (path, body) in [("kv/put", put), ("kv/txn", nested)] {
+        let response = Etcd::new(&server, &token).post(path, &body);
         assert!(
             response.status == 400 && response.text().contains("unknown operator"),
             "{}",
@@ -290,7 +285,7 @@ fn json_that_nests_through_serde_jsons_raw_values_is_refused_on_every_port() {
         format!(r#"{}{{"$serde_json::private::RawValue":"{text}"}}{}"#, "[".repeat(100), "]".repeat(100))
     };
     let body = format!(r#"{{"context":{{"a":{}}}}}"#, (0..25).fold("1".to_owned(), nest));
-    let etcd = address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let etcd = server.etcd_address();
     let login = format!("bearer {}", create_token(&server, "vaylix", 0).1);
     let admin = server.admin_address().unwrap();
     for (address, method, path) in [

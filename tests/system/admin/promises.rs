@@ -2,12 +2,12 @@
 //! conditions. The test `together` looks for further cases.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use vaylix_proto::{Command, SetOptions};
-use vaylix_testkit::port::Port;
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Server, binary, http, wait};
@@ -18,29 +18,20 @@ use crate::tokens::{PASSWORD, change, create_application, create_token};
 /// A server with etcd's API.
 struct Node {
     server: Server,
-    etcd: SocketAddr,
-    _port: Port,
 }
 
 impl Node {
     fn start(options: &[&str]) -> Self {
-        let port = Port::reserve();
-        let number = port.number.to_string();
-        let server = Server::start(&[&["--etcd-port", &number], options].concat()).unwrap();
-        Self { server, etcd: port.address(), _port: port }
+        Self { server: Server::start(&[&["--etcd-port", "0"], options].concat()).unwrap() }
     }
 
     fn etcd(&self, token: &str, path: &str, body: &Value) -> Value {
-        let path = format!("/v3/{path}");
-        let response =
-            http::request(self.etcd, "POST", &path, &[("authorization", token)], body.to_string().as_bytes());
-        let text = response.unwrap().text();
-        serde_json::from_str(text.lines().next().unwrap()).unwrap()
+        Etcd::new(&self.server, token).call(path, body)
     }
 
     /// A stream of etcd's API whose client has sent one message, and may send more.
     fn etcd_stream(&self, token: &str, path: &str, message: &Value) -> Stream {
-        let mut socket = http::connect(self.etcd).unwrap();
+        let mut socket = http::connect(self.server.etcd_address()).unwrap();
         let message = format!("{message}\n");
         let head = format!(
             "POST /v3/{path} HTTP/1.1\r\nhost: x\r\nauthorization: {token}\r\ntransfer-encoding: chunked"
@@ -427,8 +418,8 @@ fn an_inherited_lease_has_ended_for_its_client_on_every_listener() {
         "--to-sequence",
         newest,
     ]);
-    let restored = Server::start_in(&target, &["--etcd-port", &node.etcd.port().to_string()]).unwrap();
-    let node = Node { server: restored, ..node };
+    let restored = Server::start_in(&target, &["--etcd-port", "0"]).unwrap();
+    let node = Node { server: restored };
 
     let id = json!({ "ID": lease });
     assert_eq!(node.etcd(&token, "lease/keepalive", &id)["result"]["TTL"], Value::Null);

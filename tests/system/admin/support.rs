@@ -1,22 +1,19 @@
 //! What the tests of the control plane share.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::timeout;
 use tonic::Request;
-use tonic::transport::{Channel, Endpoint};
+pub(crate) use vaylix_testkit::control::{admin_address, call, call_as, call_with, log_in};
+pub(crate) use vaylix_testkit::grpc::{channel, with_authorization};
 use vaylix_testkit::process::{TIMEOUT, isolated};
 use vaylix_testkit::timeouts::STABLE_ELECTIONS;
-use vaylix_testkit::{Cluster, Refusing, Server, http, wait};
-
-/// The administrator of a server that was started without credentials.
-pub(crate) const ADMIN: (&str, &str) = ("vaylix", "vaylix");
+pub(crate) use vaylix_testkit::wire::DEFAULT_LOGIN as ADMIN;
+use vaylix_testkit::{Cluster, Refusing, Server, http};
 
 /// More than any test takes, on any machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(10 * TIMEOUT.as_secs());
@@ -39,11 +36,6 @@ pub(crate) fn unused_address() -> SocketAddr {
     TAKEN.address()
 }
 
-/// The address of the control plane of a server.
-pub(crate) fn admin_address(server: &Server) -> SocketAddr {
-    server.admin_address().unwrap()
-}
-
 /// Runs a test on a runtime of its own.
 pub(crate) fn run(test: impl Future<Output = ()>) {
     // The other thread keeps connections alive while the test waits for something that blocks.
@@ -59,11 +51,6 @@ pub(crate) fn curl() -> Command {
     curl
 }
 
-/// A connection of gRPC without TLS.
-pub(crate) async fn channel(address: SocketAddr) -> Channel {
-    Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()
-}
-
 /// A request by the administrator.
 pub(crate) fn by_admin<T>(message: T) -> Request<T> {
     by(ADMIN, message)
@@ -72,13 +59,6 @@ pub(crate) fn by_admin<T>(message: T) -> Request<T> {
 /// A request by this user.
 pub(crate) fn by<T>((user, password): (&str, &str), message: T) -> Request<T> {
     with_authorization(&http::basic(user, password), message)
-}
-
-/// A request with this authorization header.
-pub(crate) fn with_authorization<T>(authorization: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("authorization", authorization.parse().unwrap());
-    request
 }
 
 /// A server for tests that leave nothing behind that others see. Tests that run at the same time share it.
@@ -90,58 +70,6 @@ pub(crate) fn shared_server() -> Arc<Server> {
         *shared = Arc::downgrade(&server);
         server
     })
-}
-
-/// Logs in and returns the authorization header for further requests. With a password, each of them would cost a hash.
-pub(crate) fn log_in(server: &Server, (user, password): (&str, &str)) -> String {
-    let login = json!({ "user": user, "password": password }).to_string();
-    wait::until("a token", || {
-        let (status, answer) = call_with(server, None, "POST", "/v1/login", &login);
-        // Refused while users or permissions change.
-        assert!(status == 200 || answer["code"] == "SRV-012", "{answer}");
-        Some(format!("Bearer {}", answer["token"].as_str()?))
-    })
-}
-
-/// A JSON operation by the administrator: its status and its answer.
-pub(crate) fn call(server: &Server, method: &str, path: &str, body: &str) -> (u16, Value) {
-    static AUTHORIZATIONS: Mutex<BTreeMap<SocketAddr, String>> = Mutex::new(BTreeMap::new());
-    let known = AUTHORIZATIONS.lock().unwrap().get(&admin_address(server)).cloned();
-    let answer = known.map(|authorization| call_with(server, Some(&authorization), method, path, body));
-    // Another server had that port before, or the sessions were ended.
-    answer.filter(|(status, _)| *status != 401).unwrap_or_else(|| {
-        let authorization = log_in(server, ADMIN);
-        AUTHORIZATIONS.lock().unwrap().insert(admin_address(server), authorization.clone());
-        call_with(server, Some(&authorization), method, path, body)
-    })
-}
-
-/// A JSON operation by this user with the password, or without a login.
-pub(crate) fn call_as(
-    server: &Server,
-    user: Option<(&str, &str)>,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> (u16, Value) {
-    let authorization = user.map(|(user, password)| http::basic(user, password));
-    call_with(server, authorization.as_deref(), method, path, body)
-}
-
-/// A JSON operation with this authorization header.
-pub(crate) fn call_with(
-    server: &Server,
-    authorization: Option<&str>,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> (u16, Value) {
-    let headers: Vec<_> =
-        authorization.iter().map(|authorization| ("authorization", *authorization)).collect();
-    let response = http::request(admin_address(server), method, path, &headers, body.as_bytes()).unwrap();
-    let answer = serde_json::from_slice(&response.body)
-        .unwrap_or_else(|error| panic!("{method} {path}: {error}: {}", response.text()));
-    (response.status, answer)
 }
 
 /// Sets a flag when it is dropped, so that threads end with the test, also when it fails.

@@ -1,13 +1,12 @@
 //! What requests on all four listeners leave behind: events for audited prefixes, denials and refused tokens,
 //! and the last use of a token.
 
-use std::net::SocketAddr;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, ErrorReply, Reply, api_token};
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::{Connection, set_command};
@@ -34,10 +33,6 @@ impl Node {
         Self { server, sequence: json!(0) }
     }
 
-    fn address(&self, listener: &str) -> SocketAddr {
-        address_after(self.server.startup_log(), listener).unwrap()
-    }
-
     fn audit(&self, is_on: bool) -> Value {
         change(&self.server, "POST", "/v1/prefixes", json!({ "prefix": "pay/", "audit": is_on }))["prefix"]
             .take()
@@ -48,15 +43,11 @@ impl Node {
     }
 
     fn etcd(&self, token: &str, path: &str, body: Value) -> Value {
-        let address = self.address("etcd's API listens on ");
-        let headers = [("authorization", token)];
-        let response =
-            http::request(address, "POST", &format!("/v3/{path}"), &headers, body.to_string().as_bytes());
-        serde_json::from_str(response.unwrap().text().lines().next().unwrap()).unwrap()
+        Etcd::new(&self.server, token).call(path, &body)
     }
 
     fn flags(&self, token: &str) -> u16 {
-        let address = self.address("feature flags listen on ");
+        let address = address_after(self.server.startup_log(), "feature flags listen on ").unwrap();
         let headers = [("x-api-key", token), ("flagd-selector", "flagSetId=pay")];
         http::request(address, "POST", "/ofrep/v1/evaluate/flags", &headers, b"{}").unwrap().status
     }

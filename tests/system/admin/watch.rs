@@ -11,7 +11,7 @@ use vaylix_admin_proto::v1::watch_service_client::WatchServiceClient;
 use vaylix_testkit::http::{self, Events, Response};
 use vaylix_testkit::process::{Process, TIMEOUT};
 use vaylix_testkit::wire::set;
-use vaylix_testkit::{Cluster, Server, binary, wait};
+use vaylix_testkit::{Cluster, Server, ctl, wait};
 
 use crate::console::Browser;
 use crate::keys::{PASSWORD, create_user};
@@ -327,13 +327,8 @@ pub(crate) fn vaylixctl_goes_on_at_another_endpoint(cluster: &mut Cluster, leade
     let lost = (leader + 1) % 3;
     let endpoints: Vec<_> =
         [lost, leader].iter().map(|at| cluster.admin_address(*at).unwrap().to_string()).collect();
-    let mut command = binary::CTL.command().unwrap();
-    command.env("VAYLIX_PASSWORD", ADMIN.1).args(["--endpoint", &endpoints.join(",")]);
-    let mut program = Process::spawn({
-        command.args(["watch", "ctl:*", "-o", "json"]);
-        command
-    })
-    .unwrap();
+    let command = ctl::program(&endpoints.join(","), &["watch", "ctl:*", "-o", "json"]);
+    let mut program = Process::spawn(command).unwrap();
     let mut printed = Vec::new();
     let mut read_until = |wanted: &str| {
         while !printed.iter().any(|(_, _, value)| value == wanted) {

@@ -7,7 +7,8 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use vaylix_testkit::binary::{CTL, SERVER};
+use vaylix_testkit::binary::SERVER;
+use vaylix_testkit::ctl::{admin_address, program};
 use vaylix_testkit::mount::Mount;
 use vaylix_testkit::server::PROGRAM;
 use vaylix_testkit::wire::{Connection, set_command};
@@ -54,9 +55,7 @@ fn output(command: &mut Command) -> (Option<i32>, String) {
 }
 
 pub(crate) fn ctl(server: &Server, arguments: &[&str]) -> (Option<i32>, String) {
-    let mut command = CTL.command().unwrap();
-    command.args(arguments).args(["--endpoint", &server.admin_address().unwrap().to_string()]);
-    output(command.env("VAYLIX_USER", "vaylix").env("VAYLIX_PASSWORD", "vaylix"))
+    output(program(&admin_address(server), arguments).env("VAYLIX_USER", "vaylix"))
 }
 
 #[track_caller]

@@ -1,7 +1,7 @@
 //! What a node without a majority answers on etcd's API.
 
 use serde_json::{Value, json};
-use vaylix_testkit::{http, server};
+use vaylix_testkit::etcd;
 
 use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
 
@@ -10,13 +10,9 @@ fn the_former_leader_serves_serializable_reads_and_nothing_that_needs_a_leader()
     let flags = [&["--disable-auth", "--etcd-port", "0"], &FAST_ELECTIONS[..]].concat();
     let mut cluster = Cluster::start(3, &flags);
     let last = cluster.await_leader(TIMEOUT).unwrap();
-    let log = cluster.server(last).unwrap().startup_log();
-    let address = server::address_after(log, "etcd's API listens on ").unwrap();
-    let call = |path: &str, headers: &[(&str, &str)], body: &Value| -> Value {
-        let response =
-            http::request(address, "POST", &format!("/v3/{path}"), headers, body.to_string().as_bytes());
-        serde_json::from_str(&response.unwrap().text()).unwrap()
-    };
+    let address = cluster.server(last).unwrap().etcd_address();
+    let call =
+        |path: &str, headers: &[(&str, &str)], body: &Value| etcd::call_with(address, path, headers, body);
     until("a write", || call("kv/put", &[], &json!({ "key": "YQ==" }))["header"].is_object().then_some(()));
     for other in (0..3).filter(|node| *node != last) {
         cluster.kill(other);

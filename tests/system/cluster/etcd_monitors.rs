@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vaylix_testkit::cluster::node_name;
-use vaylix_testkit::{http, server};
+use vaylix_testkit::{etcd, http};
 
 use crate::support::{Cluster, FAST_ELECTIONS, until};
 
@@ -11,8 +11,7 @@ fn start(flags: &[&str]) -> Cluster {
 }
 
 fn request(cluster: &Cluster, node: usize, verb: &str, path: &str, body: &str) -> (u16, String) {
-    let log = cluster.server(node).unwrap().startup_log();
-    let address = server::address_after(log, "etcd's API listens on ").unwrap();
+    let address = cluster.server(node).unwrap().etcd_address();
     let answer = http::request(address, verb, path, &[], body.as_bytes()).unwrap();
     (answer.status, answer.text())
 }
@@ -22,8 +21,7 @@ fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
 }
 
 fn call(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Value {
-    serde_json::from_str(&request(cluster, node, "POST", &format!("/v3/{path}"), &body.to_string()).1)
-        .unwrap()
+    etcd::call(cluster.server(node).unwrap().etcd_address(), path, body)
 }
 
 fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
@@ -93,8 +91,7 @@ fn every_node_tells_that_the_leader_is_full() {
         ["--disable-auth", "--etcd-port", "0", "--memory-limit-bytes", limit].map(str::to_owned).to_vec()
     };
     let cluster = vaylix_testkit::Cluster::start_each(3, &flags).unwrap();
-    let log = cluster.server(1).unwrap().startup_log();
-    let follower = server::address_after(log, "etcd's API listens on ").unwrap();
+    let follower = cluster.server(1).unwrap().etcd_address();
     let ask = |verb, path| http::request(follower, verb, path, &[], b"").unwrap().text();
     for (leader, is_full) in [(0, true), (2, false)] {
         until("a follower has the figures of its leader", || {

@@ -1,14 +1,13 @@
 //! Machines whose files `vaylix init` and `join` write.
 
 use std::fs;
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Output, Stdio};
 
 use tempfile::TempDir;
 use vaylix_testkit::binary::{CTL, Program, SERVER};
 use vaylix_testkit::cluster::steady::CLUSTERS;
+use vaylix_testkit::outcome::outcome_with_input;
 use vaylix_testkit::process::Process;
 use vaylix_testkit::scratch;
 use vaylix_testkit::semaphore::Permit;
@@ -50,18 +49,20 @@ impl Host {
             .replace('"', "")
     }
 
-    pub(crate) fn run(&self, program: &Program, arguments: &[&str], input: &str) -> Output {
+    pub(crate) fn run(&self, program: &Program, arguments: &[&str], input: &str) -> Result<String, String> {
         let mut command = program.command().unwrap();
         command.args(arguments).env("XDG_CONFIG_HOME", self.home.path());
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        child.wait_with_output().unwrap()
+        let ended = outcome_with_input(command, input.as_bytes());
+        if ended.status == 0 {
+            Ok(ended.stdout.trim().to_owned())
+        } else {
+            Err(ended.stderr.trim().to_owned())
+        }
     }
 
     pub(crate) fn set_up(&self, arguments: &[&str], input: &str) -> Result<String, String> {
         let dir = self.file("");
-        outcome(&self.run(&SERVER, &[arguments, &["--dir", dir.to_str().unwrap()]].concat(), input))
+        self.run(&SERVER, &[arguments, &["--dir", dir.to_str().unwrap()]].concat(), input)
     }
 
     pub(crate) fn join(&self, inviter: &Self, options: &[&str]) -> String {
@@ -98,7 +99,7 @@ impl Host {
 
     pub(crate) fn ctl_with(&self, password: &str, arguments: &[&str]) -> Result<String, String> {
         let options = ["--endpoint", &self.endpoint(), "--password-stdin", "--yes"];
-        outcome(&self.run(&CTL, &[&options, arguments].concat(), password))
+        self.run(&CTL, &[&options, arguments].concat(), password)
     }
 
     pub(crate) fn ctl(&self, arguments: &[&str]) -> Result<String, String> {
@@ -118,11 +119,6 @@ impl Host {
         let name = self.name();
         until("it leads", || self.ctl_with(password, &["leader", "transfer", &name]).ok());
     }
-}
-
-pub(crate) fn outcome(output: &Output) -> Result<String, String> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
 pub(crate) fn found_cluster() -> (Permit, [Host; 3]) {

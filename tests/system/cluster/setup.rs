@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use vaylix_testkit::binary::{CLIENT, CTL};
 use vaylix_testkit::cluster::steady::CLUSTERS;
 
-use crate::hosts::{Host, found_cluster, outcome, set_up_and_start, write_with};
+use crate::hosts::{Host, found_cluster, set_up_and_start, write_with};
 use crate::support::until;
 
 #[test]
@@ -37,14 +37,14 @@ fn clients_need_nothing_but_a_printed_url_or_an_exported_context() {
         let address = host.address.to_string();
         let password = host.file("password");
         let options = ["--host", &address, "--password-file", password.to_str().unwrap(), "set", "k", "v"];
-        assert_eq!(outcome(&host.run(&CLIENT, &options, "")).unwrap(), "OK", "a follower passes writes on");
+        assert_eq!(host.run(&CLIENT, &options, "").unwrap(), "OK", "a follower passes writes on");
         let secret = host.text("cluster-secret");
         assert!(!host.log.iter().any(|line| line.contains(secret.trim())), "{:#?}", host.log);
     }
     let url = hosts[0].ctl(&["app", "create", "shop", "--write", "shop/"]).unwrap();
     write_with(&url).unwrap();
     let laptop = Host::new();
-    assert_eq!(outcome(&laptop.run(&CLIENT, &["--url", &url, "get", "shop/k"], "")).unwrap(), "v");
+    assert_eq!(laptop.run(&CLIENT, &["--url", &url, "get", "shop/k"], "").unwrap(), "v");
     assert!(write_with(&url[..url.len() - 4]).unwrap_err().contains("cut off"));
 
     let export = hosts[1].ctl(&["context", "export"]).unwrap();
@@ -52,15 +52,10 @@ fn clients_need_nothing_but_a_printed_url_or_an_exported_context() {
         hosts.iter().all(|host| export.contains(&host.endpoint())) && !export.contains("PRIVATE"),
         "{export}"
     );
-    outcome(&laptop.run(&CTL, &["context", "import", "prod"], &format!("Welcome\n{export}\n"))).unwrap();
+    laptop.run(&CTL, &["context", "import", "prod"], &format!("Welcome\n{export}\n")).unwrap();
     let password = hosts[0].file("password");
-    outcome(&laptop.run(
-        &CTL,
-        &["context", "set", "prod", "--password-file", password.to_str().unwrap()],
-        "",
-    ))
-    .unwrap();
-    assert_eq!(outcome(&laptop.run(&CTL, &["key", "get", "shop/k", "--raw"], "")).unwrap(), "v");
+    laptop.run(&CTL, &["context", "set", "prod", "--password-file", password.to_str().unwrap()], "").unwrap();
+    assert_eq!(laptop.run(&CTL, &["key", "get", "shop/k", "--raw"], "").unwrap(), "v");
 }
 
 #[test]
@@ -89,7 +84,7 @@ fn a_new_node_joins_by_itself_and_a_removed_one_stays_out() {
         let words: Vec<_> = line.split(' ').collect();
         assert!(fourth.ctl(&words).unwrap_err().contains("SRV-005"), "{line}");
         let words = [&["--password-stdin", "--endpoint", &endpoints], &*words].concat();
-        outcome(&fourth.run(&CTL, &words, &fourth.text("password"))).unwrap();
+        fourth.run(&CTL, &words, &fourth.text("password")).unwrap();
     }
 
     hosts[2].stop();
@@ -233,7 +228,7 @@ fn a_single_server_without_a_secret_keeps_its_authority() {
     server.restart().unwrap();
     let options =
         ["--host", &server.address().to_string(), "--ssl", "--tls-ca-cert", kept.to_str().unwrap(), "ping"];
-    assert_eq!(outcome(&copy.run(&CLIENT, &options, "")).unwrap(), "PONG");
+    assert_eq!(copy.run(&CLIENT, &options, "").unwrap(), "PONG");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use vaylix_testkit::binary::{CLIENT, SERVER};
 use vaylix_testkit::cluster::steady::CLUSTERS;
 use vaylix_testkit::session::{Answer, Session};
 
-use crate::hosts::{Host, found_cluster, outcome, set_up_and_start};
+use crate::hosts::{Host, found_cluster, set_up_and_start};
 use crate::support::until;
 
 /// A connection of the data plane to each node, which has read `shop/k`.
@@ -55,7 +55,7 @@ fn after_a_leak_no_stolen_invitation_password_token_or_connection_works() {
         let [key, file] = [host.file("archive-key"), folder.path().join("keys.json")]
             .map(|path| path.display().to_string());
         let words = ["archive", "export", "--archive", archive, "--archive-key-file", &key, "--to", &file];
-        outcome(&host.run(&SERVER, &words, "")).map(|_| fs::read_to_string(&file).unwrap().contains("shop/k"))
+        host.run(&SERVER, &words, "").map(|_| fs::read_to_string(&file).unwrap().contains("shop/k"))
     };
     assert_eq!(exports(&thief, &old_archive), Ok(true));
 
@@ -81,7 +81,7 @@ fn after_a_leak_no_stolen_invitation_password_token_or_connection_works() {
         for (user, password) in logins {
             for command in [&["get", "shop/k"][..], &["set", "shop/k", "forged"]] {
                 let login = ["--host", &host.address.to_string(), "--user", user, "--password", password];
-                let refusal = outcome(&host.run(&CLIENT, &[&login, command].concat(), "")).unwrap_err();
+                let refusal = host.run(&CLIENT, &[&login, command].concat(), "").unwrap_err();
                 assert!(refusal.contains("SRV-008"), "{refusal}");
             }
         }

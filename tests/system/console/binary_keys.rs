@@ -1,9 +1,7 @@
 //! Keys that are not UTF-8.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
-use vaylix_testkit::{http, server};
+use vaylix_testkit::etcd::Etcd;
 
 use crate::{ADMIN, SUBMIT, SingleNode};
 
@@ -13,11 +11,8 @@ fn such_a_key_is_shown_deleted_and_brought_back_beside_the_text_that_looks_like_
     let node = SingleNode::logged_in(&["--etcd-port", "0"]);
     let browser = &node.browser;
     node.call("POST", "/v1/prefixes", r#"{"prefix":"a/"}"#);
-    let etcd = server::address_after(node.server.startup_log(), "etcd's API listens on ").unwrap();
     let token = node.call("POST", "/v1/tokens", &json!({ "user": ADMIN.0 }).to_string())["token"].clone();
-    let put = json!({ "key": STANDARD.encode(b"a/\xff/\0"), "value": STANDARD.encode("binary") }).to_string();
-    let headers = [("authorization", token.as_str().unwrap())];
-    assert_eq!(http::request(etcd, "POST", "/v3/kv/put", &headers, put.as_bytes()).unwrap().status, 200);
+    Etcd::new(&node.server, token.as_str().unwrap()).put(b"a/\xff/\0", "binary").unwrap();
     node.set(r"a/\xff/\x00", b"text");
 
     browser.route("#/keys?prefix=a/");

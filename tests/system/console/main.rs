@@ -200,10 +200,9 @@ impl Deref for SingleNode {
 /// A JSON operation by the administrator.
 fn call(server: SocketAddr, method: &str, path: &str, body: &str) -> Value {
     let authorization = http::basic(ADMIN.0, ADMIN.1);
-    let headers = [("authorization", authorization.as_str())];
-    let answer = http::request(server, method, path, &headers, body.as_bytes()).unwrap();
-    assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
-    serde_json::from_slice(&answer.body).unwrap()
+    let (status, answer) = http::exchange_json(server, method, path, Some(&authorization), body).unwrap();
+    assert_eq!(status, 200, "{method} {path}: {answer}");
+    answer
 }
 
 /// A name as part of a path.

@@ -78,12 +78,10 @@ impl Node {
 
     fn call(&self, method: &str, path: &str, body: &str) -> Value {
         wait::until(path, || {
-            let answer =
-                http::request(self.0, method, path, &[("authorization", &self.1)], body.as_bytes()).unwrap();
-            let value: Value = serde_json::from_slice(&answer.body).unwrap();
+            let (status, value) = http::exchange_json(self.0, method, path, Some(&self.1), body).unwrap();
             let is_busy =
                 ["SRV-005", "SRV-012", "SRV-036", "SRV-037"].contains(&value["code"].as_str().unwrap_or(""));
-            assert!(answer.status == 200 || is_busy, "{path}: {value}");
+            assert!(status == 200 || is_busy, "{path}: {value}");
             (!is_busy).then_some(value)
         })
     }

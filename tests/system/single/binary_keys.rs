@@ -1,7 +1,5 @@
 //! Keys that are not UTF-8: etcd's API writes them, the tools show them, and other clients never get one.
 
-use std::net::SocketAddr;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -9,69 +7,25 @@ use tempfile::TempDir;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::watch::{Push, WatchOptions};
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::ctl::run;
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::timeouts::STABLE_ELECTIONS;
-use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set_command};
-use vaylix_testkit::{Cluster, Server, http, server, wait};
-
-use crate::ctl::{Outcome, admin_address, ctl};
+use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Cluster, Server, control, wait};
 
 pub(crate) const FLAGS: [&str; 2] = ["--etcd-port", "0"];
 /// In the order of their bytes.
 const KEYS: [&[u8]; 7] = [b"a/1", br"a/\xff", b"a/\x80", "a/é".as_bytes(), b"a/\xff", b"a/\xff\xff\0", b"b"];
 
-/// A client of etcd's API.
-pub(crate) struct Etcd {
-    pub(crate) address: SocketAddr,
-    token: String,
-}
-
-impl Etcd {
-    pub(crate) fn new(server: &Server, token: &str) -> Self {
-        let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
-        Self { address, token: token.trim().to_owned() }
-    }
-
-    pub(crate) fn of_admin(server: &Server) -> Self {
-        let login = json!({ "name": DEFAULT_LOGIN.0, "password": DEFAULT_LOGIN.1 });
-        let token = wait::until("a login", || {
-            Self::new(server, "").call("auth/authenticate", &login)["token"].as_str().map(str::to_owned)
-        });
-        Self::new(server, &token)
-    }
-
-    pub(crate) fn call(&self, path: &str, body: &Value) -> Value {
-        let headers = Vec::from_iter((!self.token.is_empty()).then_some(("authorization", &*self.token)));
-        let response = http::request(
-            self.address,
-            "POST",
-            &format!("/v3/{path}"),
-            &headers,
-            body.to_string().as_bytes(),
-        );
-        serde_json::from_str(&response.unwrap().text()).unwrap()
-    }
-
-    /// Returns the revision, or the message of the refusal.
-    pub(crate) fn put(&self, key: &[u8], value: &str) -> Result<String, String> {
-        let answer =
-            self.call("kv/put", &json!({ "key": STANDARD.encode(key), "value": STANDARD.encode(value) }));
-        answer["header"]["revision"].as_str().map(str::to_owned).ok_or_else(|| answer["message"].to_string())
-    }
-
-    fn keys(&self) -> Vec<Vec<u8>> {
-        let answer = self.call("kv/range", &json!({ "key": "AA==", "range_end": "AA==" }));
-        assert!(answer["header"].is_object(), "{answer}");
-        answer["kvs"].as_array().into_iter().flatten().map(|pair| decoded(&pair["key"])).collect()
-    }
+fn all_keys(etcd: &Etcd) -> Vec<Vec<u8>> {
+    let answer = etcd.call("kv/range", &json!({ "key": "AA==", "range_end": "AA==" }));
+    assert!(answer["header"].is_object(), "{answer}");
+    answer["kvs"].as_array().into_iter().flatten().map(|pair| decoded(&pair["key"])).collect()
 }
 
 fn decoded(bytes: &Value) -> Vec<u8> {
     STANDARD.decode(bytes.as_str().unwrap()).unwrap()
-}
-
-pub(crate) fn run(server: &Server, line: &str) -> Outcome {
-    ctl(&admin_address(server), &line.split(' ').collect::<Vec<_>>())
 }
 
 fn filled() -> (Server, Etcd) {
@@ -84,19 +38,12 @@ fn filled() -> (Server, Etcd) {
 
 /// The keys of a list of the control plane, read one at a time. An escaped key follows a `~`.
 fn listed(server: &Server, path: &str, list: &str) -> Vec<String> {
-    let login = json!({ "user": DEFAULT_LOGIN.0, "password": DEFAULT_LOGIN.1 }).to_string();
-    let send = |method, path: &str, headers: &[(&str, &str)], body: &str| -> Value {
-        let response =
-            http::request(server.admin_address().unwrap(), method, path, headers, body.as_bytes()).unwrap();
-        assert_eq!(response.status, 200, "{}", response.text());
-        serde_json::from_str(&response.text()).unwrap()
-    };
-    let bearer = format!("Bearer {}", send("POST", "/v1/login", &[], &login)["token"].as_str().unwrap());
     let mut keys = Vec::new();
     let mut token = String::new();
     loop {
-        let page =
-            send("GET", &format!("{path}&pageSize=1&pageToken={token}"), &[("authorization", &bearer)], "");
+        let (status, page) =
+            control::call(server, "GET", &format!("{path}&pageSize=1&pageToken={token}"), "");
+        assert_eq!(status, 200, "{page}");
         for item in page[list].as_array().into_iter().flatten() {
             keys.push(format!(
                 "{}{}",
@@ -112,7 +59,7 @@ fn listed(server: &Server, path: &str, list: &str) -> Vec<String> {
 #[test]
 fn only_a_client_that_asks_gets_them_and_its_pages_miss_no_key() {
     let (server, etcd) = filled();
-    assert_eq!(etcd.keys(), KEYS);
+    assert_eq!(all_keys(&etcd), KEYS);
     let text = ["a/1", r"a/\xff", "a/é"];
     let all = ["a/1", r"a/\xff", r"~a/\x80", "a/é", r"~a/\xff", r"~a/\xff\xff\x00"];
     for (path, list) in [
@@ -146,7 +93,7 @@ fn only_a_client_that_asks_gets_them_and_its_pages_miss_no_key() {
         client.call(&command).unwrap().unwrap()
     };
     assert_eq!([call("dbsize"), call("range a/* count"), call("delrange a/*")], [5, 4, 4].map(Reply::Count));
-    assert_eq!(etcd.keys().len(), 5);
+    assert_eq!(all_keys(&etcd).len(), 5);
 }
 
 #[test]
@@ -179,7 +126,7 @@ fn vaylixctl_names_them_with_escapes_and_leaves_text_as_it_is() {
     assert!(events.contains(r#""key.escaped":"a/\\x80""#), "{events}");
     assert!(run(&server, "key delete --prefix a/ --plan").ok().contains("6 keys"));
     assert!(run(&server, "key delete --prefix a/ --yes").ok().contains("6 keys"));
-    assert_eq!(etcd.keys(), [b"b"]);
+    assert_eq!(all_keys(&etcd), [b"b"]);
 }
 
 #[test]
@@ -207,7 +154,7 @@ fn a_restart_and_a_backup_keep_them() {
     server.stop("TERM").unwrap();
     server.restart().unwrap();
     let etcd = Etcd::of_admin(&server);
-    assert_eq!(etcd.keys(), KEYS);
+    assert_eq!(all_keys(&etcd), KEYS);
 
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("keys.json");
@@ -219,16 +166,16 @@ fn a_restart_and_a_backup_keep_them() {
     );
     assert_eq!(decoded(&document["entries"][2]["key_base64"]), KEYS[2]);
     Connection::login(server.address()).unwrap().call(&Command::Clear).unwrap().unwrap();
-    assert!(etcd.keys().is_empty());
+    assert!(all_keys(&etcd).is_empty());
     run(&server, &format!("backup restore --file {} --yes", file.display())).ok();
-    assert_eq!(etcd.keys(), KEYS);
+    assert_eq!(all_keys(&etcd), KEYS);
     run(&server, "key delete --prefix a/ --yes").ok();
     run(
         &server,
         &format!("key apply {} --format backup --strip a/ --prefix a/ --prune --yes", file.display()),
     )
     .ok();
-    assert_eq!(etcd.keys(), KEYS);
+    assert_eq!(all_keys(&etcd), KEYS);
 }
 
 #[test]
@@ -268,7 +215,7 @@ fn a_follower_takes_them_as_keys_and_as_names_of_locks() {
     assert_eq!(decoded(&lease["keys"][0]), b"\xfd\0/77");
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| lock(0x78));
-        wait::until("the second contender", || (etcd.keys().len() == 2).then_some(()));
+        wait::until("the second contender", || (all_keys(&etcd).len() == 2).then_some(()));
         assert!(listed(follower, "/v1/locks?", "locks").is_empty());
         assert_eq!(listed(follower, "/v1/locks?binaryKeys", "locks"), [r"~\xfd\x00/77", r"~\xfd\x00/78"]);
         assert!(!waiter.is_finished());

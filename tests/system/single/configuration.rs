@@ -6,11 +6,12 @@ use std::process::{Command, Stdio};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 use vaylix_proto::Command as DataCommand;
+use vaylix_testkit::ctl::{admin_address, program};
+use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::Process;
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Server, skip, workspace};
 
-use crate::ctl::{Outcome, admin_address, outcome, program};
 use crate::support::at_terminal;
 
 /// A server, and a directory in which `vaylixctl` runs.

@@ -3,19 +3,15 @@
 use std::fs;
 
 use tempfile::TempDir;
+use vaylix_testkit::ctl::{admin_address, ctl, program, run};
+use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::{Server, binary};
 
-use crate::ctl::{Outcome, admin_address, ctl, outcome, program};
 use crate::support::refusing_address;
 
 const PASSWORD: &str = "correct-horse-7";
 
-/// Runs `vaylixctl` with these words, as the administrator.
-fn run(server: &Server, line: &str) -> Outcome {
-    ctl(&admin_address(server), &line.split(' ').collect::<Vec<_>>())
-}
-
-/// The same with an API token, and without a user name.
+/// Runs `vaylixctl` with an API token, and without a user name.
 fn run_by(token: &str, server: &Server, line: &str) -> Outcome {
     let mut command = program(&admin_address(server), &line.split(' ').collect::<Vec<_>>());
     command.env("VAYLIX_PASSWORD", token);

@@ -1,13 +1,15 @@
 //! `vaylixctl` against real servers and clusters.
 
 use std::io::{Read as _, Write as _};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::SystemTime;
 
 use serde_json::Value;
 use tempfile::TempDir;
 use vaylix_proto::{Command as DataCommand, Reply};
 use vaylix_testkit::certificates::{Authority, DAY, Directory, Validity};
+use vaylix_testkit::ctl::{admin_address, ctl, program};
+use vaylix_testkit::outcome::{Outcome, outcome, outcome_with_input};
 use vaylix_testkit::process::{Process, TIMEOUT};
 use vaylix_testkit::stall::Stall;
 use vaylix_testkit::wire::{Connection, set_command};
@@ -17,64 +19,6 @@ use crate::support::{at_terminal, refusing_address};
 
 /// The password of the administrator of a server that was started without credentials.
 const PASSWORD: &str = "vaylix";
-
-/// What an invocation left behind.
-#[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) status: i32,
-    stdout: String,
-    stderr: String,
-}
-
-impl Outcome {
-    #[track_caller]
-    pub(crate) fn ok(self) -> String {
-        assert_eq!(self.status, 0, "{self:?}");
-        self.stdout
-    }
-
-    #[track_caller]
-    pub(crate) fn json(self) -> Value {
-        serde_json::from_str(&self.ok()).unwrap()
-    }
-
-    /// The output of a comparison that has found a difference.
-    #[track_caller]
-    pub(crate) fn different(self) -> String {
-        assert_eq!(self.status, 1, "{self:?}");
-        self.stdout
-    }
-
-    #[track_caller]
-    pub(crate) fn failed(self, status: i32, expected: &str) -> String {
-        assert_eq!(self.status, status, "{self:?}");
-        assert!(self.stderr.contains(expected), "{self:?}");
-        self.stderr
-    }
-}
-
-pub(crate) fn program(endpoints: &str, arguments: &[&str]) -> Command {
-    let mut command = binary::CTL.command().unwrap();
-    command.env("VAYLIX_PASSWORD", PASSWORD).args(["--endpoint", endpoints]).args(arguments);
-    command
-}
-
-pub(crate) fn outcome(mut command: Command) -> Outcome {
-    let output = command.output().unwrap();
-    Outcome {
-        status: output.status.code().unwrap(),
-        stdout: String::from_utf8(output.stdout).unwrap(),
-        stderr: String::from_utf8(output.stderr).unwrap(),
-    }
-}
-
-pub(crate) fn ctl(endpoints: &str, arguments: &[&str]) -> Outcome {
-    outcome(program(endpoints, arguments))
-}
-
-pub(crate) fn admin_address(server: &Server) -> String {
-    server.admin_address().unwrap().to_string()
-}
 
 #[test]
 fn a_single_server_is_administered() {
@@ -315,17 +259,7 @@ fn raw(endpoints: &str, arguments: &[&str]) -> Vec<u8> {
 
 /// The program with this on standard input.
 fn ctl_with_input(endpoints: &str, arguments: &[&str], input: &[u8]) -> Outcome {
-    let mut command = program(endpoints, arguments);
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // A program that refuses does not read to the end.
-    drop(child.stdin.take().unwrap().write_all(input));
-    let output = child.wait_with_output().unwrap();
-    Outcome {
-        status: output.status.code().unwrap(),
-        stdout: String::from_utf8(output.stdout).unwrap(),
-        stderr: String::from_utf8(output.stderr).unwrap(),
-    }
+    outcome_with_input(program(endpoints, arguments), input)
 }
 
 #[test]

@@ -8,20 +8,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
 use vaylix_etcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
+use vaylix_testkit::ctl::{admin_address, ctl};
+use vaylix_testkit::etcd::{call, call_with};
+use vaylix_testkit::grpc::{channel, unary};
 use vaylix_testkit::wire::DEFAULT_LOGIN;
-use vaylix_testkit::{Server, http, server, wait};
+use vaylix_testkit::{Server, http, wait};
 
-use crate::ctl::{admin_address, ctl};
-use crate::etcd_limits::{call, grant, start};
+use crate::etcd_limits::{grant, start};
 
 fn base64(text: &str) -> String {
     STANDARD.encode(text)
@@ -29,7 +28,7 @@ fn base64(text: &str) -> String {
 
 fn start_with_logins(flags: &[&str]) -> (Server, SocketAddr) {
     let server = Server::start(&[&["--etcd-port", "0"], flags].concat()).unwrap();
-    let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let address = server.etcd_address();
     (server, address)
 }
 
@@ -49,9 +48,7 @@ impl User {
     }
 
     fn call(&self, path: &str, body: &Value) -> Value {
-        let (path, headers) = (format!("/v3/{path}"), [("Grpc-Metadata-Token", &*self.1)]);
-        let response = http::request(self.0, "POST", &path, &headers, body.to_string().as_bytes());
-        serde_json::from_str(&response.unwrap().text()).unwrap()
+        call_with(self.0, path, &[("Grpc-Metadata-Token", &self.1)], body)
     }
 }
 
@@ -66,20 +63,9 @@ fn watch(User(address, token): &User, request: &Value) -> Value {
     serde_json::from_str::<Value>(&last.unwrap()).unwrap()["result"].take()
 }
 
-async fn unary<Q, A>(channel: &Channel, path: &'static str, message: Q) -> Result<A, Status>
-where
-    Q: prost::Message + 'static,
-    A: prost::Message + Default + 'static,
-{
-    let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    grpc.ready().await.unwrap();
-    let answer = grpc.unary(Request::new(message), PathAndQuery::from_static(path), ProstCodec::default());
-    Ok(answer.await?.into_inner())
-}
-
 async fn range(channel: &Channel, limit: i64) -> Result<RangeResponse, Status> {
     let request = RangeRequest { key: "k".into(), range_end: "l".into(), limit, ..RangeRequest::default() };
-    unary(channel, "/etcdserverpb.KV/Range", request).await
+    unary(channel, "/etcdserverpb.KV/Range", Request::new(request)).await
 }
 
 #[tokio::test]
@@ -87,12 +73,12 @@ async fn a_range_returns_all_that_the_store_has_accepted_in_little_memory() {
     const KEYS: usize = 70;
     const VALUE_BYTES: usize = 1 << 20;
     let (server, address) = start(&["--memory-limit-bytes", "512MiB"]);
-    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
+    let channel = channel(address).await;
     for number in 0..KEYS {
         let (key, value) =
             (format!("k{number:02}").into(), vec![number.try_into().unwrap(); VALUE_BYTES].into());
         let put = PutRequest { key, value, ..PutRequest::default() };
-        unary::<_, PutResponse>(&channel, "/etcdserverpb.KV/Put", put).await.unwrap();
+        unary::<PutResponse>(&channel, "/etcdserverpb.KV/Put", Request::new(put)).await.unwrap();
     }
     let before = server.peak_resident_bytes().unwrap();
     for (limit, len, more) in [(0, KEYS, false), (10_000, KEYS, false), (69, 69, true)] {
@@ -132,7 +118,7 @@ async fn a_connection_ends_with_its_certificate_and_one_without_a_user_can_ask_f
     let probe = connect("healthcheck", Validity::default()).await.unwrap();
     assert_eq!(range(&probe, 0).await.unwrap_err().code(), Code::PermissionDenied);
     assert!(server.wait_for_log("login by certificate failed").unwrap().contains("healthcheck"));
-    unary::<_, AlarmResponse>(&probe, "/etcdserverpb.Maintenance/Alarm", AlarmRequest::default())
+    unary::<AlarmResponse>(&probe, "/etcdserverpb.Maintenance/Alarm", Request::new(AlarmRequest::default()))
         .await
         .unwrap();
 
@@ -212,7 +198,7 @@ fn an_option_raises_the_steps_of_a_transaction_and_the_deepest_one_outlasts_a_cr
     assert_eq!(txn(vec![deep(40)])["succeeded"], true);
     server.kill().unwrap();
     server.restart().unwrap();
-    let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let address = server.etcd_address();
     assert_eq!(call(address, "kv/range", &json!({ "key": base64("k1000") }))["count"], "1");
 }
 

@@ -11,19 +11,15 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 use vaylix_proto::Command;
 use vaylix_proto::watch::WatchOptions;
+use vaylix_testkit::etcd::{Etcd, call};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Server, http, server, wait};
+use vaylix_testkit::{Server, http, wait};
 
 pub(crate) fn start(flags: &[&str]) -> (Server, SocketAddr) {
     let server = Server::start(&[&["--disable-auth", "--etcd-port", "0"], flags].concat()).unwrap();
-    let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let address = server.etcd_address();
     (server, address)
-}
-
-pub(crate) fn call(address: SocketAddr, path: &str, body: &Value) -> Value {
-    let response = http::request(address, "POST", &format!("/v3/{path}"), &[], body.to_string().as_bytes());
-    serde_json::from_str(&response.unwrap().text()).unwrap()
 }
 
 pub(crate) fn grant(address: SocketAddr, id: i64) -> i64 {
@@ -144,11 +140,7 @@ fn a_user_whose_watches_have_taken_its_share_still_writes() {
     // The limit leaves 1,536 streams to one user.
     let flags = ["--etcd-port", "0", "--memory-limit-bytes", "128MiB"];
     let server = Server::start(&flags).unwrap();
-    let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
-    let login = json!({ "name": "vaylix", "password": "vaylix" });
-    let token = wait::until("a login", || {
-        call(address, "auth/authenticate", &login)["token"].as_str().map(str::to_owned)
-    });
+    let Etcd { address, token } = Etcd::of_admin(&server);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
         let post = |path: &str, body: &str| {

@@ -8,20 +8,17 @@ use std::time::Duration;
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio_stream::StreamExt as _;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
 use vaylix_etcd_proto::etcdserverpb::*;
 use vaylix_etcd_proto::health::health_check_response::ServingStatus;
 use vaylix_etcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use vaylix_etcd_snapshot::Snapshot;
 use vaylix_proto::text::{Line, parse_line};
+use vaylix_testkit::ctl::run;
+use vaylix_testkit::outcome::Outcome;
 use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Server, http, server};
-
-use crate::ctl::{Outcome, admin_address, ctl};
+use vaylix_testkit::{Server, grpc, http, server};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
@@ -40,12 +37,12 @@ struct Node {
 impl Node {
     fn start(flags: &[&str]) -> Self {
         let server = Server::start(&[&["--etcd-port", "0"], flags].concat()).unwrap();
-        let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+        let address = server.etcd_address();
         Self { server, address }
     }
 
     fn ctl(&self, line: &str) -> Outcome {
-        ctl(&admin_address(&self.server), &line.split(' ').collect::<Vec<_>>())
+        run(&self.server, line)
     }
 
     fn native(&self, line: &str) {
@@ -59,9 +56,9 @@ impl Node {
     }
 
     async fn client(&self, token: &str) -> Client {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).unwrap();
+        let endpoint = grpc::endpoint(self.address);
         let channel = endpoint.initial_stream_window_size(64 * 1024).connect().await.unwrap();
-        Client { grpc: Grpc::new(channel).max_decoding_message_size(usize::MAX), token: token.to_owned() }
+        Client { channel, token: token.to_owned() }
     }
 
     async fn admin(&self) -> Client {
@@ -74,7 +71,7 @@ impl Node {
 }
 
 struct Client {
-    grpc: Grpc<Channel>,
+    channel: Channel,
     token: String,
 }
 
@@ -84,11 +81,8 @@ impl Client {
         path: &'static str,
         message: impl Message + 'static,
     ) -> Result<Streaming<R>, Status> {
-        let mut request = Request::new(message);
-        request.metadata_mut().insert("token", self.token.parse().unwrap());
-        self.grpc.ready().await.unwrap();
-        let path = PathAndQuery::from_static(path);
-        Ok(self.grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner())
+        let request = grpc::with_metadata("token", &self.token, tokio_stream::once(message));
+        grpc::streaming(&self.channel, path, request).await
     }
 
     async fn all<R: Message + Default + 'static>(
@@ -258,7 +252,7 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
 
     target.server.kill().unwrap();
     target.server.restart().unwrap();
-    target.address = server::address_after(target.server.startup_log(), "etcd's API listens on ").unwrap();
+    target.address = target.server.etcd_address();
     let mut keys = target.admin().await.range(everything()).await.kvs;
     keys.sort_by_key(|key| key.create_revision);
     assert_eq!(
@@ -461,12 +455,9 @@ async fn an_expired_token_cancels_a_watch_and_fails_only_a_stream_whose_client_w
     let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     let mut half_closed: Streaming<WatchResponse> = client.open(WATCH, create.clone()).await.unwrap();
 
-    let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
-    request.metadata_mut().insert("token", client.token.parse().unwrap());
-    client.grpc.ready().await.unwrap();
-    let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
-    let opened = client.grpc.streaming(request, PathAndQuery::from_static(WATCH), codec).await;
-    let mut waiting = opened.unwrap().into_inner();
+    let requests = tokio_stream::once(create).chain(tokio_stream::pending());
+    let requests = grpc::with_metadata("token", &client.token, requests);
+    let mut waiting = grpc::streaming(&client.channel, WATCH, requests).await.unwrap();
 
     for stream in [&mut half_closed, &mut waiting] {
         let answer = stream.message().await.unwrap().unwrap();

@@ -1,8 +1,9 @@
 //! `vaylixctl flag`.
 
+use vaylix_testkit::ctl::{admin_address, ctl};
 use vaylix_testkit::{Server, skip};
 
-use crate::ctl::{admin_address, ctl, ctl_at_terminal};
+use crate::ctl::ctl_at_terminal;
 
 /// A server whose flag `f` is at 5 %, and the address of its control plane.
 fn rolled_out() -> (Server, String) {

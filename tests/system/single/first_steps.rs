@@ -3,12 +3,14 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 use tempfile::TempDir;
 use vaylix_proto::{Command as Request, ErrorReply, Reply};
+use vaylix_testkit::ctl::{admin_address, ctl, program};
+use vaylix_testkit::outcome::{Outcome, outcome, outcome_with_input};
 use vaylix_testkit::process::isolated;
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Server, Session, binary, http, session::Answer, skip};
@@ -20,41 +22,11 @@ use crate::tls_support::Site;
 /// The password of an administrator who has changed it.
 const PASSWORD: &str = "correct horse 7 battery";
 
-/// What a program printed, and its exit status.
-#[derive(Debug)]
-struct Outcome {
-    status: Option<i32>,
-    stdout: String,
-    stderr: String,
-}
-
-impl Outcome {
-    /// Checks the status, and that standard error contains all of these texts.
-    #[track_caller]
-    fn fails(&self, status: i32, expected: &[&str]) {
-        assert_eq!(self.status, Some(status), "{self:?}");
-        for text in expected {
-            assert!(self.stderr.contains(text), "{text:?} is not said: {self:?}");
-        }
-    }
-}
-
-fn outcome(mut command: Command) -> Outcome {
-    let output = command.output().unwrap();
-    Outcome { status: output.status.code(), stdout: text(&output.stdout), stderr: text(&output.stderr) }
-}
-
 /// One command of the client.
 fn client(server: SocketAddr, arguments: &[&str]) -> Outcome {
     let mut command = binary::CLIENT.command().unwrap();
     command.args(["--host", &server.ip().to_string(), "--port", &server.port().to_string()]);
     command.args(arguments);
-    outcome(command)
-}
-
-fn ctl(endpoint: SocketAddr, arguments: &[&str]) -> Outcome {
-    let mut command = binary::CTL.command().unwrap();
-    command.env("VAYLIX_PASSWORD", "vaylix").args(["--endpoint", &endpoint.to_string()]).args(arguments);
     outcome(command)
 }
 
@@ -93,7 +65,7 @@ fn help_shows_how_a_command_is_used() {
     ] {
         let words: Vec<_> = ["help"].into_iter().chain(command.split(' ')).collect();
         let help = client(nowhere, &words);
-        assert!(help.status == Some(0) && help.stdout.contains(usage), "{command}: {help:?}");
+        assert!(help.status == 0 && help.stdout.contains(usage), "{command}: {help:?}");
     }
 }
 
@@ -179,7 +151,7 @@ fn a_refusal_for_size_names_the_limit_its_value_and_the_setting() {
     ] {
         client(server.address(), words).fails(1, &["[SRV-013]", expected, setting]);
     }
-    let by_ctl = ctl(server.admin_address().unwrap(), &["key", "put", "a", &value]);
+    let by_ctl = ctl(&admin_address(&server), &["key", "put", "a", &value]);
     by_ctl.fails(1, &["SRV-013", values, "--max-value-bytes"]);
 
     let (mut session, _) = Session::open(server.address(), &[]).unwrap();
@@ -229,14 +201,14 @@ fn a_connection_that_fails_leads_to_the_cause() {
         (tls.admin_address().unwrap(), &[], "the server speaks TLS: --ssl"),
         (control, &["--ssl"], "perhaps the server does not speak TLS"),
     ] {
-        ctl(address, &[options, &["status"]].concat()).fails(3, &[expected]);
+        ctl(&address.to_string(), &[options, &["status"]].concat()).fails(3, &[expected]);
     }
 }
 
 #[test]
 fn a_missing_key_is_told_from_an_empty_one() {
     let server = Server::start(&["--disable-auth"]).unwrap();
-    assert_eq!(client(server.address(), &["set", "empty", ""]).status, Some(0));
+    assert_eq!(client(server.address(), &["set", "empty", ""]).status, 0);
     for (words, status, answer) in [
         (&["get", "missing"][..], 1, ""),
         (&["getdel", "missing"], 1, ""),
@@ -247,7 +219,7 @@ fn a_missing_key_is_told_from_an_empty_one() {
         (&["--", "get", "empty"], 0, "\n"),
     ] {
         let found = client(server.address(), words);
-        assert_eq!((found.status, &*found.stdout), (Some(status), answer), "{words:?}: {found:?}");
+        assert_eq!((found.status, &*found.stdout), (status, answer), "{words:?}: {found:?}");
     }
 }
 
@@ -259,13 +231,13 @@ fn an_unknown_type_of_events_is_refused_with_those_that_exist() {
     for (command, unknown) in
         [(list, "login"), (list, "AUTH"), (list, "auth,command"), (tail, "rbac"), (tail, "create_role")]
     {
-        let refused = ctl(address, &[command, &["--type", unknown]].concat());
+        let refused = ctl(&address.to_string(), &[command, &["--type", unknown]].concat());
         refused.fails(2, &[&format!("{unknown:?}"), "auth, ", "rbac_create_role"]);
         assert_eq!(refused.stdout, "");
     }
     for command in [list, tail] {
-        let known = ctl(address, &[command, &["--type", "audit_read"]].concat());
-        assert_eq!(known.status, Some(0), "{known:?}");
+        let known = ctl(&address.to_string(), &[command, &["--type", "audit_read"]].concat());
+        assert_eq!(known.status, 0, "{known:?}");
     }
 }
 
@@ -405,13 +377,8 @@ fn a_new_password_lets_a_locked_out_user_in() {
     let create =
         |user: &str, password: &str| Request::CreateUser { user: user.into(), password: password.into() };
     let by_ctl = |user: &str| {
-        let mut command = binary::CTL.command().unwrap();
-        command.env("VAYLIX_PASSWORD", "vaylix").stdin(Stdio::piped());
-        command.args(["--endpoint", &server.admin_address().unwrap().to_string()]);
-        command.args(["user", "password", user, "--new-password-stdin"]);
-        let mut child = command.stdout(Stdio::null()).spawn().unwrap();
-        writeln!(child.stdin.take().unwrap(), "{NEW}").unwrap();
-        assert!(child.wait().unwrap().success());
+        let command = program(&admin_address(&server), &["user", "password", user, "--new-password-stdin"]);
+        outcome_with_input(command, format!("{NEW}\n").as_bytes()).ok();
     };
     for way in ["alter", "ctl", "again"] {
         call(create(way, "first-Password-1"));
@@ -448,9 +415,9 @@ fn programs_without_a_password_lock_no_user_out() {
     assert_eq!(login(&server, "vaylix", PASSWORD), Ok(Reply::Ok), "after a command");
     script();
     assert_eq!(login(&server, "vaylix", PASSWORD), Ok(Reply::Ok), "after a script");
-    ctl(admin, &["status"]).fails(1, &["SRV-008"]);
+    ctl(&admin.to_string(), &["status"]).fails(1, &["SRV-008"]);
     assert_eq!(login(&server, "vaylix", PASSWORD), Ok(Reply::Ok), "after vaylixctl");
-    assert_ne!(healthcheck().status, Some(0));
+    assert_ne!(healthcheck().status, 0);
     assert_eq!(login(&server, "vaylix", PASSWORD), Ok(Reply::Ok), "after a health check");
     // A password that was typed counts.
     assert_eq!(login(&server, "vaylix", "typed").unwrap_err().code, "SRV-008");
@@ -463,7 +430,7 @@ fn a_single_server_accepts_the_settings_of_elections() {
     for flag in ["--replication-election-timeout-min-ms", "--replication-election-timeout-max-ms"] {
         for value in ["200", "2000"] {
             let server = Server::start(&["--disable-auth", flag, value]).unwrap();
-            assert_eq!(client(server.address(), &["set", "k", "1"]).status, Some(0), "{flag} {value}");
+            assert_eq!(client(server.address(), &["set", "k", "1"]).status, 0, "{flag} {value}");
         }
     }
 }
@@ -532,7 +499,7 @@ fn the_log_is_coloured_at_a_terminal_alone() {
 #[test]
 fn a_backup_with_deadlines_in_seconds_is_refused_and_changes_nothing() {
     let server = Server::start(&["--disable-auth"]).unwrap();
-    assert_eq!(client(server.address(), &["set", "kept", "1"]).status, Some(0));
+    assert_eq!(client(server.address(), &["set", "kept", "1"]).status, 0);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let (now_ms, soon) = (u64::try_from(now.as_millis()).unwrap(), now.as_secs() + 9_000);
     for (deadlines, wrong) in [
@@ -556,8 +523,8 @@ fn a_backup_with_deadlines_in_seconds_is_refused_and_changes_nothing() {
 #[test]
 fn a_restore_takes_an_empty_directory_and_no_other() {
     let mut server = Server::start(&["--disable-auth"]).unwrap();
-    assert_eq!(client(server.address(), &["set", "a", "1"]).status, Some(0));
-    assert_eq!(client(server.address(), &["save"]).status, Some(0));
+    assert_eq!(client(server.address(), &["set", "a", "1"]).status, 0);
+    assert_eq!(client(server.address(), &["save"]).status, 0);
     assert!(server.stop("TERM").unwrap().success());
     let later = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() + 3_600_000;
     let parent = TempDir::new().unwrap();
@@ -590,7 +557,7 @@ fn a_restore_takes_an_empty_directory_and_no_other() {
             &later.to_string(),
         ]));
         if is_taken {
-            assert_eq!(restored.status, Some(0), "{name}: {restored:?}");
+            assert_eq!(restored.status, 0, "{name}: {restored:?}");
             let restored = Server::start_in(&target, &["--disable-auth"]).unwrap();
             assert_eq!(support::get(&restored, "a"), Some(b"1".to_vec()), "{name}");
         } else {

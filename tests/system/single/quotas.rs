@@ -6,16 +6,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, ErrorReply, Reply};
+use vaylix_testkit::ctl::{admin_address, ctl, program, run};
+use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster, Server, cluster, http, server, wait};
-
-use crate::ctl::{Outcome, admin_address, ctl, outcome, program};
-
-fn run(server: &Server, line: &str) -> Outcome {
-    ctl(&admin_address(server), &line.split(' ').collect::<Vec<_>>())
-}
+use vaylix_testkit::{Cluster, Server, cluster, http, wait};
 
 fn command(line: &str) -> Command {
     match parse_line(line) {
@@ -66,10 +63,7 @@ fn metrics(address: SocketAddr, authorization: &str) -> String {
 /// Puts `shop/more` through etcd's API.
 #[track_caller]
 fn assert_etcd_refuses(server: &Server, token: &str) {
-    let etcd = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
-    let put = json!({ "key": "c2hvcC9tb3Jl", "value": "MQ==" }).to_string();
-    let refusal =
-        http::request(etcd, "POST", "/v3/kv/put", &[("authorization", token)], put.as_bytes()).unwrap();
+    let refusal = Etcd::new(server, token).post("kv/put", &json!({ "key": "c2hvcC9tb3Jl", "value": "MQ==" }));
     assert!(refusal.text().contains(r#""etcdserver: mvcc: database space exceeded""#), "{}", refusal.text());
     assert!(refusal.header("vaylix-reason").starts_with("the prefix 'shop/' would exceed"));
 }

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use vaylix_proto::{Command, WriteId};
+use vaylix_testkit::ctl::run;
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::PROGRAM;
 use vaylix_testkit::timeouts::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS};
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{Cluster, Server, wait};
 
-use crate::binary_keys::{Etcd, FLAGS, run};
+use crate::binary_keys::FLAGS;
 use crate::configuration::Desk;
 use crate::support::get;
 

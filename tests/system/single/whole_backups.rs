@@ -15,12 +15,12 @@ use tempfile::TempDir;
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt as _};
 use vaylix_proto::{Code, Command};
+use vaylix_testkit::ctl::{admin_address, ctl, program};
 use vaylix_testkit::network::Link;
+use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{self, Connection};
 use vaylix_testkit::{Cluster, Server, cluster, http, wait};
-
-use crate::ctl::{Outcome, admin_address, ctl, outcome, program};
 
 const SECRET: &str = "sample-secret-1";
 

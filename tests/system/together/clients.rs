@@ -6,24 +6,20 @@ use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use prost::Message;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use tonic::Status;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
-use tonic_prost::ProstCodec;
 use vaylix_admin_proto::Unary;
 use vaylix_proto::text::{Line, TxnLine, parse_line, parse_txn_line};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Retry};
+use vaylix_testkit::grpc::{channel, unary, with_authorization};
+use vaylix_testkit::http::exchange_json;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{http, wait};
 
 use crate::nodes::{Addresses, Nodes};
 use crate::steps::{ADMIN, NO_TEXT};
-use crate::support::{channel, with_authorization};
 
 /// Its thread keeps the connections of gRPC alive while a test waits for something that blocks.
 pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
@@ -177,7 +173,8 @@ impl Client {
         };
         let (verb, rest) = text.split_once(' ').context("no path")?;
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-        let (status, content) = exchange_json(self.addresses.control, verb, path, &authorization, body)?;
+        let (status, content) =
+            exchange_json(self.addresses.control, verb, path, Some(&authorization), body)?;
         ensure!(content["retry"] != "outcome_unknown", "the outcome is unknown: {content}");
         Ok(match status {
             200 => Some(Answer::accepted(content)),
@@ -196,7 +193,7 @@ impl Client {
         let (path, body) = text.split_once(' ').context("no body")?;
         let path = format!("/v3/{path}");
         let (status, content) =
-            exchange_json(self.addresses.etcd, "POST", &path, &token, &with_base64(body))?;
+            exchange_json(self.addresses.etcd, "POST", &path, Some(&token), &with_base64(body))?;
         // Other calls that are unavailable may take effect.
         let message = content["message"].as_str().unwrap_or_default();
         let is_refused =
@@ -223,7 +220,7 @@ impl Client {
     /// A method of the control plane that the administrator may call.
     pub(crate) fn ask<Q: Unary>(&self, request: Q) -> Result<Q::Response> {
         let token = self.control_tokens.get(&Credential::of_admin()).context("no login")?;
-        let call = unary(self.control.clone(), Q::PATH, format!("Bearer {token}"), request);
+        let call = unary(&self.control, Q::PATH, with_authorization(&format!("Bearer {token}"), request));
         finish(call)?.context(Q::PATH)
     }
 
@@ -252,35 +249,10 @@ fn token(
     if let Some(token) = known.get(credential) {
         return Ok(Ok(token.clone()));
     }
-    let response = http::request(address, "POST", path, &[], login.to_string().as_bytes())?;
-    let content: Value = serde_json::from_slice(&response.body)?;
+    let (_, content) = exchange_json(address, "POST", path, None, &login.to_string())?;
     let Some(token) = content["token"].as_str() else { return Ok(Err(Answer::no_login(content))) };
     known.insert(credential.clone(), token.to_owned());
     Ok(Ok(token.to_owned()))
-}
-
-pub(crate) fn exchange_json(
-    address: SocketAddr,
-    verb: &str,
-    path: &str,
-    authorization: &str,
-    body: &str,
-) -> Result<(u16, Value)> {
-    let response = http::request(address, verb, path, &[("authorization", authorization)], body.as_bytes())?;
-    let content = serde_json::from_slice(&response.body).with_context(|| response.text())?;
-    Ok((response.status, content))
-}
-
-pub(crate) async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
-    channel: Channel,
-    path: &'static str,
-    authorization: String,
-    request: Q,
-) -> Result<A, Status> {
-    let mut grpc = Grpc::new(channel);
-    grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let request = with_authorization(&authorization, request);
-    Ok(grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await?.into_inner())
 }
 
 /// The commands for the lines of a step, as `vaylix-client` reads them.

@@ -37,10 +37,6 @@ mod run;
 mod shell;
 mod steps;
 mod streams;
-#[expect(dead_code, reason = "this test needs only its connections of gRPC")]
-#[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#[path = "../admin/support.rs"]
-mod support;
 mod views;
 mod world;
 

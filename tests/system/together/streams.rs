@@ -10,10 +10,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
 use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use vaylix_etcd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -23,13 +20,13 @@ use vaylix_etcd_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderR
 use vaylix_etcd_proto::v3lockpb::{LockRequest, LockResponse};
 use vaylix_proto::Command;
 use vaylix_proto::watch::{Push, WatchOptions, WatchedKey};
+use vaylix_testkit::grpc::{channel, streaming, unary, with_authorization};
 use vaylix_testkit::http::{self, Events};
 use vaylix_testkit::wire::Connection;
 
 use crate::checks::Findings;
-use crate::clients::{Answer, Client, Credential, LoggedIn, RUNTIME, finish, unary};
+use crate::clients::{Answer, Client, Credential, LoggedIn, RUNTIME, finish};
 use crate::steps::{NO_TEXT, prefix_end};
-use crate::support::{channel, with_authorization};
 use crate::views::{CONTENDERS, State, Synced, entry_of, read_range, text_of};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -391,13 +388,9 @@ fn open_grpc<Q: Message + 'static, A: Message + Default + 'static>(
     authorization: &str,
     requests: impl tokio_stream::Stream<Item = Q> + Send + 'static,
 ) -> LoggedIn<Streaming<A>> {
-    finish(async {
-        let mut grpc = Grpc::new(channel(address).await);
-        grpc.ready().await?;
-        let request = with_authorization(authorization, requests);
-        let response = grpc.streaming(request, PathAndQuery::from_static(path), ProstCodec::default()).await;
-        Ok(response.map(tonic::Response::into_inner).map_err(|status| Answer::refused(status.message())))
-    })?
+    let requests = with_authorization(authorization, requests);
+    let opened = finish(async { streaming(&channel(address).await, path, requests).await })?;
+    Ok(opened.map_err(|status| Answer::refused(status.message())))
 }
 
 /// The next message, or why the stream has ended.
@@ -423,11 +416,11 @@ impl Contender {
         let channel = client.etcd();
         let call = RUNTIME.spawn(async move {
             if kind == Kind::Lock {
-                let request = LockRequest { name, lease };
-                unary::<_, LockResponse>(channel, "/v3lockpb.Lock/Lock", token, request).await.map(drop)
+                let request = with_authorization(&token, LockRequest { name, lease });
+                unary::<LockResponse>(&channel, "/v3lockpb.Lock/Lock", request).await.map(drop)
             } else {
-                let request = CampaignRequest { name, lease, value: user.into() };
-                unary::<_, CampaignResponse>(channel, "/v3electionpb.Election/Campaign", token, request)
+                let request = with_authorization(&token, CampaignRequest { name, lease, value: user.into() });
+                unary::<CampaignResponse>(&channel, "/v3electionpb.Election/Campaign", request)
                     .await
                     .map(drop)
             }

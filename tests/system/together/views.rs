@@ -12,8 +12,10 @@ use vaylix_admin_proto::v1::{
 use vaylix_etcd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 use vaylix_proto::Command;
+use vaylix_testkit::grpc::{unary, with_authorization};
+use vaylix_testkit::http::exchange_json;
 
-use crate::clients::{Client, exchange_json, finish, unary};
+use crate::clients::{Client, finish};
 use crate::steps::{ADMIN, NO_TEXT};
 
 pub(crate) const FLAG_SELECTOR: &str = "flagSetId=shop";
@@ -206,7 +208,7 @@ pub(crate) fn read_range(
         revision: revision.cast_signed(),
         ..RangeRequest::default()
     };
-    let answer = finish(unary(client.etcd(), "/etcdserverpb.KV/Range", token.to_owned(), request))?;
+    let answer = finish(unary(&client.etcd(), "/etcdserverpb.KV/Range", with_authorization(token, request)))?;
     Ok(answer.map(|RangeResponse { header, kvs, .. }| {
         (header.unwrap_or_default().revision.cast_unsigned(), kvs.iter().map(entry_of).collect())
     }))
@@ -271,10 +273,11 @@ fn read_flags(client: &Client, token: &str) -> Result<Flags> {
     let listed = client.ask(ListFlagsRequest { set: FLAG_SET.to_owned(), page: PAGE, details: false })?.flags;
     let authorization = format!("Bearer {token}");
     let path = "/flagd.sync.v1.FlagSyncService/FetchAllFlags";
-    let synced: Synced = finish(unary(client.flags(), path, authorization.clone(), Synced::request()))??;
+    let synced: Synced =
+        finish(unary(&client.flags(), path, with_authorization(&authorization, Synced::request())))??;
     let path = "/ofrep/v1/evaluate/flags";
     let context = r#"{"context":{"targetingKey":"user-1","team":"staff"}}"#;
-    let (_, answer) = exchange_json(client.addresses.flags, "POST", path, &authorization, context)?;
+    let (_, answer) = exchange_json(client.addresses.flags, "POST", path, Some(&authorization), context)?;
     let evaluated = answer["flags"].as_array().with_context(|| format!("OFREP answers {answer}"))?;
     Ok(Flags {
         problems: listed.into_iter().map(|flag| (flag.name, flag.problem)).collect(),

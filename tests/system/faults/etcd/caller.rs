@@ -68,7 +68,7 @@ impl Caller {
             _ => {
                 let grant = LeaseGrantRequest { ttl: 1, id: 0 };
                 self.connection
-                    .call::<_, LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant)
+                    .call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant)
                     .await
                     .map(drop)
             }

@@ -4,18 +4,16 @@ use std::error::Error as _;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use prost::Message;
 use tokio_stream::Stream;
-use tonic::client::Grpc;
-use tonic::codec::Codec;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Status, Streaming};
-use tonic_prost::ProstCodec;
 use vaylix_etcd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader, WatchRequest,
     WatchResponse,
 };
+use vaylix_testkit::grpc;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
 
 use super::PREFIX;
@@ -53,25 +51,23 @@ impl From<Status> for Failure {
 }
 
 pub(super) struct Connection {
-    grpc: Grpc<Channel>,
-    login: Option<(Instant, AsciiMetadataValue)>,
+    channel: Channel,
+    login: Option<(Instant, String)>,
 }
 
 impl Connection {
     /// It connects and logs in when it has to.
     pub(super) fn new(address: SocketAddr) -> Self {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-        Self { grpc: Grpc::new(endpoint.connect_lazy()).max_decoding_message_size(usize::MAX), login: None }
+        Self { channel: grpc::endpoint(address).connect_lazy(), login: None }
     }
 
-    pub(super) async fn call<Q, A>(&mut self, path: &'static str, message: Q) -> Result<A, Failure>
-    where
-        ProstCodec<Q, A>: Codec<Encode = Q, Decode = A> + Send + 'static,
-        Q: Send + Sync + 'static,
-        A: Send + Sync + 'static,
-    {
+    pub(super) async fn call<A: Message + Default + 'static>(
+        &mut self,
+        path: &str,
+        message: impl Message + 'static,
+    ) -> Result<A, Failure> {
         let request = self.with_token(message).await?;
-        self.send(path, request).await
+        patiently(grpc::unary(&self.channel, path, request)).await
     }
 
     /// The revision of a linearizable read.
@@ -90,12 +86,7 @@ impl Connection {
         if needs_leader {
             request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         }
-        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-        patiently(async {
-            self.grpc.ready().await.map_err(|_| Failure::Refused)?;
-            Ok(self.grpc.streaming(request, path, ProstCodec::default()).await?.into_inner())
-        })
-        .await
+        patiently(grpc::streaming(&self.channel, "/etcdserverpb.Watch/Watch", request)).await
     }
 
     async fn with_token<T>(&mut self, message: T) -> Result<Request<T>, Failure> {
@@ -104,33 +95,19 @@ impl Connection {
             _ => {
                 let login =
                     AuthenticateRequest { name: DEFAULT_LOGIN.0.into(), password: DEFAULT_LOGIN.1.into() };
-                let answer = self.send("/etcdserverpb.Auth/Authenticate", Request::new(login)).await;
-                let AuthenticateResponse { token, .. } = answer.map_err(|_| Failure::Refused)?;
-                self.login.insert((Instant::now(), token.parse().unwrap())).1.clone()
+                let call = grpc::unary(&self.channel, "/etcdserverpb.Auth/Authenticate", Request::new(login));
+                let AuthenticateResponse { token, .. } =
+                    patiently(call).await.map_err(|_| Failure::Refused)?;
+                self.login.insert((Instant::now(), token)).1.clone()
             }
         };
-        let mut request = Request::new(message);
-        request.metadata_mut().insert("token", token);
-        Ok(request)
-    }
-
-    async fn send<Q, A>(&mut self, path: &'static str, request: Request<Q>) -> Result<A, Failure>
-    where
-        ProstCodec<Q, A>: Codec<Encode = Q, Decode = A> + Send + 'static,
-        Q: Send + Sync + 'static,
-        A: Send + Sync + 'static,
-    {
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
-        patiently(async {
-            self.grpc.ready().await.map_err(|_| Failure::Refused)?;
-            Ok(self.grpc.unary(request, path, codec).await?.into_inner())
-        })
-        .await
+        Ok(grpc::with_metadata("token", &token, message))
     }
 }
 
-async fn patiently<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    tokio::time::timeout(PATIENCE, call).await.unwrap_or(Err(Failure::Unknown))
+async fn patiently<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Failure> {
+    let answer = tokio::time::timeout(PATIENCE, call).await.map_err(|_| Failure::Unknown)?;
+    Ok(answer?)
 }
 
 pub(super) fn revision_of(header: Option<ResponseHeader>) -> u64 {

@@ -11,14 +11,11 @@ use std::fs::File;
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Status};
-use tonic_prost::ProstCodec;
 use vaylix_etcd_proto::etcdserverpb as pb;
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::{Server, http, server};
+use vaylix_testkit::{Server, etcd, grpc};
 
 use self::watches::Watches;
 
@@ -46,7 +43,7 @@ const COVERED: [&str; 15] = [
 #[tokio::test]
 async fn recorded_calls_get_the_answers_and_revisions_of_etcd() {
     let server = Server::start(&["--disable-auth", "--etcd-port", "0"]).unwrap();
-    let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let address = server.etcd_address();
     let mut replay = Replay::connect(address).await;
     let recording = String::from_utf8(zstd::decode_all(File::open(RECORDING).unwrap()).unwrap()).unwrap();
     let mut covered = BTreeSet::new();
@@ -78,7 +75,7 @@ struct Comparison {
 
 struct Replay {
     address: SocketAddr,
-    grpc: Grpc<Channel>,
+    channel: Channel,
     /// The id that Vaylix has chosen, for each id of a lease that etcd has chosen.
     leases: HashMap<String, Value>,
     watches: Watches,
@@ -86,10 +83,9 @@ struct Replay {
 
 impl Replay {
     async fn connect(address: SocketAddr) -> Self {
-        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
-        let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-        let watches = Watches::open(&mut grpc).await;
-        Self { address, grpc, leases: HashMap::new(), watches }
+        let channel = grpc::channel(address).await;
+        let watches = Watches::open(&channel).await;
+        Self { address, channel, leases: HashMap::new(), watches }
     }
 
     async fn take(&mut self, step: &Value) -> Comparison {
@@ -113,7 +109,7 @@ impl Replay {
                 }
             }
             "close" => {
-                self.watches = Watches::open(&mut self.grpc).await;
+                self.watches = Watches::open(&self.channel).await;
                 Comparison::default()
             }
             other => panic!("an unknown step: {other}"),
@@ -146,9 +142,7 @@ impl Replay {
 
     /// The response, or the refusal in the form of the recording.
     fn call_in_json(&self, path: &str, request: &Value) -> Result<Value, Value> {
-        let body = request.to_string();
-        let answer =
-            http::request(self.address, "POST", &format!("/v3/{path}"), &[], body.as_bytes()).unwrap();
+        let answer = etcd::post(self.address, path, &[], request);
         let mut body: Value = serde_json::from_slice(&answer.body).unwrap();
         if answer.status != 200 {
             return Err(
@@ -159,15 +153,13 @@ impl Replay {
         Ok(if path == "lease/keepalive" { body["result"].take() } else { body })
     }
 
-    async fn call_by_grpc(&mut self, method: &str, request: Value) -> Result<Value, Status> {
-        self.grpc.ready().await.unwrap();
+    async fn call_by_grpc(&self, method: &str, request: Value) -> Result<Value, Status> {
         macro_rules! call {
             ($service:literal, $request:ty, $response:ty) => {{
-                let path = PathAndQuery::try_from(format!("/etcdserverpb.{}/{method}", $service)).unwrap();
-                let request = Request::new(serde_json::from_value(request).unwrap());
-                let codec = ProstCodec::<$request, $response>::default();
-                let response = self.grpc.unary(request, path, codec).await?;
-                Ok(serde_json::to_value(response.get_ref()).unwrap())
+                let path = format!("/etcdserverpb.{}/{method}", $service);
+                let request: $request = serde_json::from_value(request).unwrap();
+                let response: $response = grpc::unary(&self.channel, &path, Request::new(request)).await?;
+                Ok(serde_json::to_value(response).unwrap())
             }};
         }
         match method {

@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, HashMap};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Streaming};
-use tonic_prost::ProstCodec;
 use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use vaylix_etcd_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use vaylix_testkit::grpc;
 
 use super::for_each_object;
 
@@ -30,12 +28,10 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) async fn open(grpc: &mut Grpc<Channel>) -> Self {
+    pub(super) async fn open(channel: &Channel) -> Self {
         let (requests, sent) = mpsc::unbounded_channel();
         let request = Request::new(UnboundedReceiverStream::new(sent));
-        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-        grpc.ready().await.unwrap();
-        let responses = grpc.streaming(request, path, ProstCodec::default()).await.unwrap().into_inner();
+        let responses = grpc::streaming(channel, "/etcdserverpb.Watch/Watch", request).await.unwrap();
         Self { requests, responses, numbers: HashMap::new(), heard: BTreeMap::new() }
     }
 

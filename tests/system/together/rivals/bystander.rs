@@ -6,10 +6,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::http;
+use vaylix_testkit::http::exchange_json;
 
 use super::rival::log_in;
 use super::{create_team, operate};
-use crate::clients::{Client, Credential, exchange_json, parse_commands, with_base64};
+use crate::clients::{Client, Credential, parse_commands, with_base64};
 use crate::nodes::Addresses;
 
 pub(super) struct Bystander {
@@ -55,12 +56,13 @@ impl Bystander {
     }
 
     pub(super) fn term(&self) -> Result<Value> {
-        let (_, mut who) = exchange_json(self.addresses.control, "GET", "/v1/whoami", &self.bearer(), "")?;
+        let (_, mut who) =
+            exchange_json(self.addresses.control, "GET", "/v1/whoami", Some(&self.bearer()), "")?;
         Some(who["header"]["term"].take()).filter(|term| !term.is_null()).context("no term")
     }
 
     fn post(&self, address: std::net::SocketAddr, path: &str, body: &str) -> Result<()> {
-        let (status, content) = exchange_json(address, "POST", path, &self.bearer(), body)?;
+        let (status, content) = exchange_json(address, "POST", path, Some(&self.bearer()), body)?;
         ensure!(status == 200, "pay is refused: {path}: {status} {content}");
         Ok(())
     }

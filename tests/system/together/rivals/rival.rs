@@ -6,14 +6,14 @@ use anyhow::{Context, Result, ensure};
 use tonic::transport::Channel;
 use vaylix_proto::watch::{Push, WatchOptions};
 use vaylix_proto::{Command, Opcode};
+use vaylix_testkit::grpc::{channel, streaming, unary, with_authorization};
 use vaylix_testkit::http::{self, Events};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::Connection;
 
 use super::requests::Request;
-use crate::clients::{Credential, exchange, finish, unary};
+use crate::clients::{Credential, exchange, finish};
 use crate::nodes::Addresses;
-use crate::support::channel;
 use crate::views::Synced;
 
 /// A user who has its share of something gets this status. That is no failure of the rival.
@@ -81,7 +81,8 @@ impl Rival {
             }
             Request::Sync(method, set) => {
                 let request = Synced { selector: format!("flagSetId={set}"), ..Synced::default() };
-                let first = finish(first_message(self.flags.clone(), method, bearer, request))??;
+                let first =
+                    finish(first_message(&self.flags, method, with_authorization(&bearer, request)))??;
                 ensure!(!first.document.is_empty(), "no flags");
                 Ok(())
             }
@@ -123,18 +124,10 @@ impl Rival {
 }
 
 /// The answer of a call, or the first message of a stream.
-async fn first_message(
-    channel: Channel,
-    path: &'static str,
-    authorization: String,
-    request: Synced,
-) -> Result<Synced> {
+async fn first_message(channel: &Channel, path: &str, request: tonic::Request<Synced>) -> Result<Synced> {
     if !path.ends_with("/SyncFlags") {
-        return Ok(unary(channel, path, authorization, request).await?);
+        return Ok(unary(channel, path, request).await?);
     }
-    let mut grpc = tonic::client::Grpc::new(channel);
-    grpc.ready().await?;
-    let request = crate::support::with_authorization(&authorization, request);
-    let stream = grpc.server_streaming(request, path.parse()?, tonic_prost::ProstCodec::default()).await?;
-    stream.into_inner().message().await?.context("no message")
+    let mut stream = streaming(channel, path, request.map(tokio_stream::once)).await?;
+    stream.message().await?.context("no message")
 }

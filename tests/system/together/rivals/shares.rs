@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::http::exchange_json;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{http, wait};
@@ -13,7 +14,7 @@ use vaylix_testkit::{http, wait};
 use super::bystander::Bystander;
 use super::create_team;
 use super::rival::log_in;
-use crate::clients::{Client, Credential, exchange_json, with_base64};
+use crate::clients::{Client, Credential, with_base64};
 use crate::nodes::{Addresses, Nodes};
 
 const MIB: u64 = 1 << 20;
@@ -107,11 +108,11 @@ fn unread_answers_of_the_control_plane_take_only_the_permits_of_their_user() -> 
     let control = shared.addresses.control;
     let bearer = format!("Bearer {}", shared.shop.secret);
     let send = |count| send_unread(control, &bearer, "GET /v1/keys/shop/value", "", count);
-    let probe = || exchange_json(control, "GET", "/v1/whoami", &bearer, "").map(|(status, _)| status);
+    let probe = || exchange_json(control, "GET", "/v1/whoami", Some(&bearer), "").map(|(status, _)| status);
     let _unread = take_share(100, send, probe)?;
     shared.pay.work()?;
     let administrator = http::basic("vaylix", "vaylix");
-    assert_eq!(exchange_json(control, "GET", "/v1/whoami", &administrator, "")?.0, 200);
+    assert_eq!(exchange_json(control, "GET", "/v1/whoami", Some(&administrator), "")?.0, 200);
     Ok(())
 }
 
@@ -124,7 +125,8 @@ fn many_unread_answers_of_middle_size_take_only_the_room_of_their_user() -> Resu
     let token = &shared.shop.secret;
     let range = with_base64(r#"{"key":<shop/middle>}"#);
     let send = |count| send_unread(etcd, token, "POST /v3/kv/range", &range, count);
-    let probe = || exchange_json(etcd, "POST", "/v3/lease/leases", token, "{}").map(|(status, _)| status);
+    let probe =
+        || exchange_json(etcd, "POST", "/v3/lease/leases", Some(token), "{}").map(|(status, _)| status);
     let _unread = take_share(4000, send, probe)?;
     shared.pay.work()?;
     let peak = shared.nodes.servers()[0].peak_resident_bytes()?;
