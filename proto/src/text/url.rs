@@ -300,6 +300,7 @@ mod tests {
         check_server("vaylix://u:p@::1", Some("::1"), None);
         check_server("vaylix://2001:db8::7/", Some("2001:db8::7"), None);
         check_server("vaylix://u:p@h:1#fragment?ssl=true", Some("h"), Some(1));
+        check_server("vaylix://h?ca_cert=/a/b", Some("h"), None);
         check_server("vaylix://h?ca_cert=/a@b", Some("h"), None);
     }
 

@@ -134,22 +134,10 @@ mod tests {
         Url::parse(text).unwrap()
     }
 
-    fn check_server(text: &str, host: Option<&str>, port: Option<u16>) {
-        let url = url(text);
-        assert_eq!((url.host.as_deref(), url.port), (host, port), "{text}");
-    }
-
     #[test]
-    fn finds_the_server() {
-        check_server("vaylix://", None, None);
-        check_server("VAYLIX://db.Example", Some("db.Example"), None);
-        check_server("vaylix://10.0.0.1:9999/0?ssl=true", Some("10.0.0.1"), Some(9999));
-        check_server("vaylix://:7000", None, Some(7000));
-        check_server("vaylix://db:", Some("db"), None);
-        check_server("vaylix://[::1]:9174", Some("::1"), Some(9174));
-        check_server("vaylix://[fe80::1]", Some("fe80::1"), None);
-        check_server("vaylix://u:p@h:1#fragment?ssl=true", Some("h"), Some(1));
-        check_server("vaylix://h?ca_cert=/a/b", Some("h"), None);
+    fn has_no_default_server() {
+        let url = url("VAYLIX://");
+        assert_eq!((url.host, url.port), (None, None));
     }
 
     #[test]
