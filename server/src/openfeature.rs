@@ -4,7 +4,7 @@
 use clap::Args;
 use tokio::runtime::{Builder, Handle};
 use tracing::info;
-use vaylix_access::{Access, Gateway};
+use vaylix_access::Access;
 use vaylix_http::Socket;
 use vaylix_openfeature::{Settings, connections_within, parse_origin};
 use vaylix_settings::Unit;

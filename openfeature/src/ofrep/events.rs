@@ -11,7 +11,6 @@ use http::{HeaderMap, HeaderValue, Response};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 use uuid::Uuid;
-use vaylix_access::Caller;
 use vaylix_http::query;
 use vaylix_proto::ErrorReply;
 

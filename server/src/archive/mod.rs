@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use vaylix_access::Gateway;
 use vaylix_archive::{
     Archive, Archiver, Credentials, Error, Location, Moment, NewCluster, RestoreRequest, RestoredFrom,
     S3Settings, Schedule,

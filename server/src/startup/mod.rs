@@ -2,43 +2,29 @@
 
 pub(crate) mod steps;
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
-use vaylix_access::etcd::TokenKey;
 use vaylix_access::{
-    Access, Administrator, Authentication, Gateway, Limits, Lockout, Rate, Secret, ServerInfo, Settings,
-    audit,
+    Access, Administrator, Authentication, Limits, Lockout, Rate, Secret, ServerInfo, audit,
 };
-use vaylix_consensus::{ClusterConfig, NoPeers, Node, PeerTransport};
-use vaylix_controlplane::{Lifecycle, Setting};
-use vaylix_dataplane::peers::{ClusterSecret, Transport};
-use vaylix_dataplane::server::{BindError, Settings as ListenerSettings, Socket};
+use vaylix_consensus::ClusterConfig;
+use vaylix_controlplane::Setting;
 use vaylix_engine::snapshot::Retention;
 use vaylix_engine::wal::SyncPolicy;
-use vaylix_engine::{BackupDir, DataDir, Kek};
-use vaylix_proto::frame::{Compression, FRAME_LEN_MAX};
-use vaylix_proto::{Code, Text};
-use vaylix_telemetry::Telemetry;
-use vaylix_tls::CertReloader;
+use vaylix_engine::{BackupDir, Kek};
+use vaylix_proto::Text;
+use vaylix_proto::frame::FRAME_LEN_MAX;
 
 use crate::cluster::{self, Cluster};
-use crate::control_plane::{self, BoundListeners};
 use crate::error::{ServerError, refuse};
-use crate::kek::KekSource;
-use crate::listeners::Listeners;
 use crate::logging::ALWAYS_LOGGED;
 use crate::options::{
     DEFAULT_PASSWORD, DEFAULT_USER, Options, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
 };
-use crate::signals::Signals;
-use crate::{administrator, archive, etcd, open_files, openfeature, package_secrets, tls};
+use crate::{archive, control_plane, etcd, tls};
 
 /// Replies of at least this many bytes are compressed, where compression was negotiated.
 const COMPRESSION_THRESHOLD_BYTES: usize = 1024;

@@ -1,7 +1,7 @@
 //! Runs the server in four steps: binding, recovery, serving and stopping.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,33 +10,25 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 use vaylix_access::etcd::TokenKey;
-use vaylix_access::{
-    Access, Administrator, Authentication, Gateway, Limits, Lockout, Rate, Secret, ServerInfo, Settings,
-    audit,
-};
+use vaylix_access::{Access, Settings, audit};
 use vaylix_archive::Archiver;
 use vaylix_consensus::{ClusterConfig, Config as NodeConfig, NoPeers, Node, PeerTransport};
-use vaylix_controlplane::{Lifecycle, Setting};
+use vaylix_controlplane::Lifecycle;
 use vaylix_dataplane::peers::{ClusterSecret, Transport};
 use vaylix_dataplane::server::{BindError, Settings as ListenerSettings, Socket};
-use vaylix_engine::snapshot::Retention;
-use vaylix_engine::wal::SyncPolicy;
-use vaylix_engine::{BackupDir, DataDir, Kek};
-use vaylix_proto::frame::{Compression, FRAME_LEN_MAX};
-use vaylix_proto::{Code, Text};
+use vaylix_engine::{BackupDir, DataDir};
+use vaylix_proto::Code;
+use vaylix_proto::frame::Compression;
 use vaylix_telemetry::Telemetry;
 use vaylix_tls::{CertReloader, SharedTlsConfig};
 
 use super::{Config, Credentials, announce};
 use crate::cluster::{self, Cluster};
 use crate::control_plane::{self, BoundListeners};
-use crate::error::{ServerError, refuse};
+use crate::error::ServerError;
 use crate::kek::KekSource;
 use crate::listeners::Listeners;
-use crate::logging::ALWAYS_LOGGED;
-use crate::options::{
-    DEFAULT_PASSWORD, DEFAULT_USER, Options, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
-};
+use crate::options::Options;
 use crate::signals::Signals;
 use crate::{administrator, archive, etcd, open_files, openfeature, package_secrets, tls};
 

@@ -1,9 +1,10 @@
 //! The files of one audit log: their names, their order, and the anchor that records the last deleted event.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+
+use vaylix_files::{DirectorySync, Draft, Existing, directory_of};
 
 use super::chain::ChainHead;
 
@@ -19,13 +20,6 @@ pub(super) struct ClosedFile {
     pub(super) path: PathBuf,
 }
 
-pub(super) fn directory(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    }
-}
-
 /// The name of the file that begins with event `first`, once it is closed.
 pub(super) fn closed_path(path: &Path, first: u64) -> PathBuf {
     with_suffix(path, &format!("{first:0DIGITS$}"))
@@ -34,7 +28,7 @@ pub(super) fn closed_path(path: &Path, first: u64) -> PathBuf {
 /// The closed files of the log at `path`, oldest first. A missing directory counts as empty.
 pub(super) fn closed(path: &Path) -> io::Result<Vec<ClosedFile>> {
     let Some(name) = path.file_name().and_then(|name| name.to_str()) else { return Ok(Vec::new()) };
-    let entries = match fs::read_dir(directory(path)) {
+    let entries = match fs::read_dir(directory_of(path)) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -70,24 +64,19 @@ pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
     Ok(Some(serde_json::from_slice(&text)?))
 }
 
-/// Durably records the last event of the deleted files. `directory` is that of the log.
+/// Durably records the last event of the deleted files.
 ///
 /// # Errors
 /// The previous anchor stays, unless only the sync of the directory has failed.
-pub(super) fn write_anchor(path: &Path, directory: &File, head: &ChainHead) -> io::Result<()> {
-    replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(head)?))?;
-    directory.sync_all()
+pub(super) fn write_anchor(path: &Path, head: &ChainHead) -> io::Result<()> {
+    replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(head)?))
 }
 
-/// Replaces a file by what `write` writes, or leaves it as it is. The caller syncs the directory.
+/// Durably replaces a file by what `write` writes.
 pub(super) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let temporary = with_suffix(path, "tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    if let Err(error) = write(&mut file).and_then(|()| file.sync_all()) {
-        // The disk may be full.
-        return fs::remove_file(&temporary).and(Err(error));
-    }
-    fs::rename(&temporary, path)
+    let mut draft = Draft::create(&with_suffix(path, "tmp"), 0o600)?;
+    write(draft.file())?;
+    draft.publish(path, Existing::Replace, DirectorySync::Required)
 }
 
 pub(super) fn kept_path(path: &Path) -> PathBuf {

@@ -20,7 +20,7 @@ pub(super) const FILE_DIVISOR: u64 = 2;
 /// Bytes by user, and by the kind of its events.
 type Sizes = BTreeMap<String, BTreeMap<String, u64>>;
 
-/// Adds the events of a file that is about to be deleted. The caller syncs the directory. After a crash
+/// Adds the events of a file that is about to be deleted. After a crash
 /// before the deletion, a repetition adds no event twice.
 ///
 /// # Errors

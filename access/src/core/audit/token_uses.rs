@@ -123,9 +123,7 @@ impl TokenUses {
             return;
         }
         let path = files::token_uses_path(audit_log);
-        let written = files::replace(&path, |file| file.write_all(&content))
-            .and_then(|()| std::fs::File::open(files::directory(&path))?.sync_all());
-        match written {
+        match files::replace(&path, |file| file.write_all(&content)) {
             Ok(()) => *saved = content,
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "cannot save the last uses of tokens")

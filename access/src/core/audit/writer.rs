@@ -88,8 +88,12 @@ impl Writer {
     ) -> Result<Self, VerifyError> {
         let path = settings.path.clone();
         let io = |source| VerifyError::Io { path: path.clone(), source };
-        DirBuilder::new().recursive(true).mode(0o700).create(files::directory(&path)).map_err(io)?;
-        let directory = File::open(files::directory(&path)).map_err(io)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(vaylix_files::directory_of(&path))
+            .map_err(io)?;
+        let directory = File::open(vaylix_files::directory_of(&path)).map_err(io)?;
         let file = open_active(&path).map_err(io)?;
         let chain = match settings.verified.take() {
             Some(chain) if chain.is_current(&path).map_err(io)? => Arc::unwrap_or_clone(chain),
@@ -343,12 +347,11 @@ impl Writer {
         while self.closed.len() > self.settings.closed_files_max {
             let (oldest, last) = &self.closed[0];
             let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_DIVISOR;
-            let kept = kept::add(&self.settings.path, oldest, kept_bytes_max);
-            if let Err(error) = kept.and_then(|()| self.directory.sync_all()) {
+            if let Err(error) = kept::add(&self.settings.path, oldest, kept_bytes_max) {
                 // The deletion goes on: a full disk needs it.
                 tracing::error!(target: "server.audit", %error, "cannot keep events of the oldest audit file");
             }
-            files::write_anchor(&self.settings.path, &self.directory, last)?;
+            files::write_anchor(&self.settings.path, last)?;
             fs::remove_file(&oldest.path)?;
             self.closed.remove(0);
         }
@@ -362,7 +365,7 @@ impl Writer {
 /// # Errors
 /// The system's reason, or that another server has the file open.
 pub(super) fn check(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(files::directory(path))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(vaylix_files::directory_of(path))?;
     if !path.try_exists()? {
         return Ok(());
     }

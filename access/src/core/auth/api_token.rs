@@ -21,7 +21,7 @@ use crate::core::convert::hex;
 use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
-use crate::core::{AuditDetails, ClientContext, Connection, Identity, Metric, errors};
+use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, errors};
 
 /// The id and the text of a new token.
 pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
