@@ -1,0 +1,1 @@
+"""Checked load at a fixed rate, for bench/soak and bench/scale."""
