@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 import vaylix
 
-KEYS = 500
+# They fit into one MSET.
+KEYS = 250
 # A key keeps its size, so the state keeps its size too.
 VALUE_BYTES = (32, 64, 200, 500, 2000)
 
@@ -22,16 +23,18 @@ class Ledger:
     def __init__(self, db: vaylix.Client, prefix: str) -> None:
         self._sizes = {f"{prefix}{number}": VALUE_BYTES[number % len(VALUE_BYTES)] for number in range(KEYS)}
         self.keys = itertools.cycle(self._sizes)
+        first = {key: self._new_value(key) for key in self._sizes}
+        db.set_many(first)
         # The last acknowledged value, and those of later writes with an unknown outcome.
-        self._possible: dict[str, set[str]] = {key: set() for key in self._sizes}
-        for key in self._sizes:
-            with self.writing(key) as value:
-                db.set(key, value)
+        self._possible = {key: {value} for key, value in first.items()}
+
+    def _new_value(self, key: str) -> str:
+        return secrets.token_hex(self._sizes[key] // 2)
 
     @contextlib.contextmanager
     def writing(self, key: str) -> Iterator[str]:
         """A new value. It counts as acknowledged if the block ends without an exception."""
-        value = secrets.token_hex(self._sizes[key] // 2)
+        value = self._new_value(key)
         self._possible[key].add(value)
         yield value
         self._possible[key] = {value}
@@ -41,5 +44,5 @@ class Ledger:
             raise WrongAnswerError(f"{key} lacks its last acknowledged write")
 
     def check_all(self, db: vaylix.Client) -> None:
-        for key in self._sizes:
-            self.check(key, db.get(key))
+        for key, value in zip(self._sizes, db.get_many(self._sizes), strict=True):
+            self.check(key, value)

@@ -18,14 +18,14 @@ from .https import Https
 Listener = Literal["admin", "etcd", "flags"]
 
 KIB = 1 << 10
-# At the default rate, each of these bounds is reached within ten minutes.
+# From a rate of 5, each of these bounds is reached within ten minutes.
 RETENTION = {
     "wal_segment_size_bytes": 256 * KIB,
     "wal_retain_segments": 8,
     "snapshot_log_bytes": 1024 * KIB,
-    "pitr_retain_seconds": 240,
+    "pitr_retain_bytes": 6144 * KIB,
     "watch_history_bytes": 2048 * KIB,
-    "audit_max_bytes": 64 * KIB,
+    "audit_max_bytes": 16 * KIB,
     "audit_retain_files": 2,
     "etcd_token_ttl_seconds": 60,
 }
