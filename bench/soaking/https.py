@@ -53,9 +53,11 @@ class Https:
 def read_until(lines: Iterator[bytes], text: str) -> None:
     """Reads a stream up to the line with this text. Heartbeats do not prolong the wait."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
+    seen = b""
     for line in lines:
+        seen += line
         if text.encode() in line:
             return
         if time.monotonic() > deadline:
             break
-    raise HarnessError(f"a stream has not delivered {text}")
+    raise HarnessError(f"a stream has not delivered {text}; it ends with {seen[-300:]!r}")
