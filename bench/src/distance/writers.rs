@@ -80,19 +80,26 @@ impl Client {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let micros =
+    let Measurement { micros, writes_with_warmup } =
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(options))?;
     ensure!(!micros.is_empty(), "no write was answered");
     let millis = |quantile| Duration::from_micros(micros.value_at_quantile(quantile)).as_secs_f64() * 1e3;
     let report = serde_json::json!({
         "requests_per_second": micros.len() / u64::from(options.seconds),
+        "writes_with_warmup": writes_with_warmup,
         "latency_ms": { "p50": millis(0.5), "p99": millis(0.99) },
     });
     Ok(writeln!(std::io::stdout(), "{report}")?)
 }
 
-/// The latencies of all writes, in microseconds.
-async fn measure(options: &Options) -> Result<Histogram<u64>> {
+struct Measurement {
+    /// The latencies of the measured writes, in microseconds.
+    micros: Histogram<u64>,
+    /// All acknowledged writes. The servers must have stored as many.
+    writes_with_warmup: u64,
+}
+
+async fn measure(options: &Options) -> Result<Measurement> {
     let mut clients = Vec::new();
     for _ in 0..options.clients {
         clients.push(Client::connect(options).await?);
@@ -104,22 +111,27 @@ async fn measure(options: &Options) -> Result<Histogram<u64>> {
     for (mut client, number) in clients.into_iter().zip(0..) {
         tasks.spawn(async move {
             let (mut random, mut times) = (Random::new(1, number), Vec::new());
+            let mut writes = 0;
             while Instant::now() < end {
                 if think_micros_max > 0 {
                     tokio::time::sleep(Duration::from_micros(random.below(think_micros_max))).await;
                 }
                 let sent = Instant::now();
                 client.write(format!("key:{}", random.below(KEYS))).await?;
+                writes += 1;
                 times.extend((begin..end).contains(&sent).then(|| sent.elapsed()));
             }
-            anyhow::Ok(times)
+            anyhow::Ok((times, writes))
         });
     }
     let mut micros = Histogram::new(4)?;
-    while let Some(times) = tasks.join_next().await {
-        for time in times?? {
+    let mut writes_with_warmup = 0;
+    while let Some(ended) = tasks.join_next().await {
+        let (times, writes) = ended??;
+        writes_with_warmup += writes;
+        for time in times {
             micros.record(time.as_micros().try_into()?)?;
         }
     }
-    Ok(micros)
+    Ok(Measurement { micros, writes_with_warmup })
 }

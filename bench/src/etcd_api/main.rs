@@ -90,7 +90,7 @@ const WATCHES_PER_CONNECTION: usize = 100;
 async fn main() -> Result<()> {
     let options = Options::parse();
     let clients = prepare(&options).await?;
-    let (clients, _) = drive(clients, Duration::from_millis(options.warmup_ms), None).await?;
+    let (clients, warmup) = drive(clients, Duration::from_millis(options.warmup_ms), None).await?;
     let own = [std::process::id()];
     let (start, servers, generator) =
         (Instant::now(), processor_time(&options.process)?, processor_time(&own)?);
@@ -99,6 +99,7 @@ async fn main() -> Result<()> {
     let micros_per_call = |time: Duration| time.as_secs_f64() * 1e6 / calls;
     let report = serde_json::json!({
         "calls_per_second": calls / start.elapsed().as_secs_f64(),
+        "calls_with_warmup": warmup.answered + stats.answered,
         "latency_ms": stats.latencies(),
         "server_us_per_call": micros_per_call(processor_time(&options.process)? - servers),
         "generator_us_per_call": micros_per_call(processor_time(&own)? - generator),

@@ -17,6 +17,12 @@ ROOT, ROOT_PASSWORD = "root", "root-password-1"
 USER, PASSWORD, PREFIX = "bench", "bench-password-1", "/registry/"
 
 
+def etcdctl_beside(etcd: str) -> str:
+    """The client of the same release: etcdctl-3.7 for etcd-3.7."""
+    path = Path(etcd)
+    return str(path.with_name(path.name.replace("etcd", "etcdctl", 1)))
+
+
 class EtcdApiCluster(ABC):
     """The nodes run during a `with` block. With `is_secure`, they also use TLS between each other."""
 
@@ -49,6 +55,12 @@ class EtcdApiCluster(ABC):
 
     def address(self, node: Server) -> str:
         return f"{node.host}:{self.ports[node.name]}"
+
+    def etcdctl_flags(self) -> list[str]:
+        address = self.address(self.group.leader())
+        if self.is_secure:
+            return to_flags(endpoints=f"https://{address}", cacert=self.ca, user=f"{USER}:{PASSWORD}")
+        return to_flags(endpoints=address)
 
     def client_flags(self) -> list[str]:
         """For vaylix-bench-etcd."""
@@ -93,7 +105,7 @@ class VaylixCluster(EtcdApiCluster):
 class EtcdCluster(EtcdApiCluster):
     def __init__(self, program: str, parent: str | None, *, is_secure: bool, **settings: object) -> None:
         super().__init__(Etcd(program, THREE, parent), is_secure=is_secure)
-        self._client = str(Path(program).with_name("etcdctl"))
+        self._client = etcdctl_beside(program)
         scheme = "https" if is_secure else "http"
         members = ",".join(f"{node.name}={scheme}://{node.address}" for node in self.group.nodes)
         for node in self.group.nodes:

@@ -129,6 +129,11 @@ def paired(rounds: int, measure: Callable[[S], T], one: S, other: S) -> Iterator
             yield measure(one), measure(other)
 
 
+def side_medians(kind: Callable[..., T], rounds: Iterable[Sequence[Sequence[float]]]) -> list[T]:
+    """For each side of paired rounds, a `kind` with the median of each figure."""
+    return [kind(*map(statistics.median, zip(*side))) for side in zip(*rounds)]
+
+
 def comparison(alone: Result, beside: Result) -> str:
     """A round with a load alone and beside a disturbance, as a line."""
     one, other = (f"{side.rate:8.0f}/s p99 {side.p99:7.2f} ms" for side in (alone, beside))

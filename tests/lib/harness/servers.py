@@ -178,6 +178,13 @@ class Group:
             node.wait_until_ready()
         self.leader()
 
+    def is_ready(self) -> bool:
+        """Whether all servers are ready. One that has exited is an error."""
+        for node in self.nodes:
+            if node.process.poll() is not None:
+                raise HarnessError(f"{node.name} has exited:\n{node.log()[-3000:]}")
+        return all(node.is_ready() for node in self.nodes)
+
     def leader(self) -> Server:
         """The server that takes writes, as soon as there is one."""
 
@@ -244,10 +251,14 @@ class Vaylix(Group):
         return f"vaylix://{user}:{password}@{','.join(node.address for node in self.nodes)}{parameters}"
 
 
-def etcd_metric(member: Server, name: str) -> float:
-    """The value of a metric whose name matches this regular expression; 0 without an answer."""
-    found = re.search(rf"^{name} (\S+)", request(member.http, "GET", "/metrics").text, re.MULTILINE)
-    return float(found[1]) if found else 0
+def metric_sum(node: Server, series: str, token: str = "") -> float:
+    """The sum of the series whose name and labels match this regular expression; 0 without an answer."""
+    text = request(node.http, "GET", "/metrics", token=token).text
+    return sum(map(float, re.findall(rf"^{series} (\S+)", text, re.MULTILINE)))
+
+
+# The name that tests/robustness imports.
+etcd_metric = metric_sum
 
 
 class EtcdMember(Server):
@@ -255,7 +266,7 @@ class EtcdMember(Server):
         return request(self.http, "GET", "/health").status == http.client.OK
 
     def leads(self) -> bool:
-        return etcd_metric(self, "etcd_server_is_leader") == 1
+        return metric_sum(self, "etcd_server_is_leader") == 1
 
 
 class Etcd(Group):
@@ -276,9 +287,9 @@ class Etcd(Group):
 class Redis(Group):
     """One Redis server that has every acknowledged write on disk."""
 
-    def __init__(self, parent: str | None) -> None:
+    def __init__(self, parent: str | None, program: str = "redis-server") -> None:
         super().__init__(parent)
-        node = Server(["redis-server", "--save", ""], self.directory / "redis")
+        node = Server([program, "--save", ""], self.directory / "redis")
         node.READY_TEXT = "Ready to accept connections"
         node.options.update(bind=node.host, port=node.port, dir=self.directory)
         node.options.update(appendonly="yes", appendfsync="always")

@@ -1,0 +1,1 @@
+"""What the programs share that compare Vaylix with etcd or Redis."""
