@@ -7,7 +7,7 @@ metadata:
 spec:
   serviceName: vaylix-nodes
   replicas: 3
-  # All at once: a cluster is bootstrapped when all of its nodes are there, and none is ready before. Updates go one by one all the same.
+  # No founder is ready before all three run. With this policy, a rollout ignores broken pods with lower numbers.
   podManagementPolicy: Parallel
   # A node that is ready must stay so for a moment before the next one is replaced.
   minReadySeconds: 10
