@@ -76,8 +76,13 @@ spec:
             - name: VAYLIX_PASSWORD
               valueFrom:
                 secretKeyRef: { name: vaylix, key: password }
+            # [::] takes IPv4 and IPv6.
+            - name: VAYLIX_BIND
+              value: "[::]"
+            - name: VAYLIX_ADMIN_BIND
+              value: "[::]"
             - name: VAYLIX_METRICS_BIND
-              value: 0.0.0.0:9176
+              value: "[::]:9176"
             - name: VAYLIX_LOG_FORMAT
               value: json
           # Going through a large log takes its time; half an hour here.
@@ -107,8 +112,12 @@ spec:
               drop: [ALL]
           volumeMounts:
             - { name: data, mountPath: /var/lib/vaylix }
+            - { name: tmp, mountPath: /tmp }
             - { name: secret, mountPath: /run/vaylix, readOnly: true }
       volumes:
+        # `vaylixctl backup save -` checks the backup in a temporary file.
+        - name: tmp
+          emptyDir: {}
         - name: secret
           secret:
             secretName: vaylix

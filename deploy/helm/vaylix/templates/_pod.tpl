@@ -31,9 +31,11 @@ spec:
   {{- end }}
   securityContext:
     runAsNonRoot: true
+    {{- if not .Values.assignedIds }}
     runAsUser: 65532
     runAsGroup: 65532
     fsGroup: 65532
+    {{- end }}
     fsGroupChangePolicy: OnRootMismatch
     seccompProfile:
       type: RuntimeDefault
@@ -50,9 +52,19 @@ spec:
     - name: vaylix
       image: {{ required "name the image: --set image=REGISTRY/vaylix:TAG" .Values.image | quote }}
       imagePullPolicy: {{ .Values.imagePullPolicy }}
-      # The variable of this option takes only one file.
       args:
         - vaylix
+        # [::] takes IPv4 and IPv6. Options override the variables, and cannot collide with an entry of extraEnv.
+        - --bind=[::]
+        - --admin-bind=[::]
+        - --metrics-bind=[::]:9176
+        {{- if .Values.etcd.enabled }}
+        - --etcd-bind=[::]
+        {{- end }}
+        {{- if .Values.flags.enabled }}
+        - --flags-bind=[::]
+        {{- end }}
+        # The variable of this option takes only one file.
         {{- range .Values.clusterSecretKeys }}
         - --cluster-secret-file=/run/vaylix/{{ . }}
         {{- end }}
@@ -92,6 +104,7 @@ spec:
           drop: [ALL]
       volumeMounts:
         - { name: data, mountPath: /var/lib/vaylix }
+        - { name: tmp, mountPath: /tmp }
         - { name: secret, mountPath: /run/vaylix, readOnly: true }
         - { name: founding, mountPath: /run/vaylix-founding, readOnly: true }
         {{- if include "vaylix.tlsSecret" . }}
@@ -107,6 +120,9 @@ spec:
         - { name: archive, mountPath: /mnt/archive }
         {{- end }}
   volumes:
+    # `vaylixctl backup save -` checks the backup in a temporary file.
+    - name: tmp
+      emptyDir: {}
     - name: founding
       configMap: { name: {{ .Release.Name }}-founding, optional: true }
     - name: secret

@@ -9,7 +9,7 @@ spec:
         - name: vaylix
           env:
             - { name: VAYLIX_ETCD_PORT, value: "2379" }
-            - { name: VAYLIX_ETCD_BIND, value: 0.0.0.0 }
+            - { name: VAYLIX_ETCD_BIND, value: "[::]" }
           ports:
             - { name: etcd, containerPort: 2379 }
 ---

@@ -9,7 +9,7 @@ spec:
         - name: vaylix
           env:
             - { name: VAYLIX_FLAGS_PORT, value: "8015" }
-            - { name: VAYLIX_FLAGS_BIND, value: 0.0.0.0 }
+            - { name: VAYLIX_FLAGS_BIND, value: "[::]" }
           ports:
             - { name: flags, containerPort: 8015 }
 ---
