@@ -1,0 +1,82 @@
+"""An application that writes with the Python client while a scenario runs."""
+
+import contextlib
+import re
+import secrets
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import vaylix
+from commands import eventually
+from statefulset import StatefulSet
+
+WRITE_INTERVAL_SECONDS = 0.2
+
+
+def url_in(output: str) -> str:
+    (url,) = re.findall(r"^vaylixs?://\S+", output, re.MULTILINE)
+    return str(url)
+
+
+def create_url(cluster: StatefulSet) -> str:
+    # Each attempt has a new name, because one whose outcome is unknown may have taken its name.
+    return url_in(cluster.exec("vaylixctl app create shop-$RANDOM --write shop/"))
+
+
+class Application:
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self.acknowledged: list[str] = []
+
+    @contextlib.contextmanager
+    def writing(self) -> Iterator[None]:
+        """Writes must succeed before and after the block, and none that was acknowledged may be lost."""
+        stop = threading.Event()
+        with eventually("the application connects", self._connect) as client, ThreadPoolExecutor(1) as pool:
+            writer = pool.submit(self._write, client, stop)
+
+            def wait_for_a_write() -> None:
+                # The next acknowledgement may belong to a write that began earlier.
+                count = len(self.acknowledged) + 2
+                eventually("the application writes", lambda: writer.done() or len(self.acknowledged) >= count)
+
+            try:
+                wait_for_a_write()
+                yield
+                wait_for_a_write()
+            finally:
+                stop.set()
+            failure_count = writer.result()
+        # A busy machine causes timeouts, so their number is no finding.
+        print(f"{len(self.acknowledged)} writes acknowledged, {failure_count} failed")
+        self.check_keys()
+
+    def check_keys(self) -> None:
+        """Connects anew, like a restarted application."""
+        lost = set(self.acknowledged) - eventually("the application reads its keys", self._keys)
+        assert not lost, f"acknowledged writes are lost: {lost}"
+
+    def _connect(self) -> vaylix.Client | None:
+        try:
+            return vaylix.connect(self.url)
+        except vaylix.UnavailableError:
+            return None
+
+    def _keys(self) -> set[str] | None:
+        try:
+            with vaylix.connect(self.url) as client:
+                return set(client.keys("shop/"))
+        except vaylix.UnavailableError:
+            return None
+
+    def _write(self, client: vaylix.Client, stop: threading.Event) -> int:
+        failure_count = 0
+        while not stop.wait(WRITE_INTERVAL_SECONDS):
+            key = f"shop/orders/{secrets.token_hex(8)}"
+            try:
+                client.set(key, "paid")
+                self.acknowledged.append(key)
+            except (vaylix.UnavailableError, vaylix.OutcomeUnknownError):
+                failure_count += 1
+        return failure_count

@@ -1,0 +1,1 @@
+"""A Kubernetes of one machine, made of local programs. Its store is Vaylix."""

@@ -1,0 +1,78 @@
+"""The checks that need no Kubernetes. Start them with `run`."""
+
+import json
+import re
+import tomllib
+from pathlib import Path
+
+from commands import Object, Outcome, try_shell
+from manual import commands_by_heading
+from places import CHART, ROOT
+from values import ALL_FEATURES
+
+
+def helm(arguments: str, values: Object) -> Outcome:
+    return try_shell(f"helm {arguments} '{CHART}' --values -", json.dumps({"image": "vaylix"} | values))
+
+
+def the_chart_is_valid_and_current() -> None:
+    for values in {}, ALL_FEATURES:
+        helm("lint --strict", values).succeeded()
+    same = (CHART / "files/rules.yml").read_bytes() == (ROOT / "deploy/prometheus/rules.yml").read_bytes()
+    assert same, "run: cp deploy/prometheus/rules.yml deploy/helm/vaylix/files/"
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    versions = re.findall(r"^(?:version|appVersion): (.*)", (CHART / "Chart.yaml").read_text(), re.MULTILINE)
+    assert versions == [version, version], f"Chart.yaml has {versions}, and Cargo.toml {version}"
+
+
+def wrong_values_are_refused() -> None:
+    cases: list[tuple[Object, str]] = [
+        ({"image": ""}, "name the image"),
+        ({"replicas": 2}, "replicas"),
+        ({"replica": 5}, "replica"),
+        ({"tls": {"mode": "on"}}, "mode"),
+        ({"tls": {"mode": "secret"}}, "tls.secret"),
+        ({"tls": {"secret": "tls"}}, "tls.mode=secret"),
+        ({"tls": {"mode": "certManager"}}, "tls.issuerRef.name"),
+        ({"archive": {"location": "s3://bucket/path"}}, "archive.secret"),
+        ({"archive": {"secret": "archive"}}, "archive.location"),
+        ({"archive": {"location": "s3://bucket/path", "volumeClaim": "claim"}}, "two archives"),
+        ({"clusterSecretKeys": ["password"]}, "clusterSecretKeys"),
+        ({"settings": {"password": "visible"}}, "would show a secret"),
+        ({"settings": {"cluster-peers": "a@b:1"}}, "set by the chart"),
+        ({"settings": {"port": 1}}, "set by the chart"),
+        ({"removedMembers": ["db-2"]}, "one of 3 replicas"),
+    ]
+    for values, reason in cases:
+        helm("template db", values).refused(reason)
+    helm("template db.shop", {}).refused("no dots")
+    helm(f"template {'a' * 52} --namespace {'b' * 63}", {}).refused("shorten the name")
+
+
+def an_empty_list_of_peers_admits_no_client() -> None:
+    values: Object = {"networkPolicy": {"clients": [], "monitoring": []}}
+    policy = helm("template db --show-only templates/network-policy.yaml", values).succeeded()
+    assert policy.count("- from:") == policy.count("- podSelector:") == 1 and "9176" not in policy, policy
+
+
+def a_render_has_no_hook() -> None:
+    """Argo CD would delete and create it at each sync."""
+    assert "helm.sh/hook" not in helm("template db", ALL_FEATURES).succeeded()
+
+
+def each_section_with_commands_has_a_scenario() -> None:
+    source = "".join(file.read_text() for file in Path(__file__).parent.rglob("*.py"))
+    for heading, commands in commands_by_heading().items():
+        assert not commands or f'section("{heading}")' in source, f"no scenario runs {heading!r}"
+
+
+if __name__ == "__main__":
+    for check in (
+        the_chart_is_valid_and_current,
+        wrong_values_are_refused,
+        an_empty_list_of_peers_admits_no_client,
+        a_render_has_no_hook,
+        each_section_with_commands_has_a_scenario,
+    ):
+        check()
+        print(check.__name__.replace("_", " "))

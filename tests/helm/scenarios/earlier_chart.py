@@ -1,0 +1,41 @@
+"""A release of the chart of 0.13 keeps its secrets, with Helm 3 and 4. The programs are today's."""
+
+from application import Application, create_url
+from commands import shell, try_shell
+from kubectl import secret
+from places import ROOT
+from release import HELM_3, Release
+
+COMMIT = "521b7e6d"
+
+
+def main() -> None:
+    if try_shell(f"git -C '{ROOT}' cat-file -e {COMMIT}").status:
+        print(f"SKIPPED: the chart of 0.13, because this checkout lacks the commit {COMMIT}")
+        return
+    shell(f"git -C '{ROOT}' archive --prefix=earlier/ {COMMIT}:deploy/helm/vaylix | tar --extract")
+    for name, helm in ("three", HELM_3), ("four", "helm"):
+        release = Release(name)
+        release.helm = helm
+        shell(f"{helm} install {name} ./earlier --values vaylix.yaml")
+        release.wait_for_rollout()
+        with Application(create_url(release)).writing():
+            the_secrets_stay(release)
+        release.uninstall()
+
+
+def the_secrets_stay(release: Release) -> None:
+    before = secret(release.name)
+    shell(f"{release.helm} upgrade {release.name} deploy/helm/vaylix --reuse-values")
+    release.wait_for_rollout()
+    assert secret(release.name) == before, "the upgrade has changed the Secret"
+    for revision in 1, 2:
+        o = try_shell(f"{release.helm} rollback {release.name} {revision}")
+        print(o)
+        if o.status:
+            shell(o.command)
+        release.wait_for_rollout()
+        assert secret(release.name) == before, f"the rollback to {revision} has changed the Secret"
+    release.uninstall()
+    release.upgrade(clusterSecretKeys=["cluster-secret", "cluster-secret-2"])
+    assert before.items() < secret(release.name).items(), "the install has changed the Secret"

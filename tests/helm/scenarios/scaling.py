@@ -1,0 +1,36 @@
+"""From three nodes to five, through an uninstall, and back to three."""
+
+from application import Application, create_url
+from commands import retry, shell
+from manual import section
+from release import Release
+
+
+def main() -> None:
+    release = Release()
+    release.upgrade()
+    with Application(create_url(release)).writing():
+        release.upgrade(replicas=5)
+        release.uninstall()
+        release.try_upgrade(replicas=3).refused("volumes exist for vaylix-3, vaylix-4")
+        release.upgrade()
+        five_nodes_have_a_vote_to_spare(release)
+        with section("More and fewer nodes") as take:
+            retry(take("remove vaylix-4"))
+            retry(take("remove vaylix-3"))
+            release.wait_for_ready(0, 1, 2)
+            release.set_values(replicas=3)
+            shell(take("helm upgrade"))
+            assert "WARNING: volumes exist" in release.upgrade()
+            shell(take("delete pvc"))
+        assert "WARNING" not in release.upgrade()
+
+
+def five_nodes_have_a_vote_to_spare(release: Release) -> None:
+    release.break_pod(0)
+    release.break_pod(1)
+    release.wait_for_ready(2, 3, 4)
+    release.wait_for_refusal("Not ready: vaylix-0, vaylix-1", podLabels={"team": "shop"})
+    shell("kubectl delete pod vaylix-1")
+    release.wait_for_ready(1, 2, 3, 4)
+    release.upgrade(podLabels={"team": "shop"})
