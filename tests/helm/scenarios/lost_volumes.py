@@ -1,13 +1,20 @@
 """One volume is lost, then two, then all."""
 
+import secrets
+from pathlib import Path
+
 from application import Application, create_url
 from commands import retry, shell
+from kubectl import create_secret
 from manual import command, section
+from node.images import IMAGE
 from release import Release
 
 
 def main() -> None:
-    release = Release()
+    # The manual's key ends with a line break.
+    create_secret("vaylix-kek", kek=secrets.token_hex(32) + "\n")
+    release = Release(kek={"secret": "vaylix-kek"})
     release.upgrade()
     application = Application(create_url(release))
     with application.writing():
@@ -20,10 +27,11 @@ def main() -> None:
 def a_survivor_restores_the_cluster(release: Release, application: Application) -> None:
     release.exec("vaylixctl backup save -", application.acknowledged[-1])
     release.lose_volumes(1, 2)
-    # The failure that has cost two volumes may restart the third pod too.
-    shell("kubectl delete pod vaylix-0")
+    rescue = Path("deploy/kubernetes/rescue.yaml")
+    rescue.write_text(rescue.read_text().replace("REGISTRY/vaylix:TAG", IMAGE))
     with section("Lost volumes") as take:
-        retry(take("--stale"))
+        for words in "delete statefulset", "create", "wait", "backup save", "backup verify", "delete pod":
+            shell(take(words))
     release.uninstall()
     shell("kubectl delete pvc --all")
     release.upgrade()
