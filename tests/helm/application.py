@@ -54,21 +54,21 @@ class Application:
 
     def check_keys(self) -> None:
         """Connects anew, like a restarted application."""
-        lost = set(self.acknowledged) - eventually("the application reads its keys", self._keys)
-        assert not lost, f"acknowledged writes are lost: {lost}"
+        with eventually("the application connects", self._connect) as client:
+            eventually("all acknowledged writes are there", lambda: self._has_all_keys(client))
 
     def _connect(self) -> vaylix.Client | None:
         try:
             return vaylix.connect(self.url)
-        except vaylix.UnavailableError:
+        # A follower may not know a new token yet.
+        except (vaylix.UnavailableError, vaylix.DeniedError):
             return None
 
-    def _keys(self) -> set[str] | None:
+    def _has_all_keys(self, client: vaylix.Client) -> bool:
         try:
-            with vaylix.connect(self.url) as client:
-                return set(client.keys("shop/"))
+            return set(self.acknowledged) <= set(client.keys("shop/"))
         except vaylix.UnavailableError:
-            return None
+            return False
 
     def _write(self, client: vaylix.Client, stop: threading.Event) -> int:
         failure_count = 0

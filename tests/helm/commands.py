@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from harness.processes import HarnessError, attempt, wait_for
+from harness.processes import HarnessError, running, wait_for
 
 T = TypeVar("T")
 Object = dict[str, Any]
@@ -31,8 +31,11 @@ class Outcome(NamedTuple):
 
 
 def try_shell(command: str, stdin: str = "") -> Outcome:
+    """The output includes standard error only after a failure: `kubectl exec` would mix the two streams."""
     limited = ["timeout", str(2 * PATIENCE_SECONDS), "bash", "-o", "pipefail", "-c", command]
-    return Outcome(command, *attempt(limited, stdin, stderr=subprocess.STDOUT))
+    with running(limited, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        output, errors = process.communicate(stdin)
+    return Outcome(command, process.returncode, output + errors if process.returncode else output)
 
 
 def shell(command: str, stdin: str = "") -> str:

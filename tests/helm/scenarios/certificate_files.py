@@ -1,7 +1,6 @@
 """Kustomize with the manual's certificate, and with ids as OpenShift assigns them."""
 
 import kustomization
-from checks import check_tools
 from commands import shell
 from kubectl import NAMESPACE, create_secret
 from manual import command, section
@@ -20,4 +19,5 @@ def main() -> None:
     shell(command("Kustomize", "apply"))
     cluster = StatefulSet()
     cluster.wait_for_rollout()
-    check_tools(cluster)
+    cluster.exec("vaylixctl key put city Rome", pod=1)
+    cluster.exec("vaylix-client get city", "Rome", pod=2)

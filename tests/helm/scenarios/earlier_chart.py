@@ -29,11 +29,11 @@ def the_secrets_stay(release: Release) -> None:
     shell(f"{release.helm} upgrade {release.name} deploy/helm/vaylix --reuse-values")
     release.wait_for_rollout()
     assert secret(release.name) == before, "the upgrade has changed the Secret"
+    if release.helm == HELM_3:
+        # Helm 3 takes over an object only from the latest revision. The failed attempt becomes that revision.
+        try_shell(f"{HELM_3} rollback {release.name} 1").refused("no Secret with the name")
     for revision in 1, 2:
-        o = try_shell(f"{release.helm} rollback {release.name} {revision}")
-        print(o)
-        if o.status:
-            shell(o.command)
+        shell(f"{release.helm} rollback {release.name} {revision}")
         release.wait_for_rollout()
         assert secret(release.name) == before, f"the rollback to {revision} has changed the Secret"
     release.uninstall()

@@ -19,7 +19,10 @@ def main() -> None:
         shell(take("helm install"))
         shell(take("delete configmap"))
         retry(take("status"), "3 (majority 2")
-        application = Application(url_in(retry(take("app create"))))
+        create = take("app create shop")
+        # An attempt whose outcome is unknown may have taken the name.
+        with_another_name = create.replace("create shop", "create shop-$RANDOM")
+        application = Application(url_in(retry(f"{create} || {with_another_name}")))
         assert shell(take("get secret")) == secret("vaylix")["password"]
         save_authority(release)
         with running(take("port-forward").split(), stdout=subprocess.DEVNULL):
