@@ -13,7 +13,7 @@ import network
 from disk import Disk
 
 from harness.processes import HarnessError, attempt, wait_for
-from harness.servers import LOOPBACK, Etcd, Group, Server, Vaylix, etcd_metric, free_port, request
+from harness.servers import LOOPBACK, Etcd, Group, Server, Vaylix, free_port, metric_sum, request
 
 
 class Cluster(ABC):
@@ -207,7 +207,7 @@ class EtcdCluster(Cluster):
         wait_for("snapshots", lambda: applied() > goal)
 
     def snapshots_received(self, node: Server) -> int:
-        return int(etcd_metric(node, "etcd_snap_db_save_total_duration_seconds_count"))
+        return int(metric_sum(node, "etcd_snap_db_save_total_duration_seconds_count"))
 
     def has_met_full_disk(self, node: Server) -> bool:
         """etcd exits then."""

@@ -257,10 +257,6 @@ def metric_sum(node: Server, series: str, token: str = "") -> float:
     return sum(map(float, re.findall(rf"^{series} (\S+)", text, re.MULTILINE)))
 
 
-# The name that tests/robustness imports.
-etcd_metric = metric_sum
-
-
 class EtcdMember(Server):
     def is_listening(self) -> bool:
         return request(self.http, "GET", "/health").status == http.client.OK
