@@ -366,6 +366,7 @@ impl Client {
     /// Sends all further requests to the leader among the endpoints.
     pub(crate) async fn switch_to_leader(&mut self) -> Result<(), Error> {
         let mut failures = Vec::new();
+        let mut follower = None;
         for address in self.endpoints.clone() {
             let mut client = self.for_endpoint(&address);
             let message = HealthCheckRequest { service: LEADER_SERVICE.to_owned() };
@@ -376,19 +377,24 @@ impl Client {
                     return Ok(());
                 }
                 Err(Error::Unreachable(more)) => failures.extend(more),
-                Ok(_) | Err(_) => {}
+                Ok(_) => follower = Some(client),
+                Err(_) => {}
             }
         }
         if failures.len() == self.endpoints.len() {
             return Err(Error::Unreachable(failures));
         }
+        let mut message =
+            "none of the endpoints is the leader; name the control plane of the leader with --endpoint"
+                .to_owned();
         // The name is only a hint: the user may lack the permission for the status, or no node may lead.
-        let status = self.call(Kind::READ, GetStatusRequest::default()).await;
-        let leader = status.ok().and_then(|answer| answer.status?.leader);
-        let name = leader.map_or_else(|| "the leader".to_owned(), |leader| leader.name);
-        Err(Error::Local(format!(
-            "none of the endpoints is the leader; name the control plane of {name} with --endpoint"
-        )))
+        if let Some(mut follower) = follower
+            && let Ok(answer) = follower.call(Kind::READ, GetStatusRequest::default()).await
+            && let Some(leader) = answer.status.and_then(|status| status.leader)
+        {
+            message += &format!(". The leader is {}", leader.name);
+        }
+        Err(Error::Local(message))
     }
 
     /// The timeout for a request of this kind.

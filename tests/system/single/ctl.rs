@@ -628,7 +628,8 @@ fn a_cluster_is_changed_as_planned_at_its_leader() {
     ctl(&at(leader), &["backup", "create", "all.vdbk"]).ok();
     ctl(&all, &["backup", "restore", "all.vdbk", "--yes"]).ok();
     let advice = format!(
-        "none of the endpoints is the leader; name the control plane of {}",
+        "none of the endpoints is the leader; name the control plane of the leader with --endpoint. \
+         The leader is {}",
         cluster::node_name(leader)
     );
     ctl(&at(second), &["backup", "restore", "all.vdbk", "--yes"]).failed(1, &advice);
