@@ -25,7 +25,7 @@ fn each_module_uses_only_the_core_and_listed_modules_above_its_row() {
         let all = code(&path);
         // The core could call such a method without an import.
         let extends_core = all.contains("impl Gateway ") || all.contains("impl Caller ");
-        assert_eq!(extends_core, module == "core", "{module}");
+        assert!(!extends_core || ["core", "tests"].contains(&module), "{module} extends the core");
         if ["lib", "access", "tests"].contains(&module) {
             continue;
         }

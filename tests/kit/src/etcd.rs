@@ -39,13 +39,16 @@ impl Etcd {
         Self { address: server.etcd_address(), token: token.trim().to_owned() }
     }
 
-    /// Logs in as the default administrator.
+    /// Logs in as the default administrator, as soon as the server allows it.
     pub fn of_admin(server: &Server) -> Self {
+        wait::until("a login", || Self::try_admin(server))
+    }
+
+    /// Makes one attempt to log in as the default administrator.
+    pub fn try_admin(server: &Server) -> Option<Self> {
         let login = json!({ "name": DEFAULT_LOGIN.0, "password": DEFAULT_LOGIN.1 });
-        wait::until("a login", || {
-            let answer = call(server.etcd_address(), "auth/authenticate", &login);
-            Some(Self::new(server, answer["token"].as_str()?))
-        })
+        let answer = call(server.etcd_address(), "auth/authenticate", &login);
+        Some(Self::new(server, answer["token"].as_str()?))
     }
 
     /// The whole response to a call.
@@ -56,7 +59,9 @@ impl Etcd {
 
     /// The answer to a call, or the first message of a stream.
     pub fn call(&self, path: &str, body: &Value) -> Value {
-        serde_json::from_str(self.post(path, body).text().lines().next().unwrap()).unwrap()
+        let text = self.post(path, body).text();
+        let mut messages: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        messages.remove(0)
     }
 
     /// Returns the revision, or the message of the refusal.

@@ -1,4 +1,4 @@
-//! Calls of gRPC by their path, without generated clients. An answer may have any size.
+//! Calls of gRPC by their path, without generated clients.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -39,7 +39,7 @@ pub async fn unary<A: Message + Default + 'static>(
     path: &str,
     request: Request<impl Message + 'static>,
 ) -> Result<A, Status> {
-    let mut client = ready(channel).await;
+    let mut client = ready(channel, path).await;
     Ok(client.unary(request, path.parse().unwrap(), ProstCodec::default()).await?.into_inner())
 }
 
@@ -49,12 +49,16 @@ pub async fn streaming<A: Message + Default + 'static>(
     path: &str,
     requests: Request<impl Stream<Item: Message + 'static> + Send + 'static>,
 ) -> Result<Streaming<A>, Status> {
-    let mut client = ready(channel).await;
+    let mut client = ready(channel, path).await;
     Ok(client.streaming(requests, path.parse().unwrap(), ProstCodec::default()).await?.into_inner())
 }
 
-async fn ready(channel: &Channel) -> Grpc<Channel> {
-    let mut client = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
+async fn ready(channel: &Channel, path: &str) -> Grpc<Channel> {
+    let mut client = Grpc::new(channel.clone());
+    // etcd's clients take answers of any size. All others keep gRPC's default of 4 MiB.
+    if path.starts_with("/etcdserverpb.") {
+        client = client.max_decoding_message_size(usize::MAX);
+    }
     client.ready().await.expect("a channel reports a lost connection in the call");
     client
 }

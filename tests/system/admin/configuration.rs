@@ -285,7 +285,7 @@ fn secrets_are_masked_until_a_user_reveals_them_which_is_audited() {
 fn no_listener_returns_a_forgotten_value_also_after_a_restart() {
     let mut server = managed(&["--etcd-port", "0"]);
     let token = get(&server, "/v1/keys")["token"].as_str().unwrap().to_owned();
-    Etcd::of_admin(&server).put(b"shop/k", "leaked").unwrap();
+    Etcd::try_admin(&server).unwrap().put(b"shop/k", "leaked").unwrap();
     let history = get(&server, "/v1/history?key=shop/k");
     assert_eq!(rows(&history["changes"], &["/user", "/after/text"]), ["vaylix leaked"]);
     let leak = history["changes"][0]["revision"].as_str().unwrap().to_owned();
@@ -297,7 +297,10 @@ fn no_listener_returns_a_forgotten_value_also_after_a_restart() {
             read(&format!("/v1/keys?values&atRevision={leak}")),
             read(&format!("/v1/keys/shop/k?after={token}")),
             try_apply(server, json!({ "undoRevision": replaced, "validateOnly": true })).1.to_string(),
-            Etcd::of_admin(server).post("kv/range", &json!({ "key": "c2hvcC9r", "revision": leak })).text(),
+            Etcd::try_admin(server)
+                .unwrap()
+                .post("kv/range", &json!({ "key": "c2hvcC9r", "revision": leak }))
+                .text(),
         ];
         answers.map(|answer| answer.contains("leaked") || answer.contains("bGVha2Vk"))
     };
