@@ -55,6 +55,19 @@ def an_empty_list_of_peers_admits_no_client() -> None:
     assert policy.count("- from:") == policy.count("- podSelector:") == 1 and "9176" not in policy, policy
 
 
+def a_users_bind_address_wins() -> None:
+    """An option overrides a variable, and a later variable overrides an earlier one."""
+    for option in "bind", "admin-bind", "metrics-bind", "etcd-bind", "flags-bind":
+        variable = f"VAYLIX_{option.upper().replace('-', '_')}"
+        values = ALL_FEATURES | {"extraEnv": [{"name": variable, "value": "127.0.0.1"}]}
+        rendered = helm("template db", values).succeeded()
+        assert f"--{option}=" not in rendered, f"an option overrides {variable}"
+        addresses = re.findall(rf"{variable},?\s+value: (\S+)", rendered)
+        assert addresses[-1] == "127.0.0.1" and '"[::]"' not in addresses, addresses
+    rendered = helm("template db", {}).succeeded()
+    assert not re.search("--(admin-)?bind=", rendered), "an option would override a patched variable"
+
+
 def a_render_has_no_hook() -> None:
     """Argo CD would delete and create it at each sync."""
     assert "helm.sh/hook" not in helm("template db", ALL_FEATURES).succeeded()
@@ -71,6 +84,7 @@ if __name__ == "__main__":
         the_chart_is_valid_and_current,
         wrong_values_are_refused,
         an_empty_list_of_peers_admits_no_client,
+        a_users_bind_address_wins,
         a_render_has_no_hook,
         each_section_with_commands_has_a_scenario,
     ):
