@@ -14,9 +14,20 @@ from places import DEPLOY, on_node
 from harness.processes import attempt, environment
 
 ALL = sorted(file.stem for file in Path(__file__).with_name("scenarios").glob("[a-z]*.py"))
-SHORT = ["features", "install", "kustomize"]
+# CI runs these. The longest come first, so that none runs alone at the end.
+DEFAULT = [
+    "rotation",
+    "emptied_founders",
+    "kek",
+    "features",
+    "install",
+    "tls_modes",
+    "lost_secret",
+    "kustomize",
+    "existing_secrets",
+]
 # A scenario mostly waits for probes.
-LANE_COUNT = 3
+LANE_COUNT = 5
 VOLUMES_PER_SCENARIO = 12
 
 
@@ -52,9 +63,9 @@ def describe(namespace: str) -> str:
 
 
 def main() -> None:
-    names = sys.argv[1:] or SHORT
+    names = sys.argv[1:] or DEFAULT
     if names == ["long"]:
-        names = [name for name in ALL if name not in SHORT]
+        names = [name for name in ALL if name not in DEFAULT]
     if not set(names) <= set(ALL):
         sys.exit(f"the scenarios are: {' '.join(ALL)}")
     started = time.monotonic()

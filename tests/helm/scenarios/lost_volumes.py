@@ -1,10 +1,10 @@
-"""One volume is lost, then two, then all."""
+"""One volume is lost, then two."""
 
 import secrets
 from pathlib import Path
 
 from application import Application, create_url
-from commands import retry, shell
+from commands import shell
 from kubectl import create_secret
 from manual import command, section
 from node.images import IMAGE
@@ -21,7 +21,6 @@ def main() -> None:
         release.lose_volumes(int(release.leader()[-1]))
         release.wait_for_rollout()
     a_survivor_restores_the_cluster(release, application)
-    emptied_founders_found_no_second_cluster(release)
 
 
 def a_survivor_restores_the_cluster(release: Release, application: Application) -> None:
@@ -37,11 +36,3 @@ def a_survivor_restores_the_cluster(release: Release, application: Application) 
     release.upgrade()
     release.retry_at_leader(command("Backups", "backup restore"))
     application.check_keys()
-
-
-def emptied_founders_found_no_second_cluster(release: Release) -> None:
-    release.upgrade()
-    shell("helm rollback vaylix 1")
-    release.lose_volumes(0, 1, 2)
-    retry("kubectl logs vaylix-0", "none has a founding file")
-    release.upgrade(newCluster=True)
