@@ -271,7 +271,10 @@ fn on_a_full_disk_snapshots_free_space_automatically_and_on_request() {
     let server = Server::start_in(&mount.data_dir(), &["--wal-segment-size-bytes", "4194304"]).unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
     overwrite(&server, 10, 0..100);
+    // A running server could purge its log meanwhile, and the ballast would take that space too.
+    server.signal("STOP").unwrap();
     mount.fill();
+    server.signal("CONT").unwrap();
     assert_eq!(call(&mut connection, &Command::Save), Ok(Reply::Ok));
     // Twice the space that the log had.
     overwrite(&server, 10, 100..400);
