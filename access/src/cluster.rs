@@ -35,7 +35,8 @@ pub(crate) async fn settle_feature_level(gateway: &Gateway) {
 /// CLUSTER JOIN, CLUSTER REMOVE, PROMOTE FOLLOWER, PAUSE and RESUME REPLICATION.
 ///
 /// # Errors
-/// `SRV-038` for a refused promotion; `SRV-016` for other changes of a node that was started alone; `SRV-037` where only the leader executes the command; `SRV-030` for any other refused change.
+/// `SRV-038` for a refused promotion; `SRV-016` for other changes of a node that was started alone; `SRV-037`
+/// where only the leader executes the command; `SRV-030` for any other refused change.
 pub(crate) async fn change(gateway: &Gateway, command: &Command) -> Result<Reply, ErrorReply> {
     let node = &gateway.node;
     if *command == Command::PromoteFollower {

@@ -196,7 +196,8 @@ impl Backups {
     }
 
     async fn check(&self, document: &Text, purpose: Purpose) -> Result<Checked, ErrorReply> {
-        let (document, now_ms) = (document.clone(), self.gateway.now_ms());
+        let document = document.clone();
+        let now_ms = self.gateway.now_ms();
         let checked = self.documents.run(move || dump::check(document.as_bytes().as_ref(), now_ms)).await?;
         checked.map_err(|error| dump_error(&error, purpose))
     }

@@ -57,7 +57,8 @@ impl Configuration {
                     format!("return to {}", crate::core::convert::rfc3339(time_ms))
                 }
             };
-            let (prefix, message) = (request.prefix.clone(), caller.client.message.clone());
+            let prefix = request.prefix.clone();
+            let message = caller.client.message.clone();
             let details =
                 [("prefix", &*prefix), ("source", &source), ("message", message.as_deref().unwrap_or(""))];
             let operation = Operation::audited(OperationKind::Apply, "apply", &details);

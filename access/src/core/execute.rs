@@ -147,7 +147,8 @@ impl Gateway {
         if needs.sees_earlier_writes() || admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
-        let (node, span) = (&self.node, admitted.context.span());
+        let node = &self.node;
+        let span = admitted.context.span();
         let joined = if span.is_disabled() && !needs.author {
             node.try_submit_small(caller, revision, command, write)
         } else {

@@ -104,8 +104,9 @@ impl Users {
         })
     }
 
-    /// Executes SHOW GRANTS FOR USER: the permissions of the user, and whether they allow `requested` on `key`. For an empty
-    /// key, or a permission that is not about keys, it must hold everywhere. A disabled user has none.
+    /// Executes SHOW GRANTS FOR USER: the permissions of the user, and whether they allow `requested` on
+    /// `key`. For an empty key, or a permission that is not about keys, it must hold everywhere. A disabled
+    /// user has none.
     pub fn rights<'a>(
         &'a self,
         caller: &'a mut Caller,

@@ -27,7 +27,8 @@ use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Me
 pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
     let mut random = Zeroizing::new([0; ID_BYTES + SECRET_BYTES]);
     getrandom::fill(&mut *random).map_err(|_| errors::hashing_failed())?;
-    let (id, secret) = (hex(&random[..ID_BYTES]), Secret::new(hex(&random[ID_BYTES..])));
+    let id = hex(&random[..ID_BYTES]);
+    let secret = Secret::new(hex(&random[ID_BYTES..]));
     let text = Secret::new(compose(&id, secret.expose()));
     Ok((id.into(), text))
 }
@@ -224,7 +225,8 @@ mod tests {
                 assert_eq!(log_in(user, token).await, Err("SRV-008".into()));
             }
         }
-        let (refused, mut logins) = (audit.suppressed(), 0);
+        let refused = audit.suppressed();
+        let mut logins = 0;
         while audit.suppressed() == refused {
             assert_eq!(log_in("vaylix", valid.text.expose()).await, Ok(()));
             logins += 1;

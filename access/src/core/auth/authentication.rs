@@ -110,7 +110,9 @@ impl Gateway {
         login: Login,
     ) -> BoxFuture<'a, AuditedResponse> {
         Box::pin(async move {
-            if let Some(id) = id_of(&login.password).filter(|_| self.auth.requires_login) {
+            if self.auth.requires_login
+                && let Some(id) = id_of(&login.password)
+            {
                 return api_token::log_in(self, client, &Text::from(id), login).await;
             }
             let Login { user, password, mut context, is_awaited } = login;
@@ -167,7 +169,7 @@ async fn authenticate(
     drop(policy);
     // Refused default credentials count as a wrong password, and take as long.
     let is_acceptable = gateway.auth.accepts_default_credentials || !are_default_credentials(user, password);
-    let expected = hash.clone().filter(|_| is_acceptable);
+    let expected = if is_acceptable { hash.clone() } else { None };
     let is_right =
         gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), expected, is_awaited).await?;
     if is_right {
@@ -180,9 +182,9 @@ async fn authenticate(
     // outage. That does not hold if the password may have been replaced already.
     let is_lasting = is_confirmed && listener == Listener::DataPlane;
     let identity = if is_lasting { policy.identify(user) } else { policy.identify_by_password(user) };
-    let identity = identity.filter(|_| policy.password_hash(user) == hash.as_deref());
+    let has_same_hash = policy.password_hash(user) == hash.as_deref();
     match identity {
-        Some(identity) if is_right => {
+        Some(identity) if is_right && has_same_hash => {
             attempt.succeeded(Instant::now());
             gateway.counters().increment(Metric::LoginsSucceeded);
             Ok(identity)

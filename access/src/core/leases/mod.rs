@@ -81,7 +81,8 @@ fn check_owner(gateway: &Gateway, lease: u64, identity: &Identity) -> Result<(),
 fn check_grant(gateway: &Gateway, ttl: Duration, identity: &Identity) -> Result<(), ErrorReply> {
     let ttl_min = gateway.node.lease_ttl_min();
     if !(ttl_min..=TTL_MAX).contains(&ttl) {
-        let (least, most) = (ttl_min.as_secs_f64(), TTL_MAX.as_secs());
+        let least = ttl_min.as_secs_f64();
+        let most = TTL_MAX.as_secs();
         return Err(errors::lease_ttl(format_args!("at least {least} and at most {most} seconds")));
     }
     check_count(gateway, identity)

@@ -92,7 +92,8 @@ impl Gateway {
 
     /// Refuses records that not all nodes of the cluster may understand.
     pub(crate) fn check_feature_level(&self, edits: &[Edit]) -> Result<(), ErrorReply> {
-        let (needed, current) = (FeatureLevel::TOKENS, self.reader.feature_level());
+        let needed = FeatureLevel::TOKENS;
+        let current = self.reader.feature_level();
         if current < needed && edits.iter().any(Edit::needs_level_4) {
             return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
         }
