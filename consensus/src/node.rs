@@ -827,7 +827,8 @@ impl Node {
     /// From then on no node can go back to an earlier release.
     ///
     /// # Errors
-    /// [`MembershipError`], as when a member does not support that level. Nothing has changed then.
+    /// [`MembershipError`], as when a member does not support that level. Nothing has changed then, unless
+    /// it is [`MembershipError::OutcomeUnknown`].
     pub fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FeatureLevel, MembershipError>> {
         Box::pin(async move {
             let _membership_lock = match self.0.cluster {
@@ -840,7 +841,7 @@ impl Node {
                 None => None,
             };
             let activated = self.0.node.queue.commit(Change::Activate(FeatureLevel::LATEST)).await;
-            activated.map_err(|error| refused(ClusterError::NotActivated(error)))?;
+            activated.map(drop).or_else(activation_outcome)?;
             Ok(FeatureLevel::LATEST)
         })
     }
@@ -917,6 +918,18 @@ impl Node {
     }
 }
 
+/// What an error of the entry that raises the feature level means for the upgrade.
+fn activation_outcome(error: ProposeError) -> Result<(), MembershipError> {
+    match error {
+        // The entry is committed and applied.
+        ProposeError::NotReplicatedToAll { .. } => Ok(()),
+        ProposeError::OutcomeUnknown => Err(MembershipError::OutcomeUnknown(
+            "the feature level may be raised, so start no earlier release; finalize again".to_owned(),
+        )),
+        error => Err(refused(ClusterError::NotActivated(error))),
+    }
+}
+
 fn refused(error: ClusterError) -> MembershipError {
     MembershipError::Refused(error.to_string())
 }
@@ -930,5 +943,18 @@ fn spawn(task: BoxFuture<'static, ()>) -> AbortHandle {
 async fn end_process_on_failure(raft: Raft) {
     if let Some(reason) = raft::wait_until_stopped(&raft).await {
         end_process(&reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MembershipError, ProposeError, activation_outcome};
+
+    #[test]
+    fn an_upgrade_counts_as_refused_only_if_nothing_has_changed() {
+        assert!(matches!(activation_outcome(ProposeError::NoQuorum), Err(MembershipError::Refused(_))));
+        let unknown = activation_outcome(ProposeError::OutcomeUnknown);
+        assert!(matches!(unknown, Err(MembershipError::OutcomeUnknown(_))), "{unknown:?}");
+        assert_eq!(activation_outcome(ProposeError::NotReplicatedToAll { sequence: 1 }), Ok(()));
     }
 }
