@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use vaylix_access::Pattern;
-use vaylix_access::audit::AuditEvent as LoggedEvent;
+use vaylix_access::audit::{AuditEvent as LoggedEvent, may_have_executed};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, OperationKind};
+use vaylix_proto::OperationKind;
 use vaylix_settings::unescape;
 
 use crate::auth::{RequestAuth, header};
@@ -201,7 +201,7 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
             _ => false,
         })
     };
-    let is_unknown = event.error_code.as_deref() == Some(Code::ReplicationAcknowledgementUnavailable.code());
+    let is_unknown = event.error_code.as_deref().is_some_and(may_have_executed);
     let has_all_keys =
         matches!(&*event.event_type, "clear" | "restore" | "backup" | "backup_save" | "backup_download")
             && !event.details.contains_key("validate_only")

@@ -66,7 +66,7 @@ mod verify;
 mod writer;
 
 pub use log::Settings;
-pub use read::{AuditCursor, AuditEvent, AuditPage};
+pub use read::{AuditCursor, AuditEvent, AuditPage, may_have_executed};
 pub use verify::{IncompleteLine, Summary, VerifyError, verify};
 
 pub(crate) use event::{Event, EventHeader};

@@ -6,6 +6,7 @@ use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use vaylix_proto::Code;
 
 use super::{files, kept};
 
@@ -48,6 +49,15 @@ pub struct AuditEvent {
     pub details: BTreeMap<String, String>,
     /// The hash of this event; the next event contains it too.
     pub event_hash: String,
+}
+
+/// Whether a request with this error code may have taken effect. Its event is no refusal.
+#[must_use]
+pub fn may_have_executed(error_code: &str) -> bool {
+    matches!(
+        Code::from_code(error_code),
+        Some(Code::ReplicationAcknowledgementTimeout | Code::ReplicationAcknowledgementUnavailable)
+    )
 }
 
 /// A position in a log: after an event.

@@ -10,7 +10,7 @@ use vaylix_proto::{Code, ErrorReply, OperationKind, Reply};
 use super::{AuditOperation, ClientInfo, Entry, finish};
 use crate::core::audit::named_keys::NamedKeys;
 use crate::core::audit::prefixes::AuditedPrefixes;
-use crate::core::audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind};
+use crate::core::audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind, may_have_executed};
 use crate::core::convert::now_ms;
 use crate::core::limits::AUDIT_KEY_EVENTS_MAX;
 use crate::core::{Keys, Listener, Metric};
@@ -153,7 +153,7 @@ impl Entry {
             }
             _ if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
             _ if is(Code::PermissionDenied) => Some(SuppressionKind::Denied),
-            _ if !has_event || is(Code::ReplicationAcknowledgementUnavailable) => None,
+            _ if !has_event || may_have_executed(code) => None,
             _ if is(Code::AuthenticationRequired) => Some(SuppressionKind::NoLogin),
             _ => Some(SuppressionKind::Refused),
         }

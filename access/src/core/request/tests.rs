@@ -18,7 +18,8 @@ use crate::core::auth::lockout::Lockout;
 use crate::core::latency::RequestClass;
 use crate::core::server_info::ServerInfo;
 use crate::core::settings::{Administrator, Authentication, Settings};
-use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Limits, Listener};
+use crate::core::write::rules::op_of;
+use crate::core::{AuditDetails, ClientContext, Connection, Effects, Gateway, Limits, Listener, errors};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -220,4 +221,23 @@ async fn a_request_is_recorded_without_a_node() {
     recorder.audit.close();
     let events = std::fs::read_to_string(path).unwrap();
     assert!(events.contains("\"clear\"") && events.contains("\"connection_id\":7"), "{events}");
+}
+
+/// The event of a refusal names only the first keys, and can be suppressed.
+#[tokio::test]
+async fn a_write_that_may_have_taken_effect_is_audited_with_all_its_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, access) = open(dir.path(), 0).await;
+    let gateway = &access.gateway;
+    let client = gateway.new_client(Connection { listener: Listener::ControlPlane, ..connection(1) });
+    let command = Command::Del { keys: (1..=20).map(|number| format!("k{number}").into()).collect() };
+    for error in [errors::outcome_unknown(), errors::not_on_all(1)] {
+        let mut context = client.context([1; 16], Some(command.opcode()), Instant::now()).unwrap();
+        context.name_changes(&gateway.audited_prefixes(), &Effects::of(&op_of(&command).unwrap()));
+        assert!(context.answer(Err(error)).complete().is_err());
+    }
+    gateway.close().await;
+    node.shutdown().await.unwrap();
+    let events = std::fs::read_to_string(dir.path().join("audit.log")).unwrap();
+    assert_eq!(events.matches(r#""key.20":"k20""#).count(), 2, "{events}");
 }
