@@ -211,14 +211,13 @@ impl AuditCursor {
 
     fn find_file(&self) -> io::Result<Option<(u64, File)>> {
         let next = self.sequence.saturating_add(1);
-        // Closed files first: a file that is closed in between is found there next time, or is still there under its
-        // old name.
-        let closed = files::closed(&self.path)?;
         let active = match File::open(&self.path) {
             Ok(file) => first_event(&file)?.map(|first| (first.sequence, file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
+        // The list comes second, so that it has every file before the active one, also during a rotation.
+        let closed = files::closed(&self.path)?;
         if let Some((first, file)) = active
             && (first <= next || closed.is_empty())
         {
