@@ -52,7 +52,8 @@ impl Flags {
                 self.sets.is_alone.store(false, Ordering::Relaxed);
                 leader_seen_at = Instant::now();
                 let index = Some(node.applied_index());
-                if std::mem::replace(&mut noted_index, index) != index {
+                if has_failed || noted_index != index {
+                    noted_index = index;
                     let outcome = self.remember_commit().await;
                     if let Err(problem) = &outcome
                         && !has_failed
