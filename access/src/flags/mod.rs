@@ -93,6 +93,12 @@ impl Evaluator {
         &self.snapshot.set.name
     }
 
+    /// The key of the flag with this name.
+    #[must_use]
+    pub fn key_of(&self, flag: &str) -> String {
+        format!("{}{flag}", self.snapshot.set.prefix)
+    }
+
     /// The metadata of the set.
     #[must_use]
     pub fn metadata(&self) -> &Map<String, Value> {

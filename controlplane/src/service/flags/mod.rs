@@ -8,6 +8,7 @@ use vaylix_admin_proto::v1::*;
 use vaylix_flags::{Context, Failure, Flag, Invalid, edit};
 use vaylix_proto::{Code, Command, Reply, SetOptions};
 
+use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::pagination::page;
@@ -51,6 +52,7 @@ pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<Ge
     if with_resumed && let Some(mut flag) = valid.filter(|flag| flag.paused_variant().is_some()).cloned() {
         flag.resume();
         resumed_json = flag.to_json();
+        audit_if_secret(&mut caller, &key(&set, &name), &resumed_json).await?;
     }
     Ok(GetFlagResponse {
         resumed_json,
@@ -204,7 +206,9 @@ pub(crate) async fn evaluate(
     let EvaluateFlagRequest { set, name, context_json } = request;
     let mut caller = auth.identify().await?;
     let evaluator = auth.access()?.flags.evaluator(&mut caller, &set).await?;
+    let key = evaluator.key_of(&name);
     let response = evaluator.run(move |evaluator| evaluation(evaluator, &name, &context_json)).await??;
+    audit_if_secret(&mut caller, &key, &response.value_json).await?;
     Ok(EvaluateFlagResponse { header: header(&caller), ..response })
 }
 
@@ -218,6 +222,13 @@ fn evaluation(evaluator: &Evaluator, name: &str, context_json: &str) -> Result<E
     let (variant, value_json) =
         found.variant.map(|(name, value)| (name.into(), value.get().into())).unwrap_or_default();
     Ok(EvaluateFlagResponse { header: None, variant, value_json, reason: found.reason.name().into() })
+}
+
+/// Audits that the client gets this value of a flag, if the value is a secret.
+async fn audit_if_secret(caller: &mut Caller, key: &str, value: &str) -> Result<()> {
+    let mut secrets = Secrets::new(caller, true)?;
+    secrets.judge(key.as_bytes(), &[value.as_bytes()]);
+    secrets.audit(caller).await
 }
 
 /// Edits a flag. Also returns whether that has changed it.
