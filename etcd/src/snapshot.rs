@@ -27,9 +27,11 @@ pub(crate) async fn snapshot(
         request.origin.shared.etcd.snapshot(&mut request.caller).await.map_err(
             |error| match Status::from(error) {
                 // etcdctl would repeat the call for ever, and a backup job would hang.
-                refusal if refusal.message == Status::NO_LEADER.message => {
-                    Status::own(Code::FailedPrecondition, "a snapshot needs a leader, and this node has none")
-                }
+                refusal if refusal.message == Status::NO_LEADER.message => Status::own(
+                    Code::FailedPrecondition,
+                    "a snapshot needs a leader, and this node has none; \
+                     `vaylixctl backup save FILE --stale` saves the keys that it has",
+                ),
                 refusal => refusal,
             },
         )?;
