@@ -12,6 +12,7 @@ use tokio::task::{AbortHandle, yield_now};
 use vaylix_access::peers::{Peer, RpcHandler, Unreachable};
 use vaylix_client::protocol::Stream;
 use vaylix_fairness::after_ready_tasks;
+use vaylix_proto::Code;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::hello::{ClientHello, ServerHello};
 use vaylix_proto::opcode::Opcode;
@@ -71,7 +72,10 @@ impl PeerConnection {
         let mut input = Input::new(BytesMut::new(), FRAME_LEN_MAX, READ_BYTES);
         let hello =
             ServerHello::decode(&next_frame(&mut input, &mut stream).await?).map_err(Unreachable::new)?;
-        let agreement = hello.accept(&offer).map_err(|refused| Unreachable::new(format!("{refused:?}")))?;
+        if hello.rejection.code.as_deref() == Some(Code::TlsHandshakeFailure.code()) {
+            return Err(Unreachable::new("the peer accepts only TLS (all nodes need TLS, or none)"));
+        }
+        let agreement = hello.accept(&offer).map_err(Unreachable::new)?;
 
         let was_member = handler.identity().cluster().is_some();
         let mut initiator = Initiator::new(secret, handler, peer.node, channel).map_err(Unreachable::new)?;

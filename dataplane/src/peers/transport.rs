@@ -301,19 +301,34 @@ async fn tls_handshake(
     let name = ServerName::try_from(host).map_err(Unreachable::new)?;
     let config = tls_config.node_authorities().and_then(|trusted| tls_config.client_config(trusted));
     let connector = TlsConnector::from(Arc::new(config.map_err(Unreachable::new)?));
-    connector.connect(name, stream).await.map_err(|error| {
-        let advice = match vaylix_tls::library_error(&error) {
-            Some(InvalidCertificate(CertificateError::UnknownIssuer)) if tls_config.is_automatic() => {
-                "the two nodes do not have the same cluster secret, or the other one lacks --tls-auto"
-            }
-            Some(InvalidCertificate(_)) => {
-                "its certificate must name the host in its address, and be issued by an authority in --tls-ca, else in \
-                 --tls-client-ca, else one of the system or in SSL_CERT_FILE"
-            }
-            _ => "all nodes need TLS, or none",
-        };
-        Unreachable::new(format_args!("TLS with the peer: {error} ({advice})"))
-    })
+    connector.connect(name, stream).await.map_err(|error| tls_failure(&error, tls_config.is_automatic()))
+}
+
+/// Why a TLS handshake failed, with advice. The text has no time, because [`Backoff`] logs each new text.
+fn tls_failure(error: &io::Error, is_automatic: bool) -> Unreachable {
+    let Some(InvalidCertificate(problem)) = vaylix_tls::library_error(error) else {
+        return Unreachable::new(format_args!("TLS with the peer: {error} (all nodes need TLS, or none)"));
+    };
+    let reason = match problem {
+        CertificateError::ExpiredContext { .. } if !is_automatic => {
+            "its certificate has expired (renew it, or correct the clock of this node)".to_owned()
+        }
+        CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
+            "its certificate is not valid at this time (check the clocks of both nodes)".to_owned()
+        }
+        CertificateError::NotValidForNameContext { expected, .. } => {
+            let place = if is_automatic { "the peer's --tls-name" } else { "the certificate" };
+            format!("its certificate is not valid for name {} (add that name to {place})", expected.to_str())
+        }
+        _ if is_automatic => format!(
+            "{error} (the two nodes do not have the same cluster secret, or the other one lacks --tls-auto)"
+        ),
+        _ => format!(
+            "{error} (its certificate must be issued by an authority in --tls-ca, else in --tls-client-ca, \
+             else one of the system or in SSL_CERT_FILE)"
+        ),
+    };
+    Unreachable::new(format_args!("TLS with the peer: {reason}"))
 }
 
 /// On Linux the system, too, closes a connection whose peer accepts no data.
@@ -322,4 +337,37 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_user_timeout(Some(super::STALL_MAX))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls_pki_types::UnixTime;
+
+    use super::*;
+
+    fn reason(problem: CertificateError, is_automatic: bool) -> String {
+        tls_failure(&io::Error::other(InvalidCertificate(problem)), is_automatic).reason
+    }
+
+    #[test]
+    fn a_wrong_clock_is_named_in_the_same_words_at_each_attempt() {
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        for is_automatic in [false, true] {
+            let reasons = |time| {
+                let late = CertificateError::ExpiredContext { time, not_after: at(0) };
+                let early = CertificateError::NotValidYetContext { time, not_before: at(9) };
+                [late, early].map(|problem| reason(problem, is_automatic))
+            };
+            let first = reasons(at(1));
+            assert!(first.iter().all(|text| text.contains("clock")), "{first:?}");
+            assert_eq!(reasons(at(2)), first);
+        }
+    }
+
+    #[test]
+    fn a_name_that_an_automatic_certificate_lacks_needs_tls_name() {
+        let expected = ServerName::try_from("db-1").unwrap();
+        let text = reason(CertificateError::NotValidForNameContext { expected, presented: Vec::new() }, true);
+        assert!(text.ends_with("name db-1 (add that name to the peer's --tls-name)"), "{text}");
+    }
 }

@@ -286,6 +286,18 @@ fn a_server_with_data_grows_to_three_nodes_and_keeps_its_name_and_secrets() {
 }
 
 #[test]
+fn a_plain_node_says_that_its_peer_needs_tls() {
+    let _permit = CLUSTERS.acquire();
+    let [mut first, mut second] = [(); 2].map(|()| Host::new());
+    first.set_up(&["init", &first.address.to_string(), &second.address.to_string()], "").unwrap();
+    second.join(&first, &[]);
+    fs::write(second.file("vaylix.toml"), second.text("vaylix.toml").replace("tls-auto = true", "")).unwrap();
+    first.start();
+    second.start();
+    second.await_log("the peer accepts only TLS");
+}
+
+#[test]
 fn a_plain_cluster_turns_tls_on() {
     let _permit = CLUSTERS.acquire();
     let mut hosts = [(); 3].map(|()| Host::new());
