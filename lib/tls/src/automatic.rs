@@ -15,7 +15,7 @@ use p256::ecdsa::{Signature, SigningKey};
 use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SerialNumber, SignatureAlgorithm, date_time_ymd,
 };
 use rustls_pki_types::ServerName;
 use sha2::{Digest as _, Sha256};
@@ -131,6 +131,8 @@ impl Automatic {
         let first = &self.authorities[0];
         let mut chain = params.signed_by(&key, &first.issuer())?.pem();
         let mut certified = first.params.clone();
+        // RFC 5280 requires unique serial numbers. The default follows from the certified key, which stays.
+        certified.serial_number = Some(SerialNumber::from_slice(&Sha256::digest(key.public_key_raw())[..16]));
         certified.not_after = (now + CROSS_VALIDITY).into();
         certified.use_authority_key_identifier_extension = true;
         for other in self.authorities.iter().filter(|other| other.key.public != first.key.public) {
@@ -219,7 +221,11 @@ impl rcgen::SigningKey for AuthorityKey {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
     use std::sync::Arc;
+
+    use vaylix_client::protocol::certificates;
+    use x509_cert::der::Decode as _;
 
     use super::*;
     use crate::{Identity, Source, TlsConfig};
@@ -276,6 +282,17 @@ mod tests {
             during_rotation.verify_as_server(trusted, NOW_MS + days * DAY_MS).is_ok()
         };
         assert_eq!([1, 3].map(is_accepted_after), [true, false]);
+    }
+
+    #[test]
+    fn each_certificate_for_another_authority_has_its_own_serial_number() {
+        let serial_number = |now_ms| {
+            let issued = automatic(&[OLD, NEW]).certificate(now_ms).unwrap();
+            let chain = certificates::parse(Path::new(""), issued.chain.as_bytes()).unwrap();
+            let certificate = x509_cert::Certificate::from_der(&chain[1].der).unwrap();
+            certificate.tbs_certificate().serial_number().as_bytes().to_vec()
+        };
+        assert_ne!(serial_number(NOW_MS), serial_number(NOW_MS + 1000));
     }
 
     #[test]
