@@ -250,6 +250,21 @@ fn an_invitation_has_only_what_suits_every_host() {
 }
 
 #[test]
+fn init_and_join_say_which_host_they_assume_and_join_corrects_it() {
+    let [first, second] = [(); 2].map(|()| Host::new());
+    for host in [&first, &second] {
+        let said = host.set_up(&["init", "db-1", "db-2"], "").unwrap();
+        assert!(said.contains("this host must be db-1"), "{said}");
+    }
+    let invitation = first.set_up(&["invite"], "").unwrap();
+    let said = second.set_up(&["join", "192.0.2.2"], &invitation).unwrap();
+    assert!(said.contains("if this host is one of db-1:9173, db-2:9173"), "{said}");
+    assert!(!second.set_up(&["join", "db-2"], &invitation).unwrap().contains("further node"));
+    assert_eq!(second.name(), "db-2");
+    assert_eq!(second.text("cluster-secret"), first.text("cluster-secret"));
+}
+
+#[test]
 fn a_host_keeps_its_private_addresses_and_its_tools_use_them() {
     let [first, second] = [(); 2].map(|()| Host::new());
     first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();

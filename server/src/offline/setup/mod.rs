@@ -131,6 +131,8 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     let kept: Vec<_> = kept.iter().map(|path| path.display().to_string()).collect();
     report += &format!("keep a copy of {}, away from these hosts\n", kept.join(" and "));
     if founders.len() > 1 {
+        let first = &arguments.hosts[0].host;
+        report += &format!("this host must be {first}: only the first host runs `vaylix init`\n");
         report += "next, for each other host:\n";
     }
     for host in &arguments.hosts[1..] {
@@ -221,6 +223,7 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
     let own_name = if has_data { with_data::name_at(&address, &present)? } else { None };
     let listed =
         own_name.or_else(|| peers.iter().find(|peer| peer.address == address).map(|peer| peer.name.clone()));
+    let mut advice = String::new();
     let (name, role) = match (&arguments.replace, listed) {
         (Some(name), Some(listed)) if *name != listed => {
             return refuse(format!("{address} is the address of the node {listed}, not of {name}"));
@@ -245,6 +248,11 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
             let Some(name) = names_for(&arguments.host).into_iter().skip(skipped).find(is_free) else {
                 return refuse(format!("the cluster has a node called {address}"));
             };
+            let addresses: Vec<_> = peers.iter().map(|peer| peer.address.as_str()).collect();
+            advice = format!(
+                "it is a further node: if this host is one of {}, repeat `vaylix join` with that address\n",
+                addresses.join(", ")
+            );
             (name, "joins at its first start")
         }
     };
@@ -284,7 +292,7 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
         String::new()
     };
     Ok(format!(
-        "{}: node {name} {role}\nnext: {}\n{restart}",
+        "{}: node {name} {role}\n{advice}next: {}\n{restart}",
         outcome(&dir, has_changed),
         start_command(&dir)
     ))
