@@ -9,7 +9,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, fmt, registry};
 use vaylix_telemetry::{TARGET, Telemetry};
 
-use crate::options::LogFormat;
+use crate::options::{Command, LogFormat};
 
 /// The target of messages that are logged once and available nowhere else: `RUST_LOG` cannot hide them.
 pub(crate) const ALWAYS_LOGGED: &str = "vaylix::shown_always";
@@ -62,16 +62,21 @@ fn filter(default: &str, overrides: &str) -> EnvFilter {
 }
 
 /// Starts logging for a subcommand: progress and warnings, on standard error, unless `RUST_LOG` says otherwise.
-pub(crate) fn start_offline() {
+pub(crate) fn start_offline(command: &Command) {
     let filter = filter("warn", &rust_log()).add_directive(
         format!("{}=info", vaylix_engine::progress::TARGET).parse().expect("a module's name and a level"),
     );
-    tracing_subscriber::fmt()
+    let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && !is_plain())
-        .log_internal_errors(false)
-        .init();
+        .log_internal_errors(false);
+    // The other subcommands keep their targets: the server finds the progress of its child by one.
+    if matches!(command, Command::Init(_) | Command::Invite(_) | Command::Join(_)) {
+        log.without_time().with_target(false).init();
+    } else {
+        log.init();
+    }
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use crate::options::{AuditCommand, Command, Directory, ParsedSettings, PitrComma
 /// # Errors
 /// The error of the subcommand.
 pub(crate) fn run(mut command: Command, parsed: &ParsedSettings) -> Result<(), ServerError> {
-    logging::start_offline();
+    logging::start_offline(&command);
     for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }

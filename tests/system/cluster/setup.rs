@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use vaylix_testkit::binary::{CLIENT, CTL};
+use vaylix_testkit::binary::{CLIENT, CTL, SERVER};
 use vaylix_testkit::cluster::steady::CLUSTERS;
+use vaylix_testkit::outcome::outcome_with_input;
 
 use crate::hosts::{Host, found_cluster, set_up_and_start, write_with};
 use crate::support::until;
@@ -262,6 +263,16 @@ fn init_and_join_say_which_host_they_assume_and_join_corrects_it() {
     assert!(!second.set_up(&["join", "db-2"], &invitation).unwrap().contains("further node"));
     assert_eq!(second.name(), "db-2");
     assert_eq!(second.text("cluster-secret"), first.text("cluster-secret"));
+}
+
+#[test]
+fn a_warning_of_init_has_no_time_and_no_module() {
+    let host = Host::new();
+    let archive = format!("file://{}", host.file("absent").display());
+    let mut command = SERVER.command().unwrap();
+    command.args(["init", "db-1", "--archive", &archive, "--dir"]).arg(host.file(""));
+    let warning = outcome_with_input(command, b"").stderr;
+    assert!(warning.trim_start().starts_with("WARN create "), "{warning}");
 }
 
 #[test]
