@@ -53,7 +53,8 @@ pub enum Error {
     /// The archive has entries that this cluster has not written.
     #[error(
         "the object {0} has log entries that this cluster has not written: a copy of a data directory has \
-         archived there, or this cluster runs on an old copy. Give this cluster another path in --archive"
+         archived there, or this cluster runs on an old copy. To get those writes back, rebuild the cluster \
+         with --restore-from. To continue without them, give this cluster another path in --archive"
     )]
     Conflict(String),
     /// This node cannot tell whether its cluster has written the end of the archive.

@@ -19,7 +19,8 @@ fn a_copy_stops_archiving_for_good() {
         let node = site.start("a");
         let copy = start_copy(&site);
         (0..writes).for_each(|_| copy.set("foreign", "value"));
-        assert!(matches!(copy.flush(), Err(Error::Conflict(_))), "with {writes} writes");
+        let Err(conflict @ Error::Conflict(_)) = copy.flush() else { panic!("with {writes} writes") };
+        assert!(conflict.to_string().contains("--restore-from"), "{conflict}");
         assert_eq!(copy.archiver.status().phase, Phase::Conflict);
         node.assert_restores(None, &node.step("one"));
 
