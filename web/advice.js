@@ -19,9 +19,9 @@ const SENTENCES = {
   "SRV-108": "Some of these keys have changed in the meantime.",
 };
 
-/** Beginnings of messages that only repeat the code. */
+/** Beginnings of messages that only repeat the code, or the operator of a rule. */
 const PREFIXES =
-  /^(?:(?:engine failure|invalid arguments|request exceeds configured quotas|restore point is unavailable|history is unavailable): )+/;
+  /^(?:(?:engine failure|invalid arguments|request exceeds configured quotas|restore point is unavailable|history is unavailable|sem_ver): )+/;
 
 /** What has happened, as one sentence. */
 export function sentence({ code, title, detail }) {

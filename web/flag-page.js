@@ -121,7 +121,7 @@ function rulesCard(target, { rules = [] }, mayEdit) {
       button("Roll out", () => rollOut(target), { id: "flag-roll-out" }),
   );
   return card(
-    "Who gets what",
+    flag.pausedVariant ? "Who gets what after the pause" : "Who gets what",
     h(
       "ol",
       { class: "rules" },

@@ -143,7 +143,7 @@ function notices(page) {
     ]);
   // The files are on this node, and only the leader restores.
   if (page === "backups" && status.clustered && status.role !== "ROLE_LEADER" && leaderOf(status)) {
-    const text = `Only the leader, ${visible(status.leader.name)}, restores backups. To restore one of this node, download it and upload it there, or make this node the leader.`;
+    const text = `Only the leader, ${visible(status.leader.name)}, restores a whole backup. To restore one of this node, download it and upload it there, or make this node the leader.`;
     found.push(["note", "restore-at-leader", text, link(live.leaderAdminAddress, status.leader.name)]);
   }
   return found;

@@ -35,6 +35,10 @@ fn a_follower_shows_the_events_of_all_nodes_in_words() {
         browser.texts("td[data-label=Node]")[..2],
         [other, scene.leader].map(|node| format!("n{}", node + 1))
     );
+    browser.until(
+        "each status and each time has one line",
+        "[...document.querySelectorAll('.events :is(.badge, time)')].every((one) => one.offsetHeight < 30)",
+    );
     // The pages have each event once.
     browser.click("main .more button");
     browser.await_text("main .more", "No older events");

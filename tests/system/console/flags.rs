@@ -73,6 +73,11 @@ fn rules_are_forms(node: &SingleNode) {
         |texts: &[&str]| browser.await_texts(".rule-condition", &[texts, &["All other users"]].concat());
     browser.click("#rule-new");
     browser.type_into("#rule-property", "email");
+    browser.choose("#rule-operator", "version >=");
+    browser.type_into("#rule-values", "2.x beta");
+    browser.click(SUBMIT);
+    browser.await_text("dialog .problem", "is no semantic version");
+    assert!(!browser.text("dialog .problem").contains("Sem_ver"));
     browser.choose("#rule-operator", "ends_with");
     browser.type_into("#rule-values", "@example.com");
     browser.click(SUBMIT);
@@ -118,6 +123,7 @@ fn the_switch_keeps_the_rules(node: &SingleNode) {
     browser.await_texts(":focus", &["Cancel"]);
     browser.click(SUBMIT);
     browser.await_text("main .banner", "Paused: all users get off");
+    browser.await_text("main", "Who gets what after the pause");
     browser.await_element("#flag-switch:focus");
     assert_eq!(variant(node, &staff), "off");
     browser.click("#flag-switch");

@@ -138,7 +138,8 @@ fn changes_are_saved_at_a_follower() {
     browser.await_none("[data-notice]");
     // Restores alone need the leader, which the page says before it asks for anything.
     browser.route("#/backups");
-    browser.await_text("[data-notice=restore-at-leader]", &format!("Only the leader, n{}", scene.leader + 1));
+    let notice = format!("Only the leader, n{}, restores a whole backup", scene.leader + 1);
+    browser.await_text("[data-notice=restore-at-leader]", &notice);
     browser.await_element("[data-notice=restore-at-leader] a");
     browser.save_screenshot("restore at the leader");
     browser.click("#backup-new");
