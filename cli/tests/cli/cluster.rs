@@ -78,10 +78,7 @@ fn a_lost_write_ends_a_script_and_is_not_repeated() {
     let other = MockServer::serving(|command| panic!("{command:?} was sent to another server"));
     let url = format!("vaylix://127.0.0.1:{},127.0.0.1:{other}", dying.port());
     let run = client(&["--url", &url], &[], "set k v\nget k\n");
-    assert!(
-        run.stderr.starts_with("[TRN-013] Transport I/O Failure: transport failure: i/o error: "),
-        "{run:?}"
-    );
+    assert!(run.stderr.starts_with("[TRN-013] Transport I/O Failure: "), "{run:?}");
     assert_eq!(run.status, Some(1));
 }
 
@@ -93,8 +90,8 @@ fn linearizable_reads_are_promised_or_refused() {
         let run = client(&[&["--port", &port], flags, &["--", "get", "k"]].concat(), environment, "");
         assert_eq!(
             run.stderr,
-            "[TRN-015] Transport Capability Mismatch: transport failure: transport capability mismatch: this \
-             server does not offer linearizable reads on followers\n"
+            "[TRN-015] Transport Capability Mismatch: this server does not offer linearizable reads on \
+             followers\n"
         );
         assert_eq!((run.stdout.as_str(), run.status), ("", Some(1)));
     }

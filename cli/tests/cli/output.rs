@@ -244,7 +244,7 @@ fn a_lost_connection_ends_a_script() {
     });
     let run = client(&["--port", &server.port()], &[], "ping\nping\n");
     assert_eq!(server.commands().len(), 2);
-    let lost = "transport failure: i/o error: the server closed the connection";
+    let lost = "the server closed the connection";
     assert_eq!(run.stderr, format!("[TRN-013] Transport I/O Failure: {lost}\n"));
     assert_eq!(run.status, Some(1));
 }

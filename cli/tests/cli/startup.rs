@@ -154,7 +154,7 @@ fn the_server_hangs_up() {
     });
     let run = client(&["--port", &port], &[], "ping\n");
     peer.join().unwrap();
-    let lost = "transport failure: i/o error: the server closed the connection";
+    let lost = "the server closed the connection";
     assert_eq!(run.stderr, format!("[TRN-013] Transport I/O Failure: {lost}\n"));
     assert_eq!(run.status, Some(1));
 }

@@ -38,28 +38,28 @@ pub enum Error {
     #[error("invalid client configuration: {0}")]
     Configuration(String),
     /// The socket failed, before or after the startup exchange.
-    #[error("transport failure: i/o error: {0}")]
+    #[error("the connection failed: {0}")]
     Io(#[source] io::Error),
     /// The TLS handshake failed.
-    #[error("transport failure: i/o error: TLS handshake: {}{}", handshake_error(source), hint(source))]
+    #[error("TLS handshake: {}{}", handshake_error(source), hint(source))]
     TlsHandshake {
         /// The error of the TLS library or the socket.
         source: io::Error,
     },
     /// The server ended the TLS connection because it wants a client certificate, or another one.
-    #[error("transport failure: i/o error: {0}{CERTIFICATE_HINT}")]
+    #[error("{0}{CERTIFICATE_HINT}")]
     ClientCertificate(#[source] io::Error),
     /// The server uses TLS, and this client did not.
-    #[error("transport failure: protocol negotiation failed: the server uses TLS: connect with TLS (--ssl)")]
+    #[error("the server uses TLS: connect with TLS (--ssl)")]
     NeedsTls,
     /// The server closed the connection while an answer was due: the request may have been executed.
-    #[error("transport failure: i/o error: the server closed the connection")]
+    #[error("the server closed the connection")]
     Closed,
     /// The peer does not speak the protocol, or a request is too large to be sent.
-    #[error("transport failure: {0}")]
+    #[error("{}", wire_message(*.0))]
     Wire(#[from] WireError),
     /// The startup exchange ended without an agreement.
-    #[error("transport failure: {0}")]
+    #[error("{}", refusal_message(.0))]
     Refused(#[from] Refused),
     /// The id of a response is not that of the request that is due.
     #[error("response id does not match the request id")]
@@ -124,6 +124,24 @@ impl From<io::Error> for Error {
             error if is_about_client_certificate(&error) => Self::ClientCertificate(error),
             error if is_closed(&error) => Self::Closed,
             error => Self::Io(error),
+        }
+    }
+}
+
+/// The message without the words that repeat the name of its code.
+fn wire_message(error: WireError) -> String {
+    match error {
+        WireError::NegotiationFailed(reason) | WireError::CapabilityMismatch(reason) => reason.to_owned(),
+        error => error.to_string(),
+    }
+}
+
+fn refusal_message(refused: &Refused) -> String {
+    match refused.rejection.message.as_deref() {
+        None | Some("") => wire_message(refused.error),
+        Some(reason) => {
+            let reason = reason.trim_start_matches("protocol negotiation failed: ");
+            format!("the server refused the connection: {reason}")
         }
     }
 }

@@ -113,29 +113,24 @@ async fn startup_ends_with_a_code() {
     let unhexed = |hex| unhex(hex);
     let check = async |answer: &[u8], code: Code, message: &str| {
         let error = startup_error(|_| {}, answer).await;
-        assert_eq!((error.code(), error.to_string()), (code, format!("transport failure: {message}")));
+        assert_eq!((error.code(), error.to_string()), (code, message.to_owned()));
     };
     check(
         &unhexed(HELLO_REJECTED),
         Code::ProtocolNegotiationFailed,
-        "protocol negotiation failed: server rejected startup (protocol negotiation failed: unsupported \
-         protocol version)",
+        "the server refused the connection: unsupported protocol version",
     )
     .await;
     check(
         &unhexed(HELLO_REJECTED_WITHOUT_DETAILS),
         Code::ProtocolNegotiationFailed,
-        "protocol negotiation failed: server rejected startup",
+        "server rejected startup",
     )
     .await;
-    check(
-        &unhexed(HELLO_VERSION_3),
-        Code::ProtocolNegotiationFailed,
-        "protocol negotiation failed: unsupported server protocol version",
-    )
-    .await;
+    check(&unhexed(HELLO_VERSION_3), Code::ProtocolNegotiationFailed, "unsupported server protocol version")
+        .await;
     check(&unhexed(HELLO_31_BYTES), Code::UnexpectedEndOfFrame, "unexpected end of input").await;
-    check(b"", Code::TransportIoFailure, "i/o error: the server closed the connection").await;
+    check(b"", Code::TransportIoFailure, "the server closed the connection").await;
     check(b"HTTP/1.1 400 Bad Request\r\n\r\n", Code::InvalidFrame, "invalid frame").await;
 }
 
