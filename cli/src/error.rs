@@ -63,9 +63,7 @@ impl Error {
     /// The name of the code, or a better one where that says something else than what happened.
     fn name(&self) -> &'static str {
         match self {
-            Self::Client(client::Error::Connect { .. }) => "No Connection",
-            Self::Client(client::Error::MalformedUrl(_)) => "Invalid URL",
-            Self::Client(client::Error::File { .. }) => "Unreadable File",
+            Self::Client(error) => error.name(),
             Self::Io(_) => "Input Or Output Failure",
             _ => self.code().name(),
         }

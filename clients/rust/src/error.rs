@@ -139,7 +139,9 @@ impl From<&Error> for ErrorReply {
     fn from(error: &Error) -> Self {
         let mut reply = match &*error.cause {
             Cause::Refused(refusal) => refusal.clone(),
-            Cause::Connection(error) => Self::new(error.code(), Advised(error).to_string()),
+            Cause::Connection(error) => {
+                Self { name: error.name().into(), ..Self::new(error.code(), Advised(error).to_string()) }
+            }
         };
         if error.kind == ErrorKind::OutcomeUnknown {
             reply.message =

@@ -143,7 +143,7 @@ fn without_a_server_they_wait_or_start_from_the_last_good_keys() {
     await_line(&supervising, "waiting for a server");
     supervising.signal("HUP").unwrap();
     await_line(&waiting, "waiting for a server");
-    await_line(&rendering, "starting from the local copy");
+    await_line(&rendering, "starting from the local copy of the keys: [CLI-003] No Connection");
     folder.await_text("out", "1");
     server.restart().unwrap();
     await_line(&waiting, "got 2");

@@ -12,7 +12,7 @@ use super::handshake_error::{handshake_error, is_about_client_certificate, libra
 
 /// A failure of the client or of the connection, as opposed to an error that the server returned.
 ///
-/// `Display` is the message; [`Error::code`] gives the stable code and name that belong in front of it.
+/// `Display` is the message; [`Error::code`] and [`Error::name`] belong in front of it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No TCP connection: refused, unreachable, unknown host, out of time. Nothing was sent.
@@ -92,6 +92,17 @@ impl Error {
             Self::Refused(refused) => refused.code(),
             Self::ResponseId => Code::ResponseIdMismatch,
             Self::PipelineFull | Self::NothingInFlight | Self::Unusable => Code::ProtocolStateViolation,
+        }
+    }
+
+    /// The name to show beside the code. `CLI-003` has several causes, and each has its own name.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Connect { .. } => "No Connection",
+            Self::MalformedUrl(_) => "Invalid URL",
+            Self::File { .. } => "Unreadable File",
+            _ => self.code().name(),
         }
     }
 
