@@ -20,6 +20,14 @@ pub fn handshake_error(error: &io::Error) -> String {
                 hours % 24
             );
         }
+        CertificateError::NotValidForNameContext { expected, presented } if !presented.is_empty() => {
+            let names: Vec<_> = presented.iter().map(|name| plain_name(name)).collect();
+            return format!(
+                "the certificate of the server is not valid for name {:?}, only for {}",
+                expected.to_str(),
+                names.join(", ")
+            );
+        }
         CertificateError::Revoked => "is revoked",
         CertificateError::BadEncoding => "is damaged",
         CertificateError::BadSignature => "was not issued by the authority that it names",
@@ -37,6 +45,11 @@ pub fn handshake_error(error: &io::Error) -> String {
         _ => return error.to_string(),
     };
     format!("the certificate of the server {problem}")
+}
+
+/// The TLS library gives the names of a certificate only as `DnsName("db-1")` or `IpAddress(127.0.0.1)`.
+fn plain_name(name: &str) -> &str {
+    name.split_once('(').map_or(name, |(_, inner)| inner.trim_matches(['"', ')']))
 }
 
 /// Whether the server has rejected the client's certificate, or requires one.

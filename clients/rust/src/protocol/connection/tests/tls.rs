@@ -86,7 +86,8 @@ async fn a_server_of_another_authority_is_refused() {
 #[tokio::test]
 async fn a_server_with_another_name_is_refused() {
     let error = connect("127.0.0.2", trusting(), false).await.unwrap_err();
-    assert!(error.to_string().contains("not valid for name"), "{error}");
+    let expected = "not valid for name \"127.0.0.2\", only for localhost, 127.0.0.1";
+    assert!(error.to_string().ends_with(expected), "{error}");
 }
 
 #[tokio::test]
