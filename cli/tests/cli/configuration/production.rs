@@ -325,7 +325,7 @@ fn a_start_during_a_refused_value_takes_the_last_good_keys() {
     let script = "[ $A != bad ] || exit 3; echo $A > up; exec sleep 600";
     let words = run(&["--cache", "copy", "--restart", "--lock", "locks/app", "--min-uptime", "2"], script);
     let running = folder.start(&server, &words);
-    await_line(&running, "an instance has failed with the new ones");
+    await_line(&running, "an instance has failed with the new ones, or was stopped");
     folder.await_text("up", "good\n");
 
     set(&mut connection, &[("app/a", "good-again")]);

@@ -73,7 +73,8 @@ impl<'a> Releases<'a> {
         tell_problem(
             LOG,
             &format!(
-                "{UNCHANGED}: an instance has failed with the new ones; change them, or delete {key} to try again"
+                "{UNCHANGED}: an instance has failed with the new ones, or was stopped while it tried them; \
+                 change them, or delete {key} to try again"
             ),
         );
         tokio::select! {
