@@ -26,7 +26,7 @@ pub(super) fn read(
     backup: impl Write,
 ) -> Result<(Report, Leased), Error> {
     let unreadable = |error| Error::Local(format!("cannot import {}: {error}", path.display()));
-    let mut snapshot = Snapshot::open(File::open(path).map_err(file_error(path))?).map_err(unreadable)?;
+    let mut snapshot = Snapshot::open(open(path)?).map_err(unreadable)?;
     if !snapshot.has_checksum() && !skips_hash_check {
         return Err(Error::Local(format!(
             "{} has no checksum, so it is cut off, or is the file of a member. That has all writes only if etcd was \
@@ -64,4 +64,30 @@ pub(super) fn read(
     let leases = leases.filter(|lease| !deadlines.contains_key(&lease.id));
     let ttls: BTreeMap<_, _> = leases.map(|lease| (lease.id, lease.ttl)).collect();
     sorter.end(snapshot.revision(), ttls)
+}
+
+/// Opens a regular file. A snapshot is not read in order, so a pipe cannot supply it.
+fn open(path: &Path) -> Result<File, Error> {
+    let metadata = path.metadata().map_err(file_error(path))?;
+    if metadata.is_dir() {
+        let advice = "name the file of `etcdctl snapshot save`, or member/snap/db of a stopped member";
+        return Err(Error::file(path, format!("it is a directory: {advice}")));
+    }
+    if !metadata.is_file() {
+        return Err(Error::file(path, "it is no regular file: save the snapshot to a file, and name that"));
+    }
+    File::open(path).map_err(file_error(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_regular_file_is_a_snapshot() {
+        for (path, advice) in [("/", "member/snap/db"), ("/dev/null", "save the snapshot to a file")] {
+            let message = open(Path::new(path)).unwrap_err().to_string();
+            assert!(message.contains(advice), "{message}");
+        }
+    }
 }
