@@ -226,7 +226,23 @@ pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<
     if is_one && answer.ended_count == 0 {
         return Err(Error::Local(format!("there is no {what}{place}")));
     }
+    if let Some(name) = of_user
+        && answer.ended_count == 0
+    {
+        warn_of_unknown_user(&mut session, name).await?;
+    }
     session.ui.show(&answer, &format!("{} ended", answer.ended_count))
+}
+
+/// An unknown user is no error, because a script may have dropped it before. A failed lookup is none either:
+/// the command has done its work.
+async fn warn_of_unknown_user(session: &mut Session, name: &str) -> Result<(), Error> {
+    let request = GetRightsRequest { name: name.to_owned(), ..Default::default() };
+    let rights = session.client.call(Kind::READ, request).await;
+    if rights.is_err_and(|error| error.is(Code::UserNotFound)) {
+        print_status(&format!("warning: there is no user {name}; see `vaylixctl user list`"))?;
+    }
+    Ok(())
 }
 
 /// A server of release 0.13 or earlier asks no other member for sessions.

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::api_token;
+use vaylix_proto::{Code, api_token};
 
 use super::configuration::prefixes::warn_without_separator;
 use super::missing::{add_missing, describe_missing};
@@ -94,8 +94,14 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     };
     let grants = grants.into_iter().map(grant).collect();
     let message = CreateApplicationRequest { name: name.clone(), grants, ttl_ms: expires.unwrap_or(0) };
-    let CreateApplicationResponse { header, token, info, data_plane } =
-        session.client.call(Kind::CHANGE, message).await?;
+    let answer = session.client.call(Kind::CHANGE, message).await;
+    if answer.as_ref().is_err_and(|error| error.is(Code::RoleAlreadyExists)) {
+        print_status(&format!(
+            "note: `user drop` keeps the role of an application. If `vaylixctl user list` shows no user with \
+             this role, delete it: `vaylixctl role drop {name}`"
+        ))?;
+    }
+    let CreateApplicationResponse { header, token, info, data_plane } = answer?;
     print_status(&format!("user and role {name} created, with {}", listed.join(", ")))?;
     for (prefix, quota_bytes) in quotas {
         if let Err(error) = usage::set_quota(&mut session, prefix, quota_bytes).await {

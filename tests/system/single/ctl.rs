@@ -201,6 +201,21 @@ fn users_roles_and_permissions_are_managed() {
 }
 
 #[test]
+fn the_name_of_a_dropped_user_gets_advice() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let create = || ctl(&at, &["app", "create", "shop", "--read", "shop/"]);
+    let end_sessions = || ctl(&at, &["session", "end", "--of-user", "shop", "--yes"]);
+    create().ok();
+    assert!(!end_sessions().stderr.contains("there is no user"));
+    ctl(&at, &["user", "drop", "shop", "--yes"]).ok();
+    end_sessions().fails(0, &["warning: there is no user shop"]);
+    create().fails(1, &["SRV-021", "`vaylixctl role drop shop`"]);
+    ctl(&at, &["role", "drop", "shop", "--yes"]).ok();
+    create().ok();
+}
+
+#[test]
 fn permissions_are_listed_and_a_missing_one_is_a_failure() {
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);
