@@ -19,7 +19,7 @@ use crate::render::{bytes, or_none, time, yes_or_no};
 use crate::settings::DATA_PORT;
 
 /// The health service that reports whether clients are served.
-const DATA_SERVICE: &str = "vaylix.data";
+pub(super) const DATA_SERVICE: &str = "vaylix.data";
 
 /// A member that has not answered for longer counts as down, as in the console.
 const SILENCE_MS_MAX: u64 = 1000;

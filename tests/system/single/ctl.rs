@@ -216,6 +216,25 @@ fn the_name_of_a_dropped_user_gets_advice() {
 }
 
 #[test]
+fn flags_of_a_node_without_a_majority_come_with_a_warning() {
+    let mut cluster = Cluster::start(2, &[]).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let at = cluster.admin_address(leader).unwrap().to_string();
+    let await_health = |status: i32| {
+        wait::until("the health changes", || (ctl(&at, &["health"]).status == status).then_some(()));
+    };
+    let warning = "its flags may be out of date";
+    await_health(0);
+    ctl(&at, &["prefix", "set", "f/", "--flags", "shop"]).ok();
+    ctl(&at, &["flag", "create", "a"]).ok();
+    assert!(!ctl(&at, &["flag", "list"]).stderr.contains(warning));
+    cluster.kill(1 - leader).unwrap();
+    await_health(1);
+    ctl(&at, &["flag", "list"]).fails(0, &[warning]);
+    ctl(&at, &["flag", "eval", "a"]).fails(0, &[warning]);
+}
+
+#[test]
 fn permissions_are_listed_and_a_missing_one_is_a_failure() {
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);

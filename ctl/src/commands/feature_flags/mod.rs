@@ -7,12 +7,15 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use vaylix_admin_proto::health::HealthCheckRequest;
+use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
 use self::rules::RuleVerb;
 use self::switch::switch;
 use super::Session;
+use super::cluster::DATA_SERVICE;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::output::print_status;
@@ -256,6 +259,7 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
                 context_json,
             };
             let answer = session.client.call(Kind::READ, request).await?;
+            warn_unless_ready(&mut session).await?;
             let value =
                 if answer.variant.is_empty() { "the application's default" } else { &answer.value_json };
             let shown = [
@@ -266,6 +270,20 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
             session.ui.show(&answer, &fields(&shown))
         }
     }
+}
+
+/// A node lists and evaluates flags from its own state, also while it is cut off. Unlike its status, its health
+/// needs no permission.
+async fn warn_unless_ready(session: &mut Session) -> Result<(), Error> {
+    let request = HealthCheckRequest { service: DATA_SERVICE.to_owned() };
+    let health = session.client.call(Kind::READ, request).await;
+    if !health.is_ok_and(|health| health.status() == ServingStatus::Serving) {
+        let address = session.client.address();
+        print_status(&format!(
+            "warning: the node at {address} is not ready, so its flags may be out of date"
+        ))?;
+    }
+    Ok(())
 }
 
 /// The server's refusal of a variant cannot name the option.
@@ -364,6 +382,7 @@ async fn list(mut session: Session, set: Option<String>) -> Result<(), Error> {
         rows.extend(all.flags.iter().map(row));
         sets.push(all);
     }
+    warn_unless_ready(&mut session).await?;
     let mut heads = vec!["SET", "FLAG", "VARIANTS", "GIVES", "DESCRIPTION"];
     if rows.iter().all(|row: &Vec<String>| row.last().is_some_and(String::is_empty)) {
         heads.pop();
