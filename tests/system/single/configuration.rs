@@ -311,6 +311,17 @@ fn a_change_is_found_and_taken_back() {
 }
 
 #[test]
+fn a_rollback_warns_of_an_earlier_password() {
+    let desk = Desk::managed();
+    let revision = desk.apply("host: db1\npassword: hunter1");
+    let rollback = format!("key rollback --prefix shop/ --to {revision} --plan");
+    desk.run("key put shop/host db2").ok();
+    assert!(!desk.run(&rollback).stderr.contains("earlier value"));
+    desk.run("key put shop/password hunter2").ok();
+    desk.run(&rollback).fails(0, &["the secret shop/password its earlier value"]);
+}
+
+#[test]
 fn the_time_and_the_revision_of_a_change_mean_the_same_state() {
     let desk = Desk::managed();
     desk.apply("a: good");

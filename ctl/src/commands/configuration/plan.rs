@@ -53,6 +53,9 @@ pub(super) async fn run(
     let trial = ApplyRequest { validate_only: true, reveal: false, keys_only: false, ..request.clone() };
     let mut plan = session.client.call_large(Kind::READ, trial).await?;
     older_leader::check(&request, &plan)?;
+    if request.to_revision.is_some() || request.to_time_ms.is_some() {
+        passwords::warn_of_rollback(&plan)?;
+    }
     let asks = execution.expect.is_none() && session.ui.asks();
     if execution.plan || asks {
         if request.reveal || keys_only {
