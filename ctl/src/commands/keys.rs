@@ -83,6 +83,7 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
 }
 
 async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
+    super::key_name::warn_of_escapes(&choice.prefix)?;
     let (values, at) = (choice.values || choice.reveal, choice.at);
     if at.is_some() {
         prefixes::check_history(&mut session, &choice.prefix).await?;
