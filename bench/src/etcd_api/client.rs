@@ -20,7 +20,12 @@ use vaylix_etcd_proto::etcdserverpb::{
     RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
+use crate::random::Random;
 use crate::{Options, Workload};
+
+/// These bound the memory of the different values that a client writes.
+const VALUES_PER_CLIENT_MAX: usize = 128;
+const VALUE_BYTES_PER_CLIENT: usize = 256 << 10;
 
 const PREFIX: &str = "/registry/bench/";
 const PREFIX_END: &str = "/registry/bench0";
@@ -136,8 +141,8 @@ struct Key {
 pub(crate) struct Client {
     options: Options,
     connection: Connection,
-    value: Bytes,
-    /// It uses them in turn.
+    /// The client uses its values and its keys in turn.
+    values: Vec<Bytes>,
     keys: Vec<Key>,
     calls: usize,
 }
@@ -149,10 +154,13 @@ impl Client {
         mut connection: Connection,
         numbers: Vec<(usize, Option<Connection>)>,
     ) -> Result<Self> {
-        let (value, mut keys) = (Bytes::from(vec![b'x'; options.value_size]), Vec::new());
+        let first_number = numbers.first().map_or(0, |(number, _)| *number);
+        let values = random_values(options.value_size, first_number);
+        let mut keys = Vec::new();
         let name = |number: usize| Bytes::from(format!("{PREFIX}{number:08}"));
         for some in numbers.chunks(KEYS_PER_TXN) {
-            let puts = some.iter().map(|(number, _)| step(Step::RequestPut(put(name(*number), &value))));
+            let puts = some.iter().zip(values.iter().cycle());
+            let puts = puts.map(|((number, _), value)| step(Step::RequestPut(put(name(*number), value))));
             let modified =
                 connection.txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() }).await?;
             for (number, watching) in some {
@@ -163,23 +171,22 @@ impl Client {
                 keys.push(Key { name: name(*number), modified, watch });
             }
         }
-        Ok(Self { options, connection, value, keys, calls: 0 })
+        Ok(Self { options, connection, values, keys, calls: 0 })
     }
 
     pub(crate) async fn call(&mut self) -> Result<()> {
         let at = self.calls % self.keys.len();
+        let value = &self.values[self.calls % self.values.len()];
         self.calls += 1;
         let (key, connection) = (&mut self.keys[at], &mut self.connection);
         let name = key.name.clone();
         match self.options.workload {
             Workload::Put | Workload::Watch => {
                 let PutResponse { header, .. } =
-                    connection.call("/etcdserverpb.KV/Put", put(name, &self.value)).await?;
+                    connection.call("/etcdserverpb.KV/Put", put(name, value)).await?;
                 key.modified = revision(header)?;
             }
-            Workload::ComparePut => {
-                key.modified = connection.txn(update(name, key.modified, &self.value)).await?
-            }
+            Workload::ComparePut => key.modified = connection.txn(update(name, key.modified, value)).await?,
             Workload::Get => connection.range(name, Bytes::new(), 1).await?,
             Workload::List => connection.range(PREFIX.into(), PREFIX_END.into(), self.options.keys).await?,
             Workload::Pages => connection.read_pages(self.options.keys).await?,
@@ -191,6 +198,13 @@ impl Client {
         }
         Ok(())
     }
+}
+
+/// Values that do not compress: equal bytes would favour a server that compresses its snapshots.
+fn random_values(len: usize, stream: usize) -> Vec<Bytes> {
+    let mut random = Random::new(0, stream as u64);
+    let count = (VALUE_BYTES_PER_CLIENT / len.max(1)).clamp(1, VALUES_PER_CLIENT_MAX);
+    (0..count).map(|_| (0..len).map(|_| random.below(256).to_le_bytes()[0]).collect()).collect()
 }
 
 fn put(key: Bytes, value: &Bytes) -> PutRequest {

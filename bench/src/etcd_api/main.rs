@@ -4,6 +4,8 @@
 //! it runs beside the servers. The result is one JSON object. A refused or wrong answer fails the run.
 
 mod client;
+#[path = "../random.rs"]
+mod random;
 #[path = "../stats.rs"]
 #[allow(dead_code, reason = "a refusal fails this program, so it counts none")]
 mod stats;
