@@ -375,3 +375,27 @@ fn init_replaces_the_secrets_of_a_machine_image_and_no_other() {
     );
     assert!(host.set_up(&["init", "db-1", "db-2"], "").unwrap().starts_with("nothing to change"));
 }
+
+#[test]
+fn a_repetition_during_a_rotation_leaves_each_secret_in_its_file() {
+    const NEW: &str = "the new secret, of at least 32 bytes";
+    let hosts = [(); 2].map(|()| Host::new());
+    let set_up = || {
+        hosts[0].set_up(&["init", "db-1", "db-2"], "").unwrap();
+        hosts[1].set_up(&["join", "db-2"], &hosts[0].set_up(&["invite"], "").unwrap()).unwrap();
+    };
+    set_up();
+    for host in &hosts {
+        let [old, new] = ["cluster-secret", "cluster-secret.2"].map(|name| host.file(name));
+        fs::write(&new, NEW).unwrap();
+        let settings = host.text("vaylix.toml").replace(&format!("{old:?}"), &format!("[{new:?}, {old:?}]"));
+        fs::write(host.file("vaylix.toml"), settings).unwrap();
+    }
+    set_up();
+    for host in &hosts {
+        assert_eq!(host.text("cluster-secret.2"), NEW);
+    }
+    let mut invite = SERVER.command().unwrap();
+    invite.args(["invite", "--dir"]).arg(hosts[0].file(""));
+    outcome_with_input(invite, b"").failed(0, "finish the rotation");
+}

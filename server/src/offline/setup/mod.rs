@@ -204,6 +204,12 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
             );
         }
     }
+    if node.files.get("cluster-secret-file").is_some_and(|secrets| secrets.len() > 1) {
+        tracing::warn!(
+            "finish the rotation of the cluster secret before a new host joins: its cluster-secret.2 may \
+             get the old secret"
+        );
+    }
     if exists(&dir.join("credentials.env"))? {
         tracing::warn!(
             "the invitation does not have the variables in {}",
@@ -341,17 +347,24 @@ fn read_settings(dir: &Path) -> Result<Table, ServerError> {
 fn read_node(dir: &Path, needs_files: bool) -> Result<Invitation, ServerError> {
     let mut node = Invitation { settings: read_settings(dir)?, ..Invitation::default() };
     for (setting, _) in SHARED_FILES {
-        let mut paths = texts(node.settings.remove(setting).as_ref());
-        if setting == "archive-key-file" {
-            paths = paths.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect();
-        }
-        for path in paths.iter().map(Path::new) {
+        let paths = paths_in(&node.settings, setting);
+        node.settings.remove(setting);
+        for path in paths.iter().map(PathBuf::as_path) {
             if needs_files || exists(path)? {
                 node.files.entry(setting).or_default().push(std::fs::read(path).map_err(failed(path))?);
             }
         }
     }
     Ok(node)
+}
+
+fn paths_in(settings: &Table, setting: &str) -> Vec<PathBuf> {
+    let values = texts(settings.get(setting));
+    if setting == "archive-key-file" {
+        values.iter().flat_map(|list| list.split(',')).map(PathBuf::from).collect()
+    } else {
+        values.into_iter().map(PathBuf::from).collect()
+    }
 }
 
 /// The nodes on these hosts. Each gets the shortest kind of name that tells all of them apart.

@@ -9,7 +9,7 @@ use vaylix_settings::{Address, Contexts, INSTALLED_DIR};
 
 use super::invitation::{Invitation, SHARED_FILES};
 use super::{DEFAULT_PORT, FOUNDING_SETTING, SETTINGS_FILE, read_settings};
-use super::{address_in, is_address_of_one_host, with_data};
+use super::{address_in, is_address_of_one_host, paths_in, with_data};
 use crate::error::{ServerError, refuse};
 use crate::own_files::{self, Readers, exists};
 use crate::{cluster, tls};
@@ -54,8 +54,9 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
     let mut wanted = Vec::new();
     for (setting, name) in SHARED_FILES {
         let mut paths = Vec::new();
-        for (content, number) in files.get(setting).into_iter().flatten().zip(1..) {
-            let path = if number == 1 { dir.join(name) } else { dir.join(format!("{name}.{number}")) };
+        let contents = files.get(setting).map(Vec::as_slice).unwrap_or_default();
+        let named = paths_in(&present, setting);
+        for (content, path) in contents.iter().zip(numbered_paths(dir, name, contents.len(), named)) {
             paths.push(path_value(&path));
             let keeps_earlier = setting == "archive-key-file";
             wanted.push(Wanted { path, content: content.clone(), is_secret: true, keeps_earlier });
@@ -119,6 +120,15 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
         own_files::write(&file.path, &file.content, if file.is_secret { of_secrets } else { Readers::All })?;
     }
     Ok(true)
+}
+
+/// The paths for `count` files of one setting. They keep the order in which the settings have `named` them: a
+/// rotation puts `NAME.2` first, and later moves it over `NAME`.
+fn numbered_paths(dir: &Path, name: &str, count: usize, named: Vec<PathBuf>) -> Vec<PathBuf> {
+    let path =
+        |number: usize| if number == 1 { dir.join(name) } else { dir.join(format!("{name}.{number}")) };
+    let usual: Vec<_> = (1..=count).map(path).collect();
+    if named.len() == count && usual.iter().all(|path| named.contains(path)) { named } else { usual }
 }
 
 /// A data directory that is created here must belong to the service, like one that the service creates.
