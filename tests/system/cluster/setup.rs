@@ -399,3 +399,19 @@ fn a_repetition_during_a_rotation_leaves_each_secret_in_its_file() {
     invite.args(["invite", "--dir"]).arg(hosts[0].file(""));
     outcome_with_input(invite, b"").failed(0, "finish the rotation");
 }
+
+#[test]
+fn an_emptied_host_keeps_the_names_and_gets_no_founding_file() {
+    let host = Host::new();
+    host.set_up(&["init", "typo", "db-2", "db-3"], "").unwrap();
+    host.set_up(&["init", "db-1", "db-2", "db-3"], "").unwrap();
+    assert_eq!(host.name(), "db-1");
+    fs::remove_file(host.file("data/new-cluster")).expect("the file outlasts a correction");
+    let renamed = host.text("vaylix.toml").replace("db-1@", "a@").replace("\"db-1\"", "\"a\"");
+    fs::write(host.file("vaylix.toml"), renamed).unwrap();
+    for [second, third] in [["db-2", "db-3"], ["db-3", "db-2"], ["db-2", "db-4"]] {
+        host.set_up(&["init", "db-1", second, third], "").unwrap();
+        assert!(!host.file("data/new-cluster").exists(), "{second} {third}");
+        assert_eq!(host.name(), "a");
+    }
+}

@@ -2,8 +2,8 @@
 //! nothing, and connect to nothing.
 //!
 //! All founders get the same `cluster-peers`, so none founds a cluster alone: after a lost disk it would found a
-//! second one. A later node asks the leader to add it. Only `init` writes the founding file, and only when it changes
-//! the founders: a tool that repeats `init` and `join` on emptied hosts founds no second cluster.
+//! second one. A later node asks the leader to add it. Only `init` writes the founding file, and only with the first
+//! `cluster-peers`: a tool that repeats `init` and `join` on emptied hosts founds no second cluster.
 
 mod invitation;
 mod node_files;
@@ -84,9 +84,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     }
     let mut founders = founders(&arguments.hosts)?;
     let has_data = with_data::has_data(&dir, &node.settings)?;
-    if has_data {
-        with_data::keep_names(&mut founders, &node.settings)?;
-    }
+    with_data::keep_names(&mut founders, &node.settings, has_data)?;
     let present = read_settings(&dir)?;
     let is_set_up = is_set_up(&present);
     check_ports(&arguments.hosts, arguments.metrics_bind.as_deref())?;

@@ -31,7 +31,7 @@ struct Wanted {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The node gets the founding file, if its settings name one and its founders are new.
+    /// The node gets the founding file, if its settings name one and had no founders before.
     Founds,
     Joins,
 }
@@ -105,7 +105,8 @@ pub(super) fn install(dir: &Path, node: Invitation, role: Role) -> Result<bool, 
     }
     if role == Role::Founds
         && !has_data
-        && present.get("cluster-peers") != settings.get("cluster-peers")
+        && !present.contains_key("cluster-peers")
+        && settings.contains_key("cluster-peers")
         && let Some(file) = settings.get(FOUNDING_SETTING).and_then(Value::as_str)
     {
         write_founding_file(&data_dir, file, of_secrets)?;

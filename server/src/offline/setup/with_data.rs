@@ -29,9 +29,10 @@ pub(super) fn has_data(dir: &Path, settings: &Table) -> Result<bool, ServerError
     exists(&data_dir(dir, settings).join("keyring.bin"))
 }
 
-/// Gives the nodes the names that they have in the `present` settings. The first one is this node.
-pub(super) fn keep_names(nodes: &mut [Seed], present: &Table) -> Result<(), ServerError> {
-    if let Some(name) = present.get("node-id").and_then(Value::as_str) {
+/// Gives the nodes the names that they have in the `present` settings. The first one is this node. Without
+/// data it keeps its name only at a listed address, so that a mistyped host can be corrected.
+pub(super) fn keep_names(nodes: &mut [Seed], present: &Table, has_data: bool) -> Result<(), ServerError> {
+    if has_data && let Some(name) = present.get("node-id").and_then(Value::as_str) {
         name.clone_into(&mut nodes[0].name);
     }
     for peer in peers_of(present)? {
