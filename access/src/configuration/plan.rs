@@ -354,7 +354,7 @@ impl<'a> Planner<'a> {
                     }
                     Meaning::Fits => unasked.push(&**key),
                     Meaning::Misfit => misfits.push(&**key),
-                    Meaning::Value if rule.keeps_secrets && old.is_some_and(|old| old != value) => {
+                    Meaning::Value if keeps_secrets && old.is_some_and(|old| old != value) => {
                         wanted.changed_secrets.push(key);
                     }
                     Meaning::Value => {}
@@ -625,6 +625,11 @@ impl<'a> Planner<'a> {
                 }
             }
             true
+        });
+        // A masked flag is not replaced if it is skipped, or differs only by its spelling or its pause.
+        wanted.changed_secrets.retain(|key| {
+            let stored = self.present(key).map(|(value, _)| value);
+            !wanted.skipped_flags.contains(key) && values.get(key).map(Vec::as_slice) != stored
         });
         values
     }

@@ -150,8 +150,16 @@ impl<'a> Target<'a> {
     }
 
     /// The values that the model has for these names, and those that its base has.
-    pub(crate) fn texts_of(&self, names: &[String]) -> [Values; 2] {
-        self.model.as_ref().map(|model| model.texts_of(names, self.separator)).unwrap_or_default()
+    pub(crate) fn texts_of(&self, names: &[String], exported: &Values) -> [Values; 2] {
+        match &self.model {
+            Some(model) if self.writes_flags(model, exported) => [model.flag_texts_of(names), Values::new()],
+            Some(model) => model.texts_of(names, self.separator),
+            None => Default::default(),
+        }
+    }
+
+    fn writes_flags(&self, model: &Model, values: &Values) -> bool {
+        self.format == Format::Flagd || model.is_of_flagd(values, self.separator)
     }
 
     /// Writes all values or nothing, and returns remarks for the user. Only the owner can read an export that
@@ -178,8 +186,8 @@ impl<'a> Target<'a> {
             );
         }
         let content = match &self.model {
-            Some(model) if self.format == Format::Flagd || model.is_of_flagd(values, self.separator) => {
-                model.with_flags(values, &skipped.names, &mut warnings)
+            Some(model) if self.writes_flags(model, values) => {
+                model.with_flags(values, skipped, &mut warnings)
             }
             Some(model) => model.with(values, skipped, self.separator, &mut warnings),
             None => document(values, self.format, self.separator).map(String::into_bytes),

@@ -99,3 +99,26 @@ fn a_masked_flag_is_neither_copied_nor_replaced_by_a_placeholder() {
     desk.run(&format!("key apply {SOURCE} --yes --skip-secrets")).ok();
     assert_eq!(value(&desk, "token"), "\"real\"");
 }
+
+#[test]
+fn an_export_keeps_a_masked_flag_only_if_it_fits() {
+    let (desk, _) = paused();
+    desk.run("prefix set f/ --secret wallet").ok();
+    let export = || desk.run("key export --prefix f/ --to flags.yaml --replace --skip-secrets");
+    export().ok();
+    assert_eq!(desk.read("flags.yaml"), FILE);
+    desk.run("flag resume wallet").ok();
+    desk.run("flag off wallet --yes").ok();
+    export().failed(0, "wallet is a secret");
+    desk.run(&format!("key apply {SOURCE} --yes --skip-secrets")).ok();
+    assert_eq!(value(&desk, "wallet"), "false");
+}
+
+#[test]
+fn a_plan_warns_when_it_replaces_a_masked_flag() {
+    let (desk, _) = paused();
+    desk.run("prefix set f/ --secret *").ok();
+    desk.run("flag on search").ok();
+    desk.run(&format!("key apply {SOURCE} --plan --skip-secrets"))
+        .failed(0, r#"the secrets "f/search", and replaces them"#);
+}

@@ -85,7 +85,7 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     let count = keys(entries.len() as u64);
     let mut values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();
     leave_pauses_out(&mut session, &choice.prefix, &mut values).await?;
-    let [own, base] = target.texts_of(&skipped);
+    let [own, base] = target.texts_of(&skipped, &values);
     let skipped = Skipped {
         names: skipped,
         misfits: misfits(&mut session, &choice.prefix, own).await?,
@@ -98,8 +98,8 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     Ok(print_status(&format!("{count} exported from {} at {moment}", session.cluster()))?)
 }
 
-/// The names whose text an apply with `--skip-secrets` would store or refuse. The leader judges, so no secret is
-/// revealed.
+/// The names whose text an apply with `--skip-secrets` would store, skip or refuse. The leader judges, so no
+/// secret is revealed.
 async fn misfits(session: &mut Session, prefix: &str, by_name: Values) -> Result<BTreeSet<String>, Error> {
     let texts = Vec::from_iter(by_name.clone());
     let mut misfits = BTreeSet::new();
@@ -122,7 +122,8 @@ async fn misfits(session: &mut Session, prefix: &str, by_name: Values) -> Result
         let refusals = [Code::InvalidArguments, Code::InvalidFlag, Code::QuotaExceeded];
         match (session.client.call_large(Kind::READ, request).await, part) {
             (Ok(plan), _) => {
-                let changed = plan.changes.iter().filter_map(|change| change.key.strip_prefix(prefix));
+                let differing = plan.changes.iter().map(|change| &change.key).chain(&plan.skipped_keys);
+                let changed = differing.filter_map(|key| key.strip_prefix(prefix));
                 // An older leader may take a placeholder for a value.
                 let is_older = older_leader::warn(&plan)?;
                 let is_placeholder =

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use vaylix_flags::Flag;
 
 use super::places::{has_names_below, put};
-use super::{Model, Revision};
-use crate::files::export::{Values, cannot_carry};
+use super::{Model, Revision, left_out};
+use crate::files::export::{Skipped, Values, cannot_carry};
 use crate::files::flagd::{PARTS, flags_of, is_flag, set_id};
 use crate::files::tree::{Member, Node, by_name};
 use crate::files::{Format, json};
@@ -23,11 +23,21 @@ impl Model {
             && !has_names_below(values, "flags", separator)
     }
 
-    /// The content of the file with these flags. Those that are `masked` stay in their own file, and go into no other.
+    /// The definitions that the file has for these names.
+    pub(in crate::files) fn flag_texts_of(&self, names: &[String]) -> Values {
+        let root = &self.chosen.parts[0].root;
+        let flags = flags_of(root).unwrap_or_default();
+        let mut known = by_name(&flags);
+        known.extend(PARTS.into_iter().filter_map(|(part, key)| Some((key, root.get(part)?))));
+        names.iter().filter_map(|name| Some((name.clone(), known.get(name.as_str())?.stored()?))).collect()
+    }
+
+    /// The content of the file with these flags. A masked flag stays in its own file if it fits, and goes into no
+    /// other.
     pub(in crate::files) fn with_flags(
         &self,
         values: &Values,
-        masked: &[String],
+        skipped: &Skipped,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<u8>, String> {
         let ([part], []) = (&self.chosen.parts[..], &self.base.roots[..]) else {
@@ -40,9 +50,10 @@ impl Model {
         if root.is_empty() && !old.members().is_empty() {
             warnings.push("the file is no plain file of flagd, so its other content is lost".to_owned());
         }
-        let is_exported = |name: &str| {
-            values.contains_key(name) || self.is_replaced && masked.iter().any(|masked| masked == name)
-        };
+        warnings.extend(skipped.misfits.iter().map(String::as_str).map(left_out));
+        let fits =
+            |name: &str| skipped.names.iter().any(|masked| masked == name) && !skipped.misfits.contains(name);
+        let is_exported = |name: &str| values.contains_key(name) || self.is_replaced && fits(name);
         let sets = BTreeSet::from_iter(old_flags.iter().map(|flag| set_id(&flag.value).or(set_id(old))));
         let known = by_name(&old_flags);
         if sets.len() > 1 && (known.len() < old_flags.len() || !known.keys().all(|name| is_exported(name))) {

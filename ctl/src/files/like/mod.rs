@@ -229,7 +229,7 @@ impl Model {
                      base: write ${{NAME}} for it in this file, or export with --reveal"
                 ));
             } else {
-                warnings.push(format!("{name} is a secret, and its text in the file is left out"));
+                warnings.push(left_out(name));
             }
         }
         Ok(staying)
@@ -244,6 +244,10 @@ impl Model {
             _ => false,
         })
     }
+}
+
+fn left_out(name: &str) -> String {
+    format!("{name} is a secret, and its text in the file is left out")
 }
 
 fn check_root(root: &Node) -> Result<(), String> {
