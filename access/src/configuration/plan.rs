@@ -200,8 +200,8 @@ impl Wanted<'_> {
             named(&self.paused_flags).map(|keys| format!("the pause of {keys} stays: `vaylixctl flag resume` ends it")),
             named(&self.skipped_flags).map(|keys| {
                 format!(
-                    "the paused flags {keys} are skipped, because the source deletes them or changes the variant of \
-                     their pause: run `vaylixctl flag resume` first"
+                    "the paused flags {keys} are skipped, because the source deletes or disables them, or \
+                     changes the variant of their pause: run `vaylixctl flag resume` first"
                 )
             }),
         ];

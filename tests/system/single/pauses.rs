@@ -122,3 +122,20 @@ fn a_plan_warns_when_it_replaces_a_masked_flag() {
     desk.run(&format!("key apply {SOURCE} --plan --skip-secrets"))
         .failed(0, r#"the secrets "f/search", and replaces them"#);
 }
+
+#[test]
+fn a_file_that_switches_a_forced_flag_off_differs_until_the_resume() {
+    let (desk, _) = paused();
+    desk.run("flag resume wallet").ok();
+    let apply = || desk.run(&format!("key apply {SOURCE} --yes"));
+    desk.write("flags.yaml", &FILE.replace("{}", "{if: [true, 'on', 'off']}"));
+    apply().ok();
+    for file in [FILE.replace("ENABLED", "DISABLED"), FILE.replace("{}", "{if: [true, 'off', 'off']}")] {
+        desk.write("flags.yaml", &file);
+        apply().failed(0, r#""f/wallet" are skipped"#);
+        desk.run(&format!("key diff {SOURCE}")).different();
+    }
+    desk.run("flag resume wallet").ok();
+    apply().ok();
+    assert_eq!(value(&desk, "wallet"), "false");
+}
