@@ -138,3 +138,16 @@ fn an_older_leader_replaces_no_secret_and_ends_no_pause() {
     assert_eq!(desk.keys(), before);
     apply("host: db1").failed(0, "runs an earlier release");
 }
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn an_older_leader_takes_a_new_password_and_shows_every_plan() {
+    let desk = Desk::with(&[&previous_release()]);
+    desk.run("prefix set shop/ --secret *password").ok();
+    desk.apply("password: old");
+    desk.apply("password: new\nhost: ${HOST}");
+    desk.write("git.yaml", "password: ${PW}");
+    desk.run("key apply git.yaml --prefix shop/ --plan").failed(0, "the plan changes shop/password");
+    desk.run("key apply git.yaml --prefix shop/ --yes").failed(1, "the plan changes shop/password");
+    assert_eq!(desk.keys()["shop/password"], "new");
+}

@@ -1,8 +1,10 @@
 //! The guard against a leader that plans by older rules. It ignores what it does not know, and reports success.
 
+use std::collections::BTreeSet;
+
 use vaylix_admin_proto::PLANNER_VERSION;
 use vaylix_admin_proto::v1::shown_value::Content;
-use vaylix_admin_proto::v1::{ApplyRequest, ApplyResponse, PlannedChange, ShownValue};
+use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest, ApplyResponse, PlannedChange, ShownValue};
 use vaylix_flags::Flag;
 
 use super::plan::change_count;
@@ -23,30 +25,44 @@ pub(super) fn warn(plan: &ApplyResponse) -> Result<bool, Error> {
     Ok(is_older)
 }
 
-/// Refuses a plan by older rules that writes the text of a file over a secret, or ends a pause. The plan must have
-/// been made with its values.
-pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse) -> Result<(), Error> {
+/// Refuses a plan by older rules that may write a placeholder over a secret, or end a pause. A preview only
+/// gets a warning. The plan must have been made with its values.
+pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bool) -> Result<(), Error> {
     // Every release makes the same plan for a plain undo.
     if request.undo_revision.is_some() && !request.force || !warn(plan)? {
         return Ok(());
     }
-    let has_files = !request.entries.is_empty();
-    let is_harmful = |PlannedChange { before, after, secret, .. }: &&PlannedChange| {
+    // With `keep_secrets`, missing parts and other spellings count too, which only a newer leader can judge.
+    let may_have_placeholder = |entry: &&ApplyEntry| request.keep_secrets || text_of(entry).contains("${");
+    let doubtful: BTreeSet<_> =
+        request.entries.iter().filter(may_have_placeholder).map(|entry| &entry.key).collect();
+    let is_flag = |entry: &ApplyEntry| Flag::parse("flag", text_of(entry).as_bytes()).is_ok();
+    let is_cut_off = (plan.changes.len() as u64) < change_count(plan);
+    let is_harmful = |PlannedChange { key, before, after, secret, .. }: &&PlannedChange| {
         let pause = pause_of(before.as_ref());
-        has_files && *secret && before.is_some() && after.is_some()
+        doubtful.contains(key) && *secret && before.is_some() && after.is_some()
             || pause.is_some() && pause != pause_of(after.as_ref())
     };
     let keys = match plan.changes.iter().find(is_harmful) {
         Some(change) => render::key(&change.key, change.escaped),
-        None if has_files && (plan.changes.len() as u64) < change_count(plan) => {
+        None if is_cut_off && (!doubtful.is_empty() || request.entries.iter().any(is_flag)) => {
             "more keys than it lists".to_owned()
         }
         None => return Ok(()),
     };
-    Err(Error::Local(format!(
-        "nothing was changed: the plan changes {keys}, and an earlier release may write a placeholder over a secret \
-         or end a pause. Upgrade the nodes, or first change that key with `key put` or `flag resume`"
-    )))
+    let reason = format!(
+        "the plan changes {keys}, and an earlier release may write a placeholder over a secret or end a \
+         pause. Upgrade the nodes, or first change that key with `key put` or `flag resume`"
+    );
+    if is_preview {
+        return Ok(print_status(&format!("warning: vaylixctl would not execute this: {reason}"))?);
+    }
+    Err(Error::Local(format!("nothing was changed: {reason}")))
+}
+
+/// Empty for a binary value, which is neither a placeholder nor a flag.
+fn text_of(entry: &ApplyEntry) -> &str {
+    entry.text.as_deref().or_else(|| str::from_utf8(entry.value.as_deref()?).ok()).unwrap_or_default()
 }
 
 fn pause_of(value: Option<&ShownValue>) -> Option<serde_json::Value> {

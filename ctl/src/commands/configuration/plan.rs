@@ -52,7 +52,7 @@ pub(super) async fn run(
     };
     let trial = ApplyRequest { validate_only: true, reveal: false, keys_only: false, ..request.clone() };
     let mut plan = session.client.call_large(Kind::READ, trial).await?;
-    older_leader::check(&request, &plan)?;
+    older_leader::check(&request, &plan, execution.plan)?;
     if request.to_revision.is_some() || request.to_time_ms.is_some() {
         passwords::warn_of_rollback(&plan)?;
     }
