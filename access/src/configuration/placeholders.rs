@@ -39,6 +39,8 @@ struct Parts {
     with_text: Vec<Place>,
     placeholders: Vec<(Place, String)>,
     empty: Vec<Place>,
+    /// The placeholders outside the secret parts.
+    unmasked_placeholders: Vec<String>,
 }
 
 /// The hash of the names and indexes that lead to a part.
@@ -75,7 +77,11 @@ impl Rule<'_> {
         let is_reshaped = !contains_all(&new.with_text, &old.with_text)
             || given_tree.as_array().map(Vec::len) != stored_tree.as_array().map(Vec::len);
         let omits = !contains_all(&old.empty, &new.empty) || may_be_partial && is_reshaped;
-        if contains_all(&old.placeholders, &new.placeholders) && !(self.keeps_secrets && omits) {
+        // A placeholder for a whole item also replaces the name that has masked it.
+        let replaces_item = new.texts.len() < old.texts.len()
+            && !contains_all(&old.unmasked_placeholders, &new.unmasked_placeholders);
+        let leaves_out = replaces_item || self.keeps_secrets && omits;
+        if contains_all(&old.placeholders, &new.placeholders) && !leaves_out {
             Meaning::Value
         } else if self.fits(&stored_tree, &given_tree, given_tree.is_string()) {
             Meaning::Fits
@@ -114,7 +120,9 @@ impl Rule<'_> {
                 Value::Object(map) => pending.extend(map.iter().map(|(name, member)| {
                     (member, below(place, name), is_secret || self.is_secret_member(map, name))
                 })),
-                _ if !is_secret && !self.is_masked(&json!([value])) => {}
+                _ if !is_secret && !self.is_masked(&json!([value])) => {
+                    parts.unmasked_placeholders.extend(self.split(&text_of(value)).1);
+                }
                 _ if is_empty(value) => parts.empty.push(place),
                 _ => {
                     let (pieces, placeholders) = self.split(&text_of(value));

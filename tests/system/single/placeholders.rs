@@ -101,3 +101,15 @@ fn an_export_in_place_keeps_what_fits_and_a_copy_gets_only_placeholders() {
     assert!(export("--to git.yaml --replace").failed(0, "d_password is a secret").contains("e_password"));
     assert_eq!(desk.read("git.yaml"), fitting);
 }
+
+#[test]
+fn a_placeholder_replaces_no_item_that_has_a_secret() {
+    let desk = Desk::managed();
+    desk.apply("args: ['--password=real', '${LEVEL}']\nusers: [{name: a, password: real}]");
+    for file in ["args: ['${DB}', '${LEVEL}']", "args: ['${LEVEL}', '--${DB}']", "users: ['${USERS}']"] {
+        desk.write("git.yaml", file);
+        desk.run("key apply git.yaml --prefix shop/ --yes").failed(1, "placeholder");
+    }
+    // A file may still remove a secret, or change one, beside a placeholder.
+    desk.apply("args: ['${LEVEL}']\nusers: [{name: '${USER}', password: other}]");
+}
