@@ -33,7 +33,7 @@ impl Configuration {
                     let effects = Effects::of(&op);
                     gateway.check_sizes(&effects)?;
                     validation::check_values(root.key_history().prefixes(), &effects, root.feature_level())?;
-                    flags.check_sets(root, &op, listener, now_ms)?;
+                    flags.check_sets(root, &op, listener, now_ms).map_err(|error| plan.explain(error))?;
                     root.check_quotas(&op, now_ms).map_err(errors::quota_exceeded)?;
                 }
                 Ok(plan)

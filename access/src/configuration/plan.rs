@@ -149,6 +149,16 @@ impl Plan {
     pub(super) fn payload(&self) -> Payload {
         Payload::Apply { guard: self.guard.clone(), writes: Arc::clone(&self.writes) }
     }
+
+    /// Adds the warning to the refusal of a flag set: a skipped flag may need a rule that the plan deletes.
+    pub(super) fn explain(&self, refusal: ErrorReply) -> ErrorReply {
+        match &self.warning {
+            Some(warning) if self.skipped_count > 0 => {
+                ErrorReply { message: format!("{}; {warning}", refusal.message).into(), ..refusal }
+            }
+            _ => refusal,
+        }
+    }
 }
 
 /// A value with its deadline; none for a missing key.

@@ -139,3 +139,16 @@ fn a_file_that_switches_a_forced_flag_off_differs_until_the_resume() {
     apply().ok();
     assert_eq!(value(&desk, "wallet"), "false");
 }
+
+#[test]
+fn a_refusal_names_the_pause_of_a_flag_that_needs_a_deleted_rule() {
+    let (desk, _) = paused();
+    let apply = || desk.run(&format!("key apply {SOURCE} --yes"));
+    let flags = FILE.replace("{}", "{if: [{$ref: staff}, 'on', 'off']}");
+    desk.write("flags.yaml", &(flags + "$evaluators: {staff: {'==': [{var: team}, 1]}}\n"));
+    apply().ok();
+    desk.write("flags.yaml", &FILE.replace("wallet", "other"));
+    apply().fails(1, &["SRV-110", "flag resume"]);
+    desk.run("flag resume wallet").ok();
+    apply().ok();
+}
