@@ -108,12 +108,14 @@ function detail(name, details) {
   return details[name] === undefined ? "" : mono(details[name] || "all keys");
 }
 
+/** Whether a request that has failed may still have taken effect. */
+export const hasUnknownOutcome = ({ errorCode }) => ["SRV-035", "SRV-036"].includes(errorCode);
+
 /** What the user of an event has done, or has tried. */
 export function eventWords(event) {
   const details = event.details ?? {};
   const parts = template(event).split(/[{}]/);
-  // SRV-036 has no known outcome.
-  const isRefused = event.status === "error" && event.eventType !== "auth" && event.errorCode !== "SRV-036";
+  const isRefused = event.status === "error" && event.eventType !== "auth" && !hasUnknownOutcome(event);
   return [
     isRefused && "Refused: ",
     !isRefused && details.changed === "false" && "Without effect: ",

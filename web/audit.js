@@ -1,7 +1,7 @@
 // The audit logs of all members as one list, that of this node as it is written, and whether its chain holds.
 
 import { get, post, query } from "./api.js";
-import { eventWords } from "./audit-words.js";
+import { eventWords, hasUnknownOutcome } from "./audit-words.js";
 import { fill, h, setText } from "./dom.js";
 import { clock, moment, visible, whole, zone } from "./format.js";
 import {
@@ -148,7 +148,7 @@ export function audit(root, parameters) {
           event.status === "ok" && event.details?.changed === "false"
             ? badge("unchanged", "plain")
             : badge(
-                event.errorCode === "SRV-036" ? "unknown" : (event.status ?? ""),
+                hasUnknownOutcome(event) ? "unknown" : (event.status ?? ""),
                 KINDS[event.status] ?? "plain",
               ),
         text: () => "",

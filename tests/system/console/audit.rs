@@ -57,3 +57,16 @@ fn a_follower_shows_the_events_of_all_nodes_in_words() {
     console.browser.click("#audit-refresh");
     console.browser.await_text("#audit-missing", &format!("n{}", other + 1));
 }
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn an_unknown_outcome_is_no_refusal() {
+    let scene = Scene::logged_in();
+    let refused = scene.browser.script(
+        "const url = new URL('audit-words.js', document.querySelector('script[type=module]').src);
+         return import(url).then(({ eventWords }) => ['SRV-017', 'SRV-035', 'SRV-036'].filter((errorCode) =>
+             eventWords({ eventType: 'apply', status: 'error', errorCode }).includes('Refused: ')));",
+        &[],
+    );
+    assert_eq!(refused, json!(["SRV-017"]));
+}
