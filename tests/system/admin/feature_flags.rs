@@ -383,3 +383,16 @@ fn a_flag_is_paused_in_a_full_set_and_at_a_full_quota() {
     assert_eq!(put("new/checkout", 1000).1["code"], "SRV-013");
     assert_eq!(put("new/other", 0).1["code"], "SRV-013");
 }
+
+#[test]
+fn the_preview_of_a_secret_flag_is_audited() {
+    let (server, _) = shop();
+    let preview = || change(&server, "POST", "/v1/flags/evaluate", json!({ "name": "new/checkout" }));
+    preview();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "addSecrets": ["*checkout"] }));
+    preview();
+    let filter = json!({ "filter": { "eventType": "secret_reveal" } });
+    let audit = change(&server, "POST", "/v1/audit/events", filter);
+    assert_eq!(audit["events"].as_array().unwrap().len(), 1, "{audit}");
+    assert_eq!(audit["events"][0]["details"]["key"], "f/new/checkout");
+}
