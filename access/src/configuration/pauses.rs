@@ -2,9 +2,6 @@
 
 use vaylix_flags::Flag;
 
-/// The variant of the kill switch.
-const OFF: &str = "off";
-
 /// What a plan does to a stored flag.
 pub(super) enum Outcome {
     /// The flag gets the wanted value, or is deleted.
@@ -37,7 +34,8 @@ pub(super) fn outcome(name: &str, stored: &[u8], wanted: Option<&[u8]>) -> Outco
     let Some(mut new) = new else { return Outcome::Skipped };
     // A source that tries to switch a flag off must not seem applied while users still get the feature.
     let disables = new.is_disabled_when_resumed() && !old.is_disabled_when_resumed();
-    if variant != OFF && (disables || new.paused_value().is_some_and(|own| own != value)) {
+    let is_off = old.variant_for("off").is_ok_and(|off| off == variant);
+    if !is_off && (disables || new.paused_value().is_some_and(|own| own != value)) {
         return Outcome::Skipped;
     }
     if new.pause(variant).is_ok() && new.paused_value() == Some(value) {
