@@ -82,7 +82,8 @@ pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Resul
         request.origin.shared.etcd.status(&mut request.caller).await?;
     }
     if message.action != i32::from(AlarmAction::Get) {
-        let reason = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
+        let reason = "alarms begin and end by themselves, with full memory or disk; the leader's log says which, \
+                      and `vaylixctl usage` shows what the keys take";
         return Err(Status::own(Code::Unimplemented, reason));
     }
     let Standing { node, is_full, .. } = request.origin.shared.etcd.standing();

@@ -107,4 +107,6 @@ fn every_node_tells_that_the_leader_is_full() {
             (told == [is_full; 3]).then_some(())
         });
     }
+    let refusal = etcd::call(follower, "maintenance/alarm", &json!({ "action": "DEACTIVATE" }));
+    assert!(refusal["message"].as_str().unwrap().contains("the leader's log"), "{refusal}");
 }
