@@ -160,15 +160,12 @@ impl Snapshots {
         self.node.wal.stats().is_disk_full || self.node.applied_state.lacks_snapshot_space()
     }
 
-    /// The size of the snapshot on disk; 0 without one.
-    fn stored_bytes(&self) -> u64 {
-        self.node.applied_state.stored().map_or(0, |stored| stored.info.size_bytes)
-    }
-
     /// The free space that the next snapshot needs. Its size is at most that of the last snapshot plus the
     /// log since. Half the size of the last snapshot is added for the log that is written meanwhile.
     fn needed_bytes(&self) -> u64 {
-        self.stored_bytes() * 3 / 2 + self.node.applied_state.log_bytes_since_snapshot() + SPACE_MARGIN_BYTES
+        self.node.applied_state.stored_bytes() * 3 / 2
+            + self.node.applied_state.log_bytes_since_snapshot()
+            + SPACE_MARGIN_BYTES
     }
 
     /// The free space of the disk; `None` if it is not known.
@@ -202,7 +199,8 @@ impl Snapshots {
                 pause = SPACE_CHECK_INTERVAL_MAX;
                 continue;
             };
-            let (stored, applied_state) = (self.stored_bytes(), &self.node.applied_state);
+            let applied_state = &self.node.applied_state;
+            let stored = applied_state.stored_bytes();
             let is_worthwhile =
                 applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_SIZE_DIVISOR);
             if is_worthwhile && (stored..self.needed_bytes()).contains(&usable) {
@@ -220,7 +218,7 @@ impl Snapshots {
         loop {
             pause.wait_until_active().await;
             // The next snapshot is at most as large as the last snapshot plus the whole log.
-            let needed = self.stored_bytes() + self.node.wal.stats().size_bytes;
+            let needed = self.node.applied_state.stored_bytes() + self.node.wal.stats().size_bytes;
             if self.free_bytes().await.is_some_and(|free| free < needed) {
                 pause.end("the disk runs short");
             }
@@ -368,12 +366,21 @@ impl Snapshots {
     /// Takes the snapshot of a clean stop, but only if the next start gains more by it than the stop loses. Replaying
     /// log is much slower than loading a snapshot, but a snapshot is written whole, however little has changed.
     pub(crate) async fn take_at_shutdown(&self) -> Result<(), SnapshotError> {
-        let log_bytes = self.node.applied_state.log_bytes_since_snapshot();
-        let is_replay_short = |stored: Stored| log_bytes <= stored.info.size_bytes / REPLAY_SIZE_DIVISOR;
-        if self.node.applied_state.stored().is_some_and(is_replay_short) {
+        if self.is_replay_short() {
             return Ok(());
         }
-        self.take().await
+        self.node.applied_state.end_throttling();
+        // A snapshot in progress may make a further one needless.
+        self.wait_until_idle().await;
+        if self.is_replay_short() { Ok(()) } else { self.take().await }
+    }
+
+    fn is_replay_short(&self) -> bool {
+        let log_bytes = self.node.applied_state.log_bytes_since_snapshot();
+        self.node
+            .applied_state
+            .stored()
+            .is_some_and(|stored| log_bytes <= stored.info.size_bytes / REPLAY_SIZE_DIVISOR)
     }
 
     /// Deletes older snapshots, tells openraft of the last one, and purges the log that it covers.

@@ -44,6 +44,10 @@ pub(crate) type Meta = SnapshotMeta<u64, Member>;
 /// other half.
 const LOG_EXCESS_PART: u64 = 2;
 
+/// A larger snapshot waits for more log, in proportion. Otherwise the bytes written in snapshots would grow
+/// with the square of the state.
+const USUAL_SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
+
 /// A snapshot is due when costly entries have taken this long since the last one.
 const SLOW_APPLY_MS_MAX: u64 = 30_000;
 
@@ -67,8 +71,10 @@ pub(crate) struct AppliedState {
     /// Bytes of log entries applied by this process, and how many of them the stored snapshot covers.
     log_bytes: AtomicU64,
     log_bytes_stored: AtomicU64,
-    /// A snapshot is due when the stored one lacks this many bytes of log.
+    /// A snapshot of the usual size is due when the stored one lacks this many bytes of log.
     log_bytes_max: u64,
+    /// Whether the node stops, and so has no requests that a snapshot could delay.
+    is_stopping: AtomicBool,
     /// How long the entries since the last snapshot took that were too costly to be applied inline.
     slow_apply_ms: AtomicU64,
     /// Wakes the snapshot task.
@@ -157,6 +163,7 @@ impl AppliedState {
             log_bytes: AtomicU64::new(0),
             log_bytes_stored: AtomicU64::new(0),
             log_bytes_max,
+            is_stopping: AtomicBool::new(false),
             slow_apply_ms: AtomicU64::new(0),
             snapshot_due: Arc::default(),
         })
@@ -380,13 +387,30 @@ impl AppliedState {
     pub(crate) fn is_snapshot_due(&self) -> bool {
         // Small entries can be costly, and each start applies them again.
         let is_slow = self.slow_apply_ms.load(Ordering::Relaxed) >= SLOW_APPLY_MS_MAX;
-        self.log_bytes_since_snapshot() >= self.log_bytes_max || is_slow && self.log_bytes_max != u64::MAX
+        self.log_bytes_since_snapshot() >= self.due_log_bytes() || is_slow && self.log_bytes_max != u64::MAX
     }
 
     /// How much the writing of a snapshot is throttled, from 1 to 0: less, the more the log has grown beyond the size
     /// at which a snapshot is due.
     pub(crate) fn throttle_factor(&self) -> f64 {
-        throttle_factor(self.log_bytes_since_snapshot(), self.log_bytes_max)
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return 0.0;
+        }
+        throttle_factor(self.log_bytes_since_snapshot(), self.due_log_bytes())
+    }
+
+    /// Lets snapshots run at full speed, because the stop of the node waits for them.
+    pub(crate) fn end_throttling(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    fn due_log_bytes(&self) -> u64 {
+        due_log_bytes(self.log_bytes_max, self.stored_bytes())
+    }
+
+    /// The size of the snapshot on disk; 0 without one.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.stored.lock().as_ref().map_or(0, |stored| stored.info.size_bytes)
     }
 
     /// Whether the stored snapshot covers this record and is encrypted under the active key: then another one gains
@@ -693,6 +717,11 @@ impl View {
 
 fn record_index(meta: &Meta) -> u64 {
     codec::record_index(meta.last_log_id)
+}
+
+/// The bytes of log at which the successor of a snapshot of `stored_bytes` is due.
+fn due_log_bytes(configured: u64, stored_bytes: u64) -> u64 {
+    configured.saturating_mul((stored_bytes / USUAL_SNAPSHOT_BYTES_MAX).max(1))
 }
 
 /// See [`AppliedState::throttle_factor`].

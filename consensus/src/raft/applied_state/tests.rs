@@ -233,3 +233,16 @@ fn a_snapshot_is_throttled_less_the_more_log_there_is() {
     assert!((super::throttle_factor(1 << 60, u64::MAX) - 1.0).abs() < f64::EPSILON);
     assert!(super::throttle_factor(1, 0).abs() < f64::EPSILON);
 }
+
+#[test]
+fn the_snapshots_of_a_growing_state_take_bytes_in_proportion_to_it() {
+    let mut state_bytes = 0;
+    let mut written_bytes = 0;
+    while state_bytes < 30 << 30 {
+        state_bytes += super::due_log_bytes(crate::limits::SNAPSHOT_LOG_BYTES_DEFAULT, state_bytes);
+        written_bytes += state_bytes;
+    }
+    assert!(written_bytes < 2 * state_bytes, "{written_bytes} bytes for a state of {state_bytes}");
+    assert_eq!(super::due_log_bytes(1000, 300 << 20), 1000, "a usual state keeps the setting");
+    assert_eq!(super::due_log_bytes(u64::MAX, 30 << 30), u64::MAX, "never stays never");
+}
