@@ -49,7 +49,7 @@ pub struct Config {
     pub sweep_interval: Duration,
     /// The maximum number of times that the engine worker yields before it closes a batch.
     pub gather_yields: u32,
-    /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown.
+    /// How long a failing disk may keep a write waiting before its callers are told that its outcome is unknown.
     pub stuck_timeout: Duration,
     /// The heartbeat interval and the election timeouts.
     pub timing: Timing,

@@ -33,7 +33,7 @@ pub const QUEUE_UNIT_BYTES: usize = 1024;
 /// batch has 205 commands with three yields, and 255 with eight. A single caller causes no yield.
 pub const GATHER_YIELDS_DEFAULT: u32 = 8;
 
-/// How long the disk may keep a write waiting before its callers get an unknown outcome, unless configured otherwise.
+/// How long a failing disk may keep a write waiting before its callers get an unknown outcome, unless configured otherwise.
 pub const STUCK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
 /// Bytes of log after which a snapshot is taken, unless configured otherwise.

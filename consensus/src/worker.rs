@@ -78,7 +78,7 @@ pub(crate) struct Worker {
     pub(crate) member: Option<Cluster>,
     /// The maximum number of yields before a batch is closed.
     pub(crate) gather_yields: u32,
-    /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown. At this
+    /// How long a failing disk may keep a write waiting before its callers are told that its outcome is unknown. At this
     /// interval the worker also checks whether it is the disk that the write waits for.
     pub(crate) stuck_timeout: Duration,
 }
@@ -185,6 +185,8 @@ impl Worker {
         if self.node.wal.is_stuck() || self.cluster.is_some() {
             self.fail(std::mem::take(&mut entry.jobs), &ProposeError::OutcomeUnknown);
         } else {
+            let waited_seconds = entry.proposed_at.elapsed().as_secs();
+            tracing::warn!(waited_seconds, "a write is still in progress: check whether the disk hangs");
             entry.deadline = Instant::now() + self.write_timeout();
         }
     }

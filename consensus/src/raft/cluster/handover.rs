@@ -85,11 +85,13 @@ async fn is_short_of_space(cluster: &Cluster) -> bool {
 }
 
 /// The voters that can store a vote and the first entries of a new leader.
-fn voters_with_space(cluster: &Cluster) -> BTreeSet<u64> {
-    let own = cluster.node_info();
-    let reports = cluster.0.voter_reports.0.lock();
-    let has_space = |info: &&NodeInfo| !info.has_bad_disk && !info.is_short_of_space;
-    reports.values().chain([&own]).filter(has_space).map(|info| info.node).collect()
+fn voters_with_space(own: &NodeInfo, reports: &BTreeMap<u64, NodeInfo>) -> BTreeSet<u64> {
+    let has_space = |info: &&NodeInfo| {
+        // Releases up to 0.13 report neither their disk nor this index. They store the same log as this node.
+        let known = if info.applied_index.is_some() { info } else { own };
+        !known.has_bad_disk && !known.is_short_of_space
+    };
+    reports.values().chain([own]).filter(has_space).map(|info| info.node).collect()
 }
 
 /// Queries the voters that answer this node's heartbeats. Empty on a follower, which sends no heartbeats.
@@ -112,7 +114,8 @@ async fn hand_over(cluster: &Cluster) {
             return;
         }
         let Some(reason) = cluster.reason_not_to_lead() else { return };
-        let with_space = voters_with_space(cluster);
+        let own = cluster.node_info();
+        let with_space = voters_with_space(&own, &cluster.0.voter_reports.0.lock());
         let membership = cluster.0.raft.server_metrics().borrow().membership_config.clone();
         if !with_space.contains(&target) || !is_quorum(membership.membership(), &with_space) {
             continue;
@@ -123,5 +126,19 @@ async fn hand_over(cluster: &Cluster) {
             }
             Err(error) => tracing::debug!(reason, %error, "handover failed; will retry"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_cannot_report_its_disk_counts_as_full_beside_a_full_leader() {
+        let info = |node, applied_index| NodeInfo { node, applied_index, ..NodeInfo::default() };
+        let reports = BTreeMap::from([(2, info(2, None)), (3, info(3, Some(7)))]);
+        let own = info(1, Some(7));
+        assert_eq!(voters_with_space(&own, &reports), [1, 2, 3].into());
+        assert_eq!(voters_with_space(&NodeInfo { has_bad_disk: true, ..own }, &reports), [3].into());
     }
 }

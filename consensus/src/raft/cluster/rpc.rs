@@ -68,6 +68,7 @@ pub(super) enum ClusterResponse {
 
 /// The identity of a node, and what it knows of its cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Default))]
 pub(super) struct NodeInfo {
     pub(super) name: String,
     pub(super) node: u64,

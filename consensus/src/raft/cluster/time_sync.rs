@@ -1,7 +1,8 @@
 //! Learns the time of the log after a start, and keeps it in step with the leader's: see [`crate::log_time`].
 //!
 //! A follower asks the leader. A new leader asks the members. If none knows the time, as after a restart of all nodes, it
-//! takes the median of the wall clocks of a majority: one wrong clock does not decide.
+//! takes the median of the wall clocks of a majority. Of two clocks it takes the earlier one, so one wrong clock
+//! can delay expiry, but never deletes a key early.
 
 use std::time::Duration;
 
