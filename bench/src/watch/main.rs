@@ -4,9 +4,6 @@
 //! value is the number of its write. So the program knows for every write when it was sent, when it was acknowledged, and when its
 //! watcher had it. The sessions and the writers share one process with few threads, because they run beside the server.
 
-mod etcd;
-#[path = "../etcd_client.rs"]
-mod etcd_client;
 mod vaylix;
 
 use std::io::Write;
@@ -17,16 +14,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use hdrhistogram::Histogram;
 
-/// Measures watches of Vaylix or etcd.
+/// Measures watches over VTP2.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vaylix-bench-watch", version)]
 struct Options {
-    /// What is measured
-    #[arg(long, value_enum, default_value = "vaylix")]
-    system: System,
     /// Server that takes the writes: the leader
     #[arg(long, default_value = "127.0.0.1:9173")]
     leader: SocketAddr,
@@ -54,12 +48,6 @@ struct Options {
     /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum System {
-    Vaylix,
-    Etcd,
 }
 
 /// Connections that write.
@@ -141,10 +129,7 @@ async fn measure(options: &Options) -> Result<String> {
     let times = Arc::new(Times::new(writes));
     let watched = if options.watched.is_empty() { vec![options.leader] } else { options.watched.clone() };
     let before = memory(options.process);
-    match options.system {
-        System::Vaylix => vaylix::watch(options, &watched, &times).await?,
-        System::Etcd => etcd::watch(options, &watched, &times).await?,
-    }
+    vaylix::watch(options, &watched, &times).await?;
     let idle = memory(options.process);
     let begun = Instant::now();
     let writers: Vec<_> = (0..WRITERS)
@@ -152,10 +137,7 @@ async fn measure(options: &Options) -> Result<String> {
             let (options, times) = (options.clone(), Arc::clone(&times));
             tokio::spawn(async move {
                 let writes = (writer as usize..writes).step_by(WRITERS as usize);
-                match options.system {
-                    System::Vaylix => vaylix::write(&options, writes, begun, &times).await,
-                    System::Etcd => etcd::write(&options, writes, begun, &times).await,
-                }
+                vaylix::write(&options, writes, begun, &times).await
             })
         })
         .collect();
@@ -194,7 +176,6 @@ fn report(options: &Options, times: &Times, taken: Duration, memory: [Option<u64
     let mebibytes = memory.map(|bytes| bytes.map_or(0, |bytes| bytes >> 20));
     if options.json {
         return Ok(serde_json::json!({
-            "system": format!("{:?}", options.system).to_lowercase(),
             "sessions": options.sessions,
             "watches": options.watches,
             "writes_per_second": rate,
@@ -205,11 +186,10 @@ fn report(options: &Options, times: &Times, taken: Duration, memory: [Option<u64
         .to_string());
     }
     Ok(format!(
-        "{:?}: {} sessions with {} watches, {rate:.0} writes/s\n\
+        "{} sessions with {} watches, {rate:.0} writes/s\n\
          commit to watcher   p50 {:.2} ms   p99 {:.2} ms\n\
          sent to watcher     p50 {:.2} ms   p99 {:.2} ms\n\
          memory of the server: {} MiB, with all watches {} MiB, after the writes {} MiB",
-        options.system,
         options.sessions,
         options.watches,
         millis(&after_commit, 0.5),
