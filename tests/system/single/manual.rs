@@ -37,7 +37,8 @@ fn root() -> PathBuf {
 }
 
 fn pages() -> Vec<Page> {
-    let named = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(PathBuf::from);
+    let named =
+        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(PathBuf::from);
     let docs = ["docs", "docs/reference"].into_iter().flat_map(|folder| {
         let entries = fs::read_dir(root().join(folder)).unwrap();
         entries.map(move |entry| Path::new(folder).join(entry.unwrap().file_name()))
@@ -475,8 +476,8 @@ fn wrong_commands(page: &Page, reader: &mut Reader) -> Vec<String> {
     wrong
 }
 
-/// The written pages of release 0.12 had this many words.
-const WORDS_MAX: usize = 32_336;
+/// The written pages stay shorter than those of release 0.13, which had about 31,300 words.
+const WORDS_MAX: usize = 31_299;
 
 #[test]
 fn the_written_pages_stay_short() {
@@ -489,6 +490,23 @@ fn the_written_pages_stay_short() {
 fn links_lead_to_files_and_headings() {
     let dead: Vec<_> = pages().iter().flat_map(dead_links).collect();
     assert!(dead.is_empty(), "{}", dead.join("\n"));
+}
+
+#[test]
+fn each_guarantee_names_tests_that_exist() {
+    let docs = root().join("docs");
+    let page = fs::read_to_string(docs.join("guarantees.md")).unwrap();
+    let (promises, _) = page.split_once("\n## Long runs").unwrap();
+    for promise in promises.split("\n## ").skip(1) {
+        let links: Vec<_> = promise.lines().filter_map(|line| line.strip_prefix("- [`")).collect();
+        assert!(!links.is_empty(), "this promise names no test: {promise}");
+        for link in links {
+            let (name, rest) = link.split_once("`](").unwrap();
+            let (file, _) = rest.split_once(')').unwrap();
+            let source = fs::read_to_string(docs.join(file)).unwrap();
+            assert!(source.contains(&format!("#[test]\nfn {name}(")), "{file} has no test {name}");
+        }
+    }
 }
 
 #[test]
