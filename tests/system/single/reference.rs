@@ -18,13 +18,49 @@ fn append(page: &mut String, program: &Program, name: &str, words: &[&str]) {
     let lines: Vec<_> = help.lines().map(str::trim_end).collect();
     let level = if words.len() < 2 { "##" } else { "###" };
     let title = [&[name], words].concat().join(" ");
-    write!(page, "\n{level} {title}\n\n```text\n{}\n```\n", lines.join("\n")).unwrap();
+    let (text, tables) =
+        if title == "vaylix" { split_settings(&lines) } else { (lines.join("\n"), String::new()) };
+    write!(page, "{tables}\n{level} {title}\n\n```text\n{text}\n```\n").unwrap();
     let listed = lines.iter().skip_while(|line| **line != "Commands:").take_while(|line| !line.is_empty());
     for command in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
         if !["", "help"].contains(&command) {
             append(page, program, name, &[words, &[command]].concat());
         }
     }
+}
+
+/// The help of the server without its groups of settings, and a table for each group.
+fn split_settings(lines: &[&str]) -> (String, String) {
+    let mut others = Vec::new();
+    let mut tables = String::new();
+    for part in lines.chunk_by(|_, next| next.is_empty() || next.starts_with(' ')) {
+        match part[0].strip_suffix(':') {
+            None | Some("Commands" | "Options") => others.extend_from_slice(part),
+            Some(group) => {
+                write!(tables, "\n## {group}\n\n| Name | Default | Meaning |\n|---|---|---|\n").unwrap();
+                tables.extend(part[1..].chunk_by(|_, next| !next.starts_with("      --")).map(row));
+            }
+        }
+    }
+    (others.join("\n"), tables)
+}
+
+/// The row for the lines of one option. It omits the variable, which follows from the name.
+fn row(lines: &[&str]) -> String {
+    let name = lines[0].trim_start_matches([' ', '-']).split(' ').next().unwrap();
+    let mut meaning = String::new();
+    for line in lines[1..].iter().map(|line| line.trim()) {
+        if line.is_empty() || line.starts_with("[env: ") {
+            continue;
+        }
+        meaning.push_str(if line.starts_with("- ") || line == "Possible values:" { "<br>" } else { " " });
+        meaning.push_str(&line.replace('*', "\\*"));
+    }
+    let Some((before, rest)) = meaning.split_once(" [default: ") else {
+        return format!("| `{name}` | |{meaning} |\n");
+    };
+    let (default, after) = rest.split_once(']').unwrap();
+    format!("| `{name}` | {default} |{before}{after} |\n")
 }
 
 #[test]
@@ -34,7 +70,9 @@ fn the_references_are_the_help_of_the_programs() {
             "settings.md",
             &binary::SERVER,
             "vaylix",
-            "# Settings and commands of the server\n\n[Running the server](../server.md) says how it reads them.",
+            "# Settings and commands of the server\n\n[Running the server](../server.md) says how it reads them. \
+             The tables have the names for the settings file: `data-dir` is also the option `--data-dir`, and the \
+             variable `VAYLIX_DATA_DIR`.",
         ),
         (
             "vaylixctl.md",
