@@ -31,6 +31,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::runtime::{Builder, Runtime};
+use vaylix_heap::{CachingAllocator, set_cache_limit};
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
@@ -38,6 +39,12 @@ use crate::startup::steps::{self, Ended};
 
 /// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
 const HANDLER_THREADS: usize = 2;
+
+/// The freed memory that all serving threads together keep for their next requests.
+const SERVING_CACHE_BYTES: usize = 4 << 20;
+
+#[global_allocator]
+static ALLOCATOR: CachingAllocator = CachingAllocator;
 
 fn main() -> ExitCode {
     let mut parsed = options::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
@@ -67,8 +74,9 @@ fn async_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1))
 }
 
-/// A runtime whose worker threads have this name. The threads that it starts later do blocking work.
-fn start_runtime(name: &'static str, workers: usize) -> Result<Runtime, ServerError> {
+/// A runtime whose worker threads have this name, and divide a cache of freed memory. The threads that it
+/// starts later do blocking work.
+fn start_runtime(name: &'static str, workers: usize, cache_bytes: usize) -> Result<Runtime, ServerError> {
     let started = AtomicUsize::new(0);
     let next_name =
         move || if started.fetch_add(1, Ordering::Relaxed) < workers { name } else { "blocking" }.into();
@@ -76,6 +84,11 @@ fn start_runtime(name: &'static str, workers: usize) -> Result<Runtime, ServerEr
     builder
         .worker_threads(workers)
         .thread_name_fn(next_name)
+        .on_thread_start(move || {
+            if std::thread::current().name() == Some(name) {
+                set_cache_limit(cache_bytes / workers);
+            }
+        })
         .enable_all()
         .build()
         .map_err(ServerError::Runtime)
@@ -94,10 +107,10 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
     logging::start(config.options.log_format, telemetry.as_ref());
-    let runtime = start_runtime("serving", async_threads())?;
+    let runtime = start_runtime("serving", async_threads(), SERVING_CACHE_BYTES)?;
     // The control plane's connections have a thread of their own, so probes are answered while all others are busy.
-    let control = start_runtime("control-plane", 1)?;
-    let handlers = start_runtime("handlers", HANDLER_THREADS)?;
+    let control = start_runtime("control-plane", 1, 0)?;
+    let handlers = start_runtime("handlers", HANDLER_THREADS, 0)?;
     let runtimes = steps::ControlRuntimes { connections: control.handle(), handlers: handlers.handle() };
     let ended = runtime.block_on(steps::serve(config, runtimes, telemetry.as_ref()));
     if let Some(telemetry) = telemetry {

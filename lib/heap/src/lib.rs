@@ -1,4 +1,8 @@
-//! Returns freed memory to the operating system. This is the only crate with `unsafe` code.
+//! Caches freed memory, and returns it to the operating system. This is the only crate with `unsafe` code.
+
+mod cache;
+
+pub use cache::{CachingAllocator, set_cache_limit};
 
 /// Call it between freeing and allocating a large amount. glibc keeps freed memory for the thread that had allocated it,
 /// so another thread would take as much again. Other allocators need no such call.
