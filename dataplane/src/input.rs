@@ -10,7 +10,7 @@ use vaylix_proto::{FrameDecoder, WireError};
 pub(crate) struct Input {
     pub(crate) buffer: BytesMut,
     pub(crate) decoder: FrameDecoder,
-    /// Buffer space that is reserved before each read.
+    /// See [`reserve_for_read`].
     read_bytes: usize,
 }
 
@@ -26,12 +26,20 @@ impl Input {
     ) -> io::Result<Result<Option<Bytes>, WireError>> {
         loop {
             match self.decoder.decode(&mut self.buffer) {
-                Ok(None) => self.buffer.reserve(self.read_bytes),
+                Ok(None) => reserve_for_read(&mut self.buffer, self.read_bytes),
                 decoded => return Ok(decoded),
             }
             if stream.read_buf(&mut self.buffer).await? == 0 {
                 return Ok(Ok(None));
             }
         }
+    }
+}
+
+/// Makes room for a read of up to `read_bytes`. A buffer that messages still point into is not replaced before
+/// half of it is used: what they keep alive stays in proportion to what they need.
+pub(crate) fn reserve_for_read(buffer: &mut BytesMut, read_bytes: usize) {
+    if buffer.capacity() - buffer.len() < read_bytes / 2 {
+        buffer.reserve(read_bytes);
     }
 }

@@ -35,7 +35,7 @@ mod plan;
 mod tests;
 mod work;
 
-pub use encoding::{BatchPart, EncodedOps, encode_batch};
+pub use encoding::{BatchPart, EncodedOps, announced_op_count, encode_batch};
 pub use plan::{Guard, KeyWrite};
 pub use work::WORK_MAX;
 

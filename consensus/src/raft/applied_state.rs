@@ -33,7 +33,9 @@ use crate::clock;
 use crate::fatal::{end_process, no_panic};
 use crate::host;
 use crate::leadership::{LeaderId, LeadershipState};
-use crate::limits::{APPLY_INLINE_OPS_MAX, APPLY_INLINE_WORK_MAX, SNAPSHOT_RESUME_TIME_MAX};
+use crate::limits::{
+    APPLY_INLINE_BYTES_MAX, APPLY_INLINE_OPS_MAX, APPLY_INLINE_WORK_MAX, SNAPSHOT_RESUME_TIME_MAX,
+};
 use crate::status::{KeyStatus, SnapshotCounts};
 
 /// openraft's description of a snapshot, with our types.
@@ -235,11 +237,13 @@ impl AppliedState {
 
     /// The same, unless that may take long: then it does nothing and returns `None`.
     pub(crate) fn try_apply_inline(&self, entry: &Entry) -> Result<Option<Applied>, BadRecord> {
+        if codec::body_len(entry) > APPLY_INLINE_BYTES_MAX || codec::op_count(entry) > APPLY_INLINE_OPS_MAX {
+            return Ok(None);
+        }
         no_panic("applying a log entry", || {
             let batch = self.batch(entry)?;
             let is_long = batch.as_ref().is_some_and(|batch| {
-                batch.ops.len() > APPLY_INLINE_OPS_MAX
-                    || batch.ops.iter().any(Op::visits_many_keys)
+                batch.ops.iter().any(Op::visits_many_keys)
                     || batch.ops.iter().map(|op| op.work(&self.reader)).sum::<usize>() > APPLY_INLINE_WORK_MAX
             });
             Ok((!is_long).then(|| self.apply_next(entry, batch.as_ref())))

@@ -15,7 +15,7 @@
 
 use bytes::Bytes;
 use openraft::{CommittedLeaderId, EntryPayload, LogId, StoredMembership, Vote};
-use vaylix_engine::op::{Batch, DecodeError};
+use vaylix_engine::op::{Batch, DecodeError, announced_op_count};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::wal::{Record, RecordId};
 
@@ -99,6 +99,12 @@ pub(crate) fn body_len(entry: &Entry) -> usize {
         EntryPayload::Normal(body) => body.bytes.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
+}
+
+/// The number of operations in the entry's batch; 0 without a readable one. Does not decode them.
+pub(crate) fn op_count(entry: &Entry) -> usize {
+    let EntryPayload::Normal(body) = &entry.payload else { return 0 };
+    body.bytes.split_first().and_then(|(_kind, batch)| announced_op_count(batch)).unwrap_or(0)
 }
 
 /// The same entry without its content, which is left in the log until the entry is applied. An encoded batch is never

@@ -202,6 +202,9 @@ pub(crate) async fn purge(raft: &Raft, record_index: u64) -> Result<(), Snapshot
 
 /// Returns when openraft has stopped, with the reason unless it was shut down.
 pub(crate) async fn wait_until_stopped(raft: &Raft) -> Option<String> {
+    // The full metrics change with each write. These change rarely, and end with openraft too.
+    let mut server_metrics = raft.server_metrics();
+    while server_metrics.changed().await.is_ok() {}
     let mut metrics = raft.metrics();
     let state = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
     let state = state.map(|metrics| metrics.running_state.clone());

@@ -18,7 +18,7 @@ use super::applied_state::{AppliedState, Meta, Stored};
 use super::codec::{self, Entry};
 use super::{Applied, Image, Member, TypeConfig, storage_error};
 use crate::host;
-use crate::limits::{APPLY_INLINE_BYTES_MAX, LOG_READ_BYTES_MAX};
+use crate::limits::LOG_READ_BYTES_MAX;
 
 pub(crate) struct StateMachine {
     applied_state: Arc<AppliedState>,
@@ -99,12 +99,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let _span = self.apply_span(&entry);
             #[cfg(feature = "simulation")]
             host::simulated::spend_apply_time().await;
-            let is_large = codec::body_len(&entry) > APPLY_INLINE_BYTES_MAX;
-            let applied_inline = if is_large {
-                None
-            } else {
-                self.applied_state.try_apply_inline(&entry).map_err(storage_error::apply)?
-            };
+            let applied_inline = self.applied_state.try_apply_inline(&entry).map_err(storage_error::apply)?;
             let is_own = self.applied_state.has_proposed(&entry);
             let outcomes = match applied_inline {
                 Some(applied) => applied,

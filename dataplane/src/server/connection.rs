@@ -51,6 +51,7 @@ use super::reply_len::{body_len, value_body_len};
 use super::room::Taken;
 use super::serve::Server;
 use super::session::{Action, Session, check_deadline, deadline};
+use crate::input::reserve_for_read;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -669,11 +670,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Poll::Ready(Ok(Event::Changed));
             }
             if reads {
-                // A buffer that requests still point into is not replaced before half of it is used: what
-                // they keep alive stays in proportion to what they need.
-                if input.capacity() - input.len() < *read_bytes / 2 {
-                    input.reserve(*read_bytes);
-                }
+                reserve_for_read(input, *read_bytes);
                 let mut read = pin!(stream.read_buf(input));
                 if let Poll::Ready(count) = read.as_mut().poll(context)? {
                     return Poll::Ready(Ok(Event::Received(count)));

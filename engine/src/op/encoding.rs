@@ -77,3 +77,14 @@ pub fn encode_batch(prefix: &[u8], time_ms: u64, access_revision: u64, parts: &[
     }
     bytes
 }
+
+/// The number of operations that an encoded batch announces, without decoding them; `None` if its head is
+/// malformed.
+#[must_use]
+pub fn announced_op_count(batch: &[u8]) -> Option<usize> {
+    let (_format, mut rest) = batch.split_first()?;
+    rmp::decode::read_array_len(&mut rest).ok()?;
+    let _time_ms: u64 = rmp::decode::read_int(&mut rest).ok()?;
+    let _access_revision: u64 = rmp::decode::read_int(&mut rest).ok()?;
+    rmp::decode::read_array_len(&mut rest).ok()?.try_into().ok()
+}

@@ -327,3 +327,12 @@ proptest! {
         _ = Batch::decode(&bytes);
     }
 }
+
+#[test]
+fn the_head_of_a_batch_has_the_number_of_its_operations() {
+    for count in [0, 1, 16, 70_000] {
+        let bytes = Batch { time_ms: u64::MAX, access_revision: 300, ops: vec![Op::Count; count] }.encode();
+        assert_eq!(super::announced_op_count(&bytes), Some(count));
+        assert_eq!(super::announced_op_count(&bytes[..12]), None);
+    }
+}

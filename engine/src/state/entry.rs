@@ -9,13 +9,14 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use triomphe::ThinArc;
 
 /// Values of at least this many bytes are returned by reference instead of copied.
 const SHARE_BYTES_MIN: usize = 1024;
 
 /// Entries of at most this many bytes are assembled on the stack.
-const STACK_BYTES: usize = 256;
+const STACK_BYTES: usize = 4096;
 
 /// A key, its value and attributes. Immutable and cheap to clone; ordered by the bytes of the key.
 #[derive(Clone)]
@@ -66,11 +67,10 @@ impl Entry {
         let Attributes { version, deadline, lease, created, modified } = attributes;
         assert!(deadline.is_none() || lease.is_none(), "a key with a deadline and a lease");
         assert!(key.len() <= KEY_BYTES_MAX as usize, "a key of {} bytes", key.len());
-        let mut bytes = [0; STACK_BYTES];
-        let (mut start, mut flags) = (0, 0);
+        let mut bytes = SmallVec::<[u8; STACK_BYTES]>::new();
+        let mut flags = 0;
         let mut put = |flag: u16, number: u64| {
-            bytes[start..start + OPTIONAL_BYTES].copy_from_slice(&number.to_le_bytes());
-            start += OPTIONAL_BYTES;
+            bytes.extend_from_slice(&number.to_le_bytes());
             flags |= flag;
         };
         if let Some(deadline) = deadline {
@@ -93,14 +93,10 @@ impl Entry {
                 0
             });
         let head = Head { modified, age, version, key_len: key_len | flags };
-        let len = start + key.len() + value.len();
-        if len <= STACK_BYTES {
-            bytes[start..start + key.len()].copy_from_slice(key);
-            bytes[start + key.len()..len].copy_from_slice(value);
-            Self(ThinArc::from_header_and_slice(head, &bytes[..len]))
-        } else {
-            Self(ThinArc::from_header_and_slice(head, &[&bytes[..start], key, value].concat()))
-        }
+        bytes.reserve_exact(key.len() + value.len());
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        Self(ThinArc::from_header_and_slice(head, &bytes))
     }
 
     /// The key as text; none if it is [binary](crate::key).

@@ -163,7 +163,6 @@ impl OpContext<'_> {
 
     fn check_put(&self, put: &Put, user: &str) -> Result<(), Refusal> {
         let keys = &self.view.keys;
-        let has_waiters = || keys.leases.waiting_for(&put.key).next().is_some();
         if (put.value.is_none() || put.lease.is_none()) && keys.get(&put.key).is_none() {
             return Err(Refusal::KeyNotFound);
         }
@@ -175,7 +174,7 @@ impl OpContext<'_> {
                 return Err(Refusal::OverBudget(format!("a lease has at most {KEYS_PER_LEASE_MAX} keys")));
             }
         }
-        if has_waiters() && is_new_lease() { Err(Refusal::Awaited) } else { Ok(()) }
+        if keys.leases.has_waiters(&put.key) && is_new_lease() { Err(Refusal::Awaited) } else { Ok(()) }
     }
 
     fn put(&mut self, put: &Put, written: &mut Written, budget: &mut ReadBudget) -> Result<Answer, Exceeded> {

@@ -352,7 +352,7 @@ impl<'a> WriteSet<'a> {
             if let Some(lease) = lease.filter(|lease| attributes.lease != Some(*lease)) {
                 self.keys.leases.check_room(lease.get())?;
                 if attributes.lease.replace(lease).is_some() && self.level >= FeatureLevel::BUDGETS {
-                    if self.keys.leases.waiting(&set.key.into()).next().is_some() {
+                    if self.keys.leases.has_waiters(set.key.as_bytes()) {
                         return Err(ApplyError::Awaited { key: set.key.to_owned() });
                     }
                     // The revision of creation is the token, and a token belongs to one lease.

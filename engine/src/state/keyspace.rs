@@ -160,7 +160,7 @@ impl Keyspace {
     pub(super) fn settle(&mut self) {
         if !self.unsettled.is_empty() {
             self.sum = self.sum();
-            self.unsettled = Vec::new();
+            self.unsettled.clear();
         }
     }
 

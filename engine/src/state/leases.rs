@@ -216,6 +216,11 @@ impl Leases {
         str::from_utf8(key).ok().map(|key| self.waiting(&key.into())).into_iter().flatten()
     }
 
+    /// Whether a lease waits for a key. Each write asks, so this allocates nothing while no lease waits.
+    pub(super) fn has_waiters(&self, key: &[u8]) -> bool {
+        !self.queue.is_empty() && self.waiting_for(key).next().is_some()
+    }
+
     /// The places in the queue for a key from a revision on, each with its revision.
     pub(super) fn queued_from<'l>(
         &'l self,
@@ -395,11 +400,8 @@ impl Leases {
     /// A key was removed.
     pub(super) fn on_removed(&mut self, entry: &Entry) {
         self.on_replaced(entry);
-        if !self.queue.is_empty()
-            && let Some(key) = entry.key_text().map(ByteString::from)
-            && self.waiting(&key).next().is_some()
-        {
-            self.vacant.push(key);
+        if self.has_waiters(entry.key_bytes()) {
+            self.vacant.extend(entry.key_text().map(ByteString::from));
         }
     }
 

@@ -268,13 +268,13 @@ impl ClientContext {
         }
     }
 
-    fn command_entry(&self, id: RequestId, opcode: Option<Opcode>, begun: Instant) -> Entry {
+    fn command_entry(&self, id: RequestId, opcode: Option<Opcode>, begun: Instant) -> Box<Entry> {
         self.operation_entry(id, opcode.map_or(AuditOperation::Decode, AuditOperation::Command), begun)
     }
 
-    fn operation_entry(&self, id: RequestId, operation: AuditOperation, begun: Instant) -> Entry {
+    fn operation_entry(&self, id: RequestId, operation: AuditOperation, begun: Instant) -> Box<Entry> {
         let client = Arc::clone(&self.info);
-        Entry {
+        Box::new(Entry {
             client,
             id,
             operation,
@@ -287,7 +287,7 @@ impl ClientContext {
             names: None,
             changes_audited_keys: false,
             has_changed: None,
-        }
+        })
     }
 }
 
@@ -328,10 +328,10 @@ impl AuditOperation {
     }
 }
 
-/// A request that has not been answered.
+/// A request that has not been answered. It is boxed, because a session moves it several times.
 #[must_use = "every request is answered"]
 #[derive(Debug)]
-pub struct RequestContext(Option<Entry>);
+pub struct RequestContext(Option<Box<Entry>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -353,7 +353,7 @@ struct Entry {
     has_changed: Option<bool>,
 }
 
-/// The keys in the events of a request. One box for both: sessions move an [`Entry`] several times.
+/// The keys in the events of a request. Most requests have none.
 #[derive(Debug, Default)]
 struct Names {
     /// For the event of the type `command`: the keys that the request changes, or is denied.
@@ -452,7 +452,7 @@ impl RequestContext {
 
     /// Whether the request gets an audit event that names the keys which it changes.
     pub(crate) fn names_changes(&self) -> bool {
-        self.0.as_ref().is_some_and(Entry::has_command_event)
+        self.0.as_deref().is_some_and(Entry::has_command_event)
     }
 
     /// Names the changed keys in the write's audit event, if any. Changing an `audited` key causes an event.
@@ -687,7 +687,7 @@ fn finish(span: &Span, result: &Result<Reply, ErrorReply>) {
 #[derive(Debug)]
 pub struct AuditedResponse {
     /// None once the request has been audited.
-    entry: Option<Entry>,
+    entry: Option<Box<Entry>>,
     /// Half the size of a `Duration`: sessions move an answer several times.
     latency_ns: u64,
     result: Result<Reply, ErrorReply>,

@@ -80,12 +80,13 @@ impl RpcHandler {
     ) -> BoxFuture<'a, Result<Bytes, ErrorReply>> {
         Box::pin(async move {
             self.admit(caller, call).await?;
+            // The rare calls are boxed, or each forwarded request would allocate their large futures.
             match call {
-                PeerCall::Ask => Ok(encode(&self.handle(decode(&body)?).await)),
-                PeerCall::Vote => self.vote(decode(&body)?).await,
+                PeerCall::Ask => Ok(encode(&Box::pin(self.handle(decode(&body)?)).await)),
+                PeerCall::Vote => Box::pin(self.vote(decode(&body)?)).await,
                 PeerCall::Heartbeat => self.heartbeat(decode(&body)?).await,
-                PeerCall::Append => Ok(encode(&self.append(decode(&body)?).await?)),
-                PeerCall::Snapshot => snapshot_transfer::receive(&self.0, decode(&body)?).await,
+                PeerCall::Append => Ok(encode(&Box::pin(self.append(decode(&body)?)).await?)),
+                PeerCall::Snapshot => Box::pin(snapshot_transfer::receive(&self.0, decode(&body)?)).await,
                 PeerCall::Forward => self.0.execute_forwarded(body).await,
             }
         })
