@@ -9,9 +9,14 @@
 //!   cache or free the block.
 //! - Only its cache points to a cached block. The block begins with the address of the next one of its class.
 
-use std::alloc::{GlobalAlloc, Layout, System};
+#[cfg(not(test))]
+use std::alloc::System;
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ptr::null_mut;
+
+#[cfg(test)]
+use self::tests::CheckedSystem as System;
 
 /// glibc's blocks hold 8 bytes more than a multiple of 16. The classes do too, so rounding wastes no memory.
 const SMALLEST_BYTES: usize = 24;

@@ -9,6 +9,49 @@ static ALLOCATOR: CachingAllocator = CachingAllocator;
 
 const LIMIT_BYTES: usize = 64 << 10;
 
+thread_local! {
+    /// What this thread has taken from the system, less what it has given back.
+    static LIVE_BLOCKS: Cell<isize> = const { Cell::new(0) };
+}
+
+/// Aborts if a block is freed with another layout than its own. glibc would tolerate that.
+pub(super) struct CheckedSystem;
+
+/// The layout of a block that follows a copy of its layout, and the offset of the block.
+fn with_header(layout: Layout) -> (Layout, usize) {
+    Layout::new::<Layout>().extend(layout).unwrap()
+}
+
+// SAFETY: each block is a part of a larger one from the system, at an offset that keeps its alignment.
+unsafe impl GlobalAlloc for CheckedSystem {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let (whole, offset) = with_header(layout);
+        LIVE_BLOCKS.set(LIVE_BLOCKS.get() + 1);
+        // SAFETY: the allocation has room for the header and the block.
+        unsafe {
+            let start = std::alloc::System.alloc(whole);
+            if start.is_null() {
+                return start;
+            }
+            start.cast::<Layout>().write(layout);
+            start.add(offset)
+        }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let (whole, offset) = with_header(layout);
+        LIVE_BLOCKS.set(LIVE_BLOCKS.get() - 1);
+        // SAFETY: `alloc` has put the header at this distance before the block.
+        unsafe {
+            let start = block.sub(offset);
+            if start.cast::<Layout>().read() != layout {
+                std::process::abort();
+            }
+            std::alloc::System.dealloc(start, whole);
+        }
+    }
+}
+
 fn cached_bytes() -> usize {
     CACHE.with(|cache| cache.bytes.get())
 }
@@ -79,4 +122,23 @@ fn blocks_keep_their_content_while_they_change_their_size_and_thread() {
         other.join().unwrap();
         set_cache_limit(0);
     }
+}
+
+#[test]
+fn a_growing_block_keeps_its_alignment_and_leaks_nothing() {
+    #[repr(align(64))]
+    struct Line(#[expect(dead_code, reason = "it gives the type a size")] u8);
+
+    let live_blocks = LIVE_BLOCKS.get();
+    set_cache_limit(LIMIT_BYTES);
+    let mut lines = Vec::new();
+    let mut numbers = Vec::new();
+    for number in 0..2000_u64 {
+        lines.push(Line(0));
+        numbers.push(number);
+        assert!(black_box(lines.as_ptr()).is_aligned());
+    }
+    drop(black_box((lines, numbers)));
+    set_cache_limit(0);
+    assert_eq!(LIVE_BLOCKS.get(), live_blocks);
 }
