@@ -224,7 +224,7 @@ pub(crate) struct Options {
           value_parser = any::<u64>(Bytes))]
     pub(crate) pitr_retain_bytes: u64,
 
-    /// Snapshot after this many bytes of log (0: never). A large state gets as many for each 256 MiB of its
+    /// Snapshot after this many bytes of log (0: never). A large state gets as many for each GiB of its
     /// last snapshot.
     #[arg(long, default_value_t = SNAPSHOT_LOG_BYTES_DEFAULT, help_heading = STORAGE,
           value_parser = any::<u64>(Bytes))]

@@ -47,8 +47,9 @@ pub(crate) type Meta = SnapshotMeta<u64, Member>;
 const LOG_EXCESS_PART: u64 = 2;
 
 /// A larger snapshot waits for more log, in proportion. Otherwise the bytes written in snapshots would grow
-/// with the square of the state.
-const USUAL_SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
+/// with the square of the state. By default the log then reaches a quarter of the snapshot, which the alert on
+/// disk space allows for.
+const USUAL_SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
 /// A snapshot is due when costly entries have taken this long since the last one.
 const SLOW_APPLY_MS_MAX: u64 = 30_000;
@@ -725,7 +726,8 @@ fn record_index(meta: &Meta) -> u64 {
 
 /// The bytes of log at which the successor of a snapshot of `stored_bytes` is due.
 fn due_log_bytes(configured: u64, stored_bytes: u64) -> u64 {
-    configured.saturating_mul((stored_bytes / USUAL_SNAPSHOT_BYTES_MAX).max(1))
+    let scaled = u128::from(configured) * u128::from(stored_bytes) / u128::from(USUAL_SNAPSHOT_BYTES_MAX);
+    u64::try_from(scaled).unwrap_or(u64::MAX).max(configured)
 }
 
 /// See [`AppliedState::throttle_factor`].

@@ -242,7 +242,7 @@ fn the_snapshots_of_a_growing_state_take_bytes_in_proportion_to_it() {
         state_bytes += super::due_log_bytes(crate::limits::SNAPSHOT_LOG_BYTES_DEFAULT, state_bytes);
         written_bytes += state_bytes;
     }
-    assert!(written_bytes < 2 * state_bytes, "{written_bytes} bytes for a state of {state_bytes}");
+    assert!(written_bytes < 5 * state_bytes, "{written_bytes} bytes for a state of {state_bytes}");
     assert_eq!(super::due_log_bytes(1000, 300 << 20), 1000, "a usual state keeps the setting");
     assert_eq!(super::due_log_bytes(u64::MAX, 30 << 30), u64::MAX, "never stays never");
 }

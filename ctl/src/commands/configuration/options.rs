@@ -199,7 +199,8 @@ pub(super) struct Pruning {
     /// The plan deletes the keys under the prefix that the files lack, except locks
     #[arg(long)]
     pub(super) prune: bool,
-    /// A secret stays if the files lack it, leave it empty or have ${NAME} for it. Any other text replaces it
+    /// A secret stays if the files lack it, leave it empty or have a placeholder such as ${NAME} for it. Other
+    /// text replaces it
     #[arg(long)]
     pub(super) skip_secrets: bool,
 }
