@@ -33,8 +33,9 @@ async fn a_leader_whose_voter_has_voted_for_it_in_a_later_term_is_no_leader_of_t
     loop {
         let next = trio.set_through(&[0, 1, 2], "after").await;
         let term = trio.rpc_handler(next).0.leadership().map_or(0, |leadership| leadership.term);
-        assert_ne!(term, later.leader_id.term, "no majority has elected a leader in that term");
-        if term > later.leader_id.term {
+        // openraft orders votes by term and node, so the other follower may win that term.
+        assert_ne!((next, term), (leader, later.leader_id.term), "no majority has elected it in that term");
+        if term >= later.leader_id.term {
             break;
         }
         assert!(begun.elapsed() < PATIENCE, "no leader is elected in a later term");
