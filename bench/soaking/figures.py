@@ -55,7 +55,7 @@ def usage(node: Server) -> Usage:
         raise HarnessError(f"{node.name} has exited with status {node.process.returncode}")
     sizes = list(file_sizes(node.data_dir))
     descriptors, threads = (len(os.listdir(f"/proc/{node.process.pid}/{name}")) for name in ("fd", "task"))
-    return Usage(node.resident_bytes() / MIB, sum(sizes) / MIB, len(sizes), descriptors, threads)
+    return Usage(node.anonymous_bytes() / MIB, sum(sizes) / MIB, len(sizes), descriptors, threads)
 
 
 def percentile(ranked: list[float], percent: int) -> float:

@@ -110,7 +110,14 @@ class Server:
         return self._log.read_text("utf-8", "replace") if self._log.exists() else ""
 
     def resident_bytes(self) -> int:
-        return int(Path(f"/proc/{self.process.pid}/status").read_text().split("VmRSS:")[1].split()[0]) * 1024
+        return self._status_bytes("VmRSS:")
+
+    def anonymous_bytes(self) -> int:
+        """The resident heap and stacks. The pages of the program's file come and go with the page cache."""
+        return self._status_bytes("RssAnon:")
+
+    def _status_bytes(self, label: str) -> int:
+        return int(Path(f"/proc/{self.process.pid}/status").read_text().split(label)[1].split()[0]) * 1024
 
     def processor_seconds(self) -> float:
         """The time of all threads, in the program and in the kernel."""
