@@ -39,7 +39,7 @@ struct Parts {
     with_text: Vec<Place>,
     placeholders: Vec<(Place, String)>,
     empty: Vec<Place>,
-    /// The placeholders outside the secret parts.
+    /// The items outside the secret parts that consist of placeholders only.
     unmasked_placeholders: Vec<String>,
 }
 
@@ -121,7 +121,10 @@ impl Rule<'_> {
                     (member, below(place, name), is_secret || self.is_secret_member(map, name))
                 })),
                 _ if !is_secret && !self.is_masked(&json!([value])) => {
-                    parts.unmasked_placeholders.extend(self.split(&text_of(value)).1);
+                    let (pieces, placeholders) = self.split(&text_of(value));
+                    if pieces.iter().all(String::is_empty) {
+                        parts.unmasked_placeholders.extend(placeholders);
+                    }
                 }
                 _ if is_empty(value) => parts.empty.push(place),
                 _ => {

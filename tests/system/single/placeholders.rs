@@ -106,10 +106,20 @@ fn an_export_in_place_keeps_what_fits_and_a_copy_gets_only_placeholders() {
 fn a_placeholder_replaces_no_item_that_has_a_secret() {
     let desk = Desk::managed();
     desk.apply("args: ['--password=real', '${LEVEL}']\nusers: [{name: a, password: real}]");
-    for file in ["args: ['${DB}', '${LEVEL}']", "args: ['${LEVEL}', '--${DB}']", "users: ['${USERS}']"] {
+    for file in ["args: ['${DB}', '${LEVEL}']", "args: ['${LEVEL}', '${DB}']", "users: ['${USERS}']"] {
         desk.write("git.yaml", file);
         desk.run("key apply git.yaml --prefix shop/ --yes").failed(1, "placeholder");
     }
     // A file may still remove a secret, or change one, beside a placeholder.
     desk.apply("args: ['${LEVEL}']\nusers: [{name: '${USER}', password: other}]");
+}
+
+#[test]
+fn a_secret_item_can_give_way_to_a_template() {
+    let desk = Desk::managed();
+    desk.apply("args: ['--password=real']\nenv: [{name: DB_PASSWORD, value: real}]");
+    desk.apply("args: ['--login-file=${DIR}/db']\nenv: [{name: DB_LOGIN_FILE, value: '${DIR}/db'}]");
+    let keys = desk.keys();
+    assert_eq!(keys["shop/args"], r#"["--login-file=${DIR}/db"]"#);
+    assert!(keys["shop/env"].contains("${DIR}/db"), "{keys:?}");
 }
