@@ -137,6 +137,11 @@ fn an_older_leader_replaces_no_secret_and_ends_no_pause() {
     apply(&format!("flag: '{{{flag}}}'")).failed(1, "the plan changes shop/flag");
     assert_eq!(desk.keys(), before);
     apply("host: db1").failed(0, "runs an earlier release");
+
+    // A masked flag, without `--skip-secrets`.
+    desk.apply(&format!("no_password: '{{{flag},\"targeting\":{{\"if\":[true,\"off\",null]}}}}'"));
+    desk.write("git.yaml", &format!("no_password: '{{{flag}}}'"));
+    desk.run("key apply git.yaml --prefix shop/ --yes").failed(1, "the plan changes shop/no_password");
 }
 
 #[test]

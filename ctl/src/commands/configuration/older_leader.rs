@@ -33,10 +33,12 @@ pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bo
         return Ok(());
     }
     // With `keep_secrets`, missing parts and other spellings count too, which only a newer leader can judge.
-    let may_have_placeholder = |entry: &&ApplyEntry| request.keep_secrets || text_of(entry).contains("${");
-    let doubtful: BTreeSet<_> =
-        request.entries.iter().filter(may_have_placeholder).map(|entry| &entry.key).collect();
-    let is_flag = |entry: &ApplyEntry| Flag::parse("flag", text_of(entry).as_bytes()).is_ok();
+    // The plan hides whether a masked flag is paused.
+    let is_doubtful = |entry: &&ApplyEntry| {
+        let text = text_of(entry);
+        request.keep_secrets || text.contains("${") || Flag::parse("flag", text.as_bytes()).is_ok()
+    };
+    let doubtful: BTreeSet<_> = request.entries.iter().filter(is_doubtful).map(|entry| &entry.key).collect();
     let is_cut_off = (plan.changes.len() as u64) < change_count(plan);
     let is_harmful = |PlannedChange { key, before, after, secret, .. }: &&PlannedChange| {
         let pause = pause_of(before.as_ref());
@@ -45,9 +47,7 @@ pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bo
     };
     let keys = match plan.changes.iter().find(is_harmful) {
         Some(change) => render::key(&change.key, change.escaped),
-        None if is_cut_off && (!doubtful.is_empty() || request.entries.iter().any(is_flag)) => {
-            "more keys than it lists".to_owned()
-        }
+        None if is_cut_off && !doubtful.is_empty() => "more keys than it lists".to_owned(),
         None => return Ok(()),
     };
     let reason = format!(
