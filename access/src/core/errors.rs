@@ -75,8 +75,7 @@ fixed! {
     key_or_value_too_long, FrameTooLarge, "a key or a value is too long (--max-key-bytes, --max-value-bytes)";
     /// The node cannot tell yet whether its cluster has revisions.
     not_ready_for_watches, ReplicationAcknowledgementUnavailable,
-        "replication write acknowledgement is unavailable: this node is starting, or its new cluster waits for a \
-         member; try again, or watch on another node";
+        "this node is starting, or its new cluster waits for a member; try again, or watch on another node";
     /// User or password is wrong; the response does not say which.
     login_failed, AuthenticationFailed, "client authentication failed";
     /// The connection sends faster than its bucket is refilled.
@@ -129,26 +128,24 @@ fixed! {
         "replication write acknowledgement is unavailable: no majority of the nodes answers; nothing was done";
     /// The leader could not confirm its leadership, so its state may be stale.
     unconfirmed, ReplicationAcknowledgementUnavailable,
-        "replication write acknowledgement is unavailable: no majority of the nodes confirms the read; try again";
+        "no majority of the nodes confirms the read; try again";
     /// The node does not have the users of its cluster yet.
     users_unknown, EngineWorkerClosed,
-        "engine worker is unavailable: this node does not know the users of its cluster yet: it has no leader, is catching up, or \
-         waits to be added; try again, or see its log";
+        "this node does not know the users of its cluster yet: it has no leader, is catching up, or waits to be \
+         added; try again, or see its log";
     /// The state of the node has diverged from that of its cluster.
     quarantined, EngineWorkerClosed,
-        "engine worker is unavailable: the state of this node diverged and is being repaired; ask another node, or try \
-         again later";
+        "the state of this node diverged and is being repaired; ask another node, or try again later";
     /// The operator has paused the node, so it does not apply what it would have to read.
     paused, ReplicationAcknowledgementUnavailable,
-        "replication write acknowledgement is unavailable: replication is paused on this node (PAUSE REPLICATION); read \
-         without linearizable consistency, or ask another node";
+        "replication is paused on this node (PAUSE REPLICATION); read without linearizable consistency, or ask \
+         another node";
     /// The node was removed from its cluster, so it receives no more changes.
     removed, EngineWorkerClosed,
         "this node was removed from its cluster, so its data is stale; ask another node";
     /// A node without a leader learns of no changes, so its watches end.
     leaderless, ReplicationAcknowledgementUnavailable,
-        "replication write acknowledgement is unavailable: this node has no leader, so it learns of no changes; watch on \
-         another node";
+        "this node has no leader, so it learns of no changes; watch on another node";
     /// The access rules changed again and again while the request was retried; nothing was done.
     contended, RateLimitExceeded, "access rules kept changing while the request was retried; nothing was done";
 }
