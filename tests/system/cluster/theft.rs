@@ -75,8 +75,9 @@ fn after_a_leak_no_stolen_invitation_password_token_or_connection_works() {
     until("the new archive has the key", || hosts[0].ctl(&["archive", "flush"]).ok());
     fs::remove_dir_all(&old_store).and_then(|()| fs::create_dir(&old_store)).unwrap();
 
+    hosts[0].ctl(&["key", "put", "revoked", "yes"]).unwrap();
     for host in &hosts {
-        // This read is linearizable, so the node has applied the revocation afterwards.
+        until("the node has applied the revocation", || host.ctl(&["key", "get", "revoked"]).ok());
         assert_eq!(host.ctl(&["key", "get", "shop/k", "--raw"]).unwrap(), "confidential");
         for (user, password) in logins {
             for command in [&["get", "shop/k"][..], &["set", "shop/k", "forged"]] {
