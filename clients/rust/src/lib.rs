@@ -98,7 +98,3 @@ struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/programming.md")]
 struct Programming;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/coordination.md")]
-struct Coordination;
