@@ -39,10 +39,10 @@ pub struct Checked {
 ///
 /// # Errors
 /// [`DumpError`], whose code depends on what the document was read for.
-pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
+pub fn check(mut source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
     let (mut v1, mut v2) = (Findings::default(), Findings::default());
     let mut entry_count = 0;
-    let (members, (byte_len, sha256)) = read(source, &mut |json, known| {
+    let (members, (byte_len, sha256)) = read(&mut source, &mut |json, known| {
         entry_count += 1;
         // By the rules of both versions, while the version is unknown.
         for (version, findings) in [(1, &mut v1), (2, &mut v2)] {
@@ -98,12 +98,12 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
 /// # Errors
 /// [`DumpError`] when the document has changed.
 pub fn entries(
-    source: impl Read,
+    mut source: impl Read,
     version: u64,
     mut each: impl FnMut(Entry<'static>) -> bool,
 ) -> Result<Option<(u64, String)>, DumpError> {
     let (mut position, mut continues) = (0, Ok(true));
-    let result = read(source, &mut |json, _| {
+    let result = read(&mut source, &mut |json, _| {
         position += 1;
         continues = entry(json, version, position).map(|entry| each(owned(entry)));
         matches!(continues, Ok(true))
@@ -120,7 +120,9 @@ fn missing(member: &'static str) -> DumpError {
 type EntrySink<'a> = &'a mut dyn FnMut(&str, Option<u64>) -> bool;
 
 /// Parses the whole document. Returns its other members, and its length and SHA-256.
-fn read(source: impl Read, sink: EntrySink<'_>) -> Result<(DocumentHeader, (u64, String)), DumpError> {
+///
+/// A generic source would compile the parser in the caller's crate, and release builds do not optimise the tools.
+fn read(source: &mut dyn Read, sink: EntrySink<'_>) -> Result<(DocumentHeader, (u64, String)), DumpError> {
     let source = Source::new(source);
     let mut visitor = DocumentVisitor { sink, budget: source.budget(), among_entries: false };
     let mut reader = BufReader::new(source);
