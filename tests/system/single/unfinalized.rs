@@ -139,9 +139,13 @@ fn an_older_leader_replaces_no_secret_and_ends_no_pause() {
     apply("host: db1").failed(0, "runs an earlier release");
 
     // A masked flag, without `--skip-secrets`.
-    desk.apply(&format!("no_password: '{{{flag},\"targeting\":{{\"if\":[true,\"off\",null]}}}}'"));
-    desk.write("git.yaml", &format!("no_password: '{{{flag}}}'"));
-    desk.run("key apply git.yaml --prefix shop/ --yes").failed(1, "the plan changes shop/no_password");
+    let apply_plainly = |text: &str| {
+        desk.write("git.yaml", text);
+        desk.run("key apply git.yaml --prefix shop/ --yes")
+    };
+    apply_plainly(&format!("no_password: '{{{flag},\"targeting\":{{\"if\":[true,\"off\",null]}}}}'"))
+        .failed(0, "runs an earlier release");
+    apply_plainly(&format!("no_password: '{{{flag}}}'")).failed(1, "the plan changes shop/no_password");
 }
 
 #[test]
