@@ -55,8 +55,8 @@ const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
 
 /// A clean stop takes no snapshot if the log to replay is at most the snapshot size divided by this. The
-/// replay then lengthens the next start by about half at most.
-const REPLAY_SIZE_DIVISOR: u64 = 10;
+/// replay can then double the next start, but writing the snapshot would take longer still.
+const REPLAY_SIZE_DIVISOR: u64 = 4;
 
 /// What happens to the snapshots and the log that are kept only for point-in-time recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -621,8 +621,10 @@ fn a_stop_writes_no_snapshot_for_a_few_changes_of_much_data() {
             Some(last.wrapping_mul(1_664_525).wrapping_add(1_013_904_223))
         });
         let noise: Bytes = noise.map(|number| (number >> 24) as u8).take(64 << 10).collect();
-        node.propose(proposal(set("much", noise))).await.unwrap();
+        node.propose(proposal(set("much", noise.clone()))).await.unwrap();
         node.snapshot().await.unwrap();
+        // Replaying a sixth of the data is quicker than writing all of it.
+        node.propose(proposal(set("more", noise.slice(..noise.len() / 6)))).await.unwrap();
     });
     assert_eq!(taken(), 0);
     life(async {
