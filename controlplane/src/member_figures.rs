@@ -30,7 +30,7 @@ pub(crate) struct FiguresRequest {
 
 impl FiguresRequest {
     /// The figures of this node.
-    pub(crate) fn answer(&self, lifecycle: &Lifecycle) -> Result<MemberFigures> {
+    pub(crate) async fn answer(&self, lifecycle: &Lifecycle) -> Result<MemberFigures> {
         let access = lifecycle.access().ok_or_else(ApiError::starting)?;
         let report = access.reports.node_report()?;
         Ok(MemberFigures {
@@ -40,7 +40,7 @@ impl FiguresRequest {
             ready: report.health.ready,
             reason: report.health.reason.to_owned(),
             draining: report.health.draining,
-            key_count: access.reports.key_count() as u64,
+            key_count: access.reports.key_count().await? as u64,
             memory_limit_bytes: report.memory_limit_bytes.unwrap_or(0),
             last_backup_at_ms: report.last_backup_ms,
         })
@@ -88,7 +88,7 @@ pub(crate) async fn messages(auth: RequestAuth) -> Result<Messages<MemberFigures
 /// says why.
 async fn ask(lifecycle: Lifecycle, member: Option<NodeId>, figures_after_ms: u64) -> Option<MemberFigures> {
     let request = FiguresRequest { figures_after_ms };
-    let Some(member) = member else { return request.answer(&lifecycle).ok() };
+    let Some(member) = member else { return request.answer(&lifecycle).await.ok() };
     let gateway = lifecycle.gateway()?;
     let response: Bytes =
         gateway.ask_member(member, Format::Figures.encode(&request), MEMBER_FIGURES_TIMEOUT).await.ok()?;

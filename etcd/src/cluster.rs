@@ -40,6 +40,7 @@ pub(crate) async fn member_list(
         let confirmation = probes.wait(request.origin.stranger(), etcd.require_majority());
         confirmation.await.ok_or(Status::TOO_MANY_REQUESTS)??;
     }
+    let urls = etcd.urls().await?;
     let Standing { node, members, .. } = etcd.standing();
     let own_url = request.origin.own_url(members.len() == 1);
     let members = members.into_iter().map(|member| Member {
@@ -48,7 +49,7 @@ pub(crate) async fn member_list(
         client_ur_ls: Vec::from_iter(if member.id == node {
             Some(own_url.clone())
         } else {
-            etcd.url_of(&member.name)
+            urls.get(&member.name).cloned()
         }),
         name: member.name,
         is_learner: !member.is_voter,

@@ -1,6 +1,7 @@
 //! What etcd's API tells about the cluster. Each node's URL is a system record, so that all nodes know it,
 //! also while that node is down.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use vaylix_consensus::BoxFuture;
@@ -93,10 +94,16 @@ impl Etcd {
         }
     }
 
-    /// Where the member of this name serves etcd's API, if it has said so.
-    #[must_use]
-    pub fn url_of(&self, name: &str) -> Option<String> {
-        String::from_utf8(self.gateway.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
+    /// Where the members serve etcd's API, by their names. A member that has announced no URL is missing.
+    ///
+    /// # Errors
+    /// `SRV-005` while the node stops.
+    pub async fn urls(&self) -> Result<HashMap<String, String>, ErrorReply> {
+        let root = self.gateway.root().await?;
+        let urls = root.system_iter(URL_RECORD_PREFIX).filter_map(|(key, url)| {
+            Some((key.strip_prefix(URL_RECORD_PREFIX)?.to_owned(), str::from_utf8(url).ok()?.to_owned()))
+        });
+        Ok(urls.collect())
     }
 
     /// Announces this node's URL for etcd's API, or that it has none. Retries until a leader has stored that.
@@ -108,7 +115,8 @@ impl Etcd {
         let etcd = self.clone();
         self.gateway.spawn(async move {
             let node = &etcd.gateway.node;
-            while !node.is_caught_up() || etcd.url_of(&name) != url {
+            while !node.is_caught_up() || etcd.urls().await.is_ok_and(|urls| urls.get(&name) != url.as_ref())
+            {
                 if node.is_caught_up() && etcd.gateway.feature_level() >= FeatureLevel::ETCD {
                     let request = Request::Announce { name: name.clone(), url: url.clone() };
                     let outcome = if node.is_leader() {
@@ -128,9 +136,9 @@ impl Etcd {
     /// Stores the URL of a member, on the leader.
     pub(crate) async fn store_url(&self, name: &str, url: Option<String>) -> Result<(), ErrorReply> {
         let plan = |_: &_| {
-            let is_new = self.url_of(name) != url;
-            let edit =
-                Edit { key: format!("{URL_RECORD_PREFIX}{name}"), record: url.clone().map(Into::into) };
+            let key = format!("{URL_RECORD_PREFIX}{name}");
+            let is_new = self.gateway.reader.system_get(&key).as_deref() != url.as_deref().map(str::as_bytes);
+            let edit = Edit { key, record: url.clone().map(Into::into) };
             Ok(((), if is_new { vec![edit] } else { Vec::new() }))
         };
         self.gateway.edit_rules(Authority::Node, plan).await

@@ -124,9 +124,11 @@ pub fn usage(caller: &mut Caller) -> CallFuture<'_, Vec<(Text, Usage)>> {
 }
 
 /// The number of keys with a lease on this node.
-#[must_use]
-pub fn leased_key_count(gateway: &Gateway) -> u64 {
-    gateway.reader.root().leased_key_count() as u64
+///
+/// # Errors
+/// `SRV-005` while the node stops.
+pub async fn leased_key_count(gateway: &Gateway) -> Result<u64, ErrorReply> {
+    Ok(gateway.root().await?.leased_key_count() as u64)
 }
 
 pub(crate) async fn show_leases(gateway: &Gateway, bytes_max: usize) -> Result<Reply, ErrorReply> {

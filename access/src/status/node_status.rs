@@ -119,10 +119,12 @@ impl Reports {
     }
 
     /// The number of keys on this node.
-    #[must_use]
-    pub fn key_count(&self) -> usize {
-        let view = self.gateway.node.local();
-        view.reader.root().live_count(view.now_ms)
+    ///
+    /// # Errors
+    /// `SRV-005` while the node stops.
+    pub async fn key_count(&self) -> Result<usize, ErrorReply> {
+        let root = self.gateway.root().await?;
+        Ok(root.live_count(self.gateway.node.local().now_ms))
     }
 
     /// The state of this node without login, for another member.

@@ -106,7 +106,7 @@ pub(super) async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Res
     let lifecycle = lifecycle.ok_or_else(ApiError::stopping)?;
     if Format::of(request) == Format::Figures {
         let request: FiguresRequest = Format::Figures.decode(request)?;
-        return Ok(request.answer(&lifecycle)?.encode_to_vec().into());
+        return Ok(request.answer(&lifecycle).await?.encode_to_vec().into());
     }
     let ForwardedRequest { login, request_id, method, message } = Format::Operation.decode(request)?;
     let is_wanted = |operation: &&Operation| {

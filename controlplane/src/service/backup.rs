@@ -51,7 +51,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> R
     Ok(CreateBackupResponse {
         header: header(&caller),
         backup: Some(to_proto(&summary, summary.entry_count)),
-        leased_key_count: locks::leased_key_count(caller.gateway()),
+        leased_key_count: locks::leased_key_count(caller.gateway()).await?,
     })
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn save(
     let mut caller = auth.identify().await?;
     let Saving { operation, parts } =
         auth.access()?.backups.save(&mut caller, scope(with_users, with_prefixes), stale).await?;
-    let leased_key_count = locks::leased_key_count(caller.gateway());
+    let leased_key_count = locks::leased_key_count(caller.gateway()).await?;
     let first = SaveBackupResponse { header: header(&caller), leased_key_count, ..Default::default() };
     let parts = while_permitted(caller, operation, parts).map(|part| {
         Ok(match part? {
@@ -124,7 +124,7 @@ pub(crate) async fn restore(
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
-    let leased_key_count = locks::leased_key_count(caller.gateway());
+    let leased_key_count = locks::leased_key_count(caller.gateway()).await?;
     let restored =
         auth.access()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
