@@ -131,7 +131,14 @@ impl Gateway {
     }
 
     pub(crate) fn steps_answer_len(&self, command: &Command, answer_bytes_max: usize) -> usize {
-        let value_len = |key: &Text| self.reader.record(key, 0).map_or(0, |found| found.entry.value().len());
+        // The values of a node that is behind say little, and reading them would wait while it loads a snapshot.
+        let value_len = |key: &Text| {
+            if self.node.is_caught_up() {
+                self.reader.record(key, 0).map_or(0, |found| found.entry.value().len())
+            } else {
+                self.limits().value_bytes_max
+            }
+        };
         let step_len = |step: &Command| match step {
             Command::Scan { .. } | Command::List => answer_bytes_max,
             Command::MGet { keys } => keys.len().saturating_mul(self.limits().value_bytes_max),
@@ -396,7 +403,7 @@ impl Gateway {
         let reader = self.reader.clone();
         match reader.try_root() {
             Some(root) => Ok(root),
-            None => self.long_reads.run(move || reader.root()).await,
+            None => self.state_waits.run(move || reader.root()).await,
         }
     }
 

@@ -56,6 +56,8 @@ pub struct Inner {
     pub(crate) rules: AccessRules,
     /// Reads of many keys, and other work that is too long for a thread that serves connections.
     pub(crate) long_reads: ConcurrencyLimit,
+    /// Waits for the end of the batch that is being applied. They must not queue behind long reads.
+    pub(crate) state_waits: ConcurrencyLimit,
     /// Copies of the whole state on their way to or from clients.
     pub(crate) transfers: ConcurrencyLimit,
     /// The requests of each user that are on their way to the leader.
@@ -120,6 +122,7 @@ impl Gateway {
             },
             rules: AccessRules::default(),
             long_reads: ConcurrencyLimit::shared(LONG_READS_AT_ONCE_MAX, 2 * LONG_READS_AT_ONCE_MAX),
+            state_waits: ConcurrencyLimit::shared(LONG_READS_AT_ONCE_MAX, 2 * LONG_READS_AT_ONCE_MAX),
             transfers: ConcurrencyLimit::shared(TRANSFERS_AT_ONCE_MAX, 2),
             forwarded: Rooms::new(forwarding::PLACES_PER_USER),
             recorder,
