@@ -44,6 +44,7 @@ pub const LAST_KEY: &str = "~last";
 #[derive(Debug, Default)]
 struct Shared {
     stop: AtomicBool,
+    hurries: AtomicBool,
     changes: AtomicU64,
     resyncs: AtomicU64,
     deliveries: Mutex<Vec<Delivery>>,
@@ -63,6 +64,11 @@ impl Watcher {
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
         (self.shared.changes.load(Ordering::Relaxed), self.shared.resyncs.load(Ordering::Relaxed))
+    }
+
+    /// Ends the pauses after its frames.
+    pub fn hurry(&self) {
+        self.shared.hurries.store(true, Ordering::Relaxed);
     }
 
     /// Whether it has seen the last key.
@@ -114,7 +120,9 @@ fn run(shared: &Shared, addresses: &[SocketAddr], plan: &Plan) {
                 if shared.take(push, revision, &mut token, &plan.prefix) {
                     return;
                 }
-                std::thread::sleep(plan.pause);
+                if !shared.hurries.load(Ordering::Relaxed) {
+                    std::thread::sleep(plan.pause);
+                }
             }
         }
         std::thread::sleep(Duration::from_millis(20));

@@ -128,6 +128,8 @@ fn watchers_get_every_change_in_order_or_the_state_again() {
 
     let last = ["", "a/", "b/1"].map(|prefix| (Text::from(format!("{prefix}{LAST_KEY}")), "end".into()));
     call(&cluster, &Command::MSet { pairs: last.to_vec() });
+    // The sockets of the slow ones hold thousands of frames, whose pauses would exceed the timeout.
+    watchers.iter().for_each(Watcher::hurry);
     wait::within("all watchers have the last change", TIMEOUT, || {
         watchers.iter().all(Watcher::is_finished).then_some(())
     })
