@@ -136,7 +136,9 @@ function pause(ms, signal) {
 
 async function follow(signal) {
   let delay = RETRY_MS_MIN;
-  const opened = () => {
+  const opened = async () => {
+    // Another cluster may have taken the address. The status names no cluster, but the session does.
+    await get("/v1/session", { signal });
     delay = RETRY_MS_MIN;
     became("open");
   };
@@ -159,23 +161,12 @@ async function follow(signal) {
     }
     await pause(delay, signal);
     delay = Math.min(delay * 2, RETRY_MS_MAX);
-    if (!signal.aborted) await sessionLives(signal);
-  }
-}
-
-/** The node may have restarted, which ends its sessions: then the page asks for a login. Or another cluster may answer. */
-async function sessionLives(signal) {
-  try {
-    await get("/v1/session", { signal });
-  } catch (refusal) {
-    if (refusal.signedOut) stop();
   }
 }
 
 /** For users without permission to watch: polls only whether the node is reachable and ready. */
 async function probe(signal) {
   while (!signal.aborted) {
-    await pause(PROBE_EVERY_MS, signal);
     try {
       await get("/v1/session", { signal });
       if (live.state === "away") return became("connecting");
@@ -184,5 +175,6 @@ async function probe(signal) {
       if (signal.aborted || refusal.signedOut) return stop();
       if (refusal.unreachable) became("away", refusal);
     }
+    await pause(PROBE_EVERY_MS, signal);
   }
 }

@@ -13,6 +13,7 @@ const EVENT_LENGTH_MAX = 4_000_000;
 
 /**
  * Reads a stream until it ends: `event` hears the name and the data of each event, `opened` that it has begun.
+ * The events wait until `opened` has finished.
  *
  * Throws a `Refusal` when it is refused or breaks, an `AbortError` when `signal` ended it.
  */
@@ -32,7 +33,7 @@ export async function listen(url, { opened, event, signal }) {
       cache: "no-store",
     });
     if (!response.ok) throw await refusalOf(response, true);
-    opened?.();
+    await opened?.();
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
@@ -50,6 +51,8 @@ export async function listen(url, { opened, event, signal }) {
     throw noAnswer(silence.signal.aborted ? new DOMException("silence", "TimeoutError") : error, true);
   } finally {
     clearTimeout(timer);
+    // The connection is still open if a handler has thrown.
+    silence.abort();
   }
 }
 

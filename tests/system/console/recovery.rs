@@ -198,3 +198,21 @@ fn the_page_shows_another_cluster_that_takes_its_address() {
         node.browser.await_text("body", "production");
     }
 }
+
+/// A hidden page has no stream that could break, so the first answer of the other cluster is a new stream.
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_hidden_page_shows_another_cluster_that_has_taken_its_address() {
+    let port = Port::reserve();
+    let number = port.number.to_string();
+    let flags = |name| ["--disable-auth", "--admin-port", &number, "--console-name", name];
+    let mut node = SingleNode::start(&flags("staging"));
+    node.browser.open(&node.url());
+    node.browser.await_text("#glance", "All is well");
+    node.browser.minimize();
+    node.browser.await_text("#pulse", "Paused");
+    node.server.kill().unwrap();
+    let _other = Server::start(&flags("production")).unwrap();
+    node.browser.restore();
+    node.browser.await_text("#cluster-name", "production");
+}
