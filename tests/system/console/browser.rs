@@ -116,6 +116,8 @@ impl Browser {
                 "--hide-scrollbars",
                 "--disable-background-networking",
                 "--disable-component-update",
+                // Rendering the unseen pop-ups of the address bar takes half of a start's processor time.
+                "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup",
                 format!("--user-data-dir={}", home.path().join("profile").display()),
             ],
             "prefs": {
@@ -216,7 +218,17 @@ impl Browser {
     /// Waits until an expression is true in the page.
     #[track_caller]
     pub(crate) fn until(&self, what: &str, expression: &str) {
-        let body = format!("return Boolean({expression})");
+        // A request to the driver costs far more than a check, so the page repeats the check itself.
+        let body = format!(
+            "const holds = () => Boolean({expression});
+             return (async () => {{
+               for (let round = 0; round < 20; round++) {{
+                 if (holds()) return true;
+                 await new Promise((resolve) => setTimeout(resolve, 25));
+               }}
+               return false;
+             }})();"
+        );
         // While another page is loaded, the script may fail.
         let found = wait::within(what, TIMEOUT, || (self.try_script(&body, &[]).ok()? == true).then_some(()));
         if let Err(error) = found {
