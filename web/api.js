@@ -164,15 +164,19 @@ const otherCluster = () =>
     retry: "never",
   });
 
-/** Reloads the page if an answer is from another cluster. Its user may refuse that, and then no request is sent. */
-function checkCluster(header) {
-  // A node that belongs to no cluster yet has only zeros.
-  if (!/[^0]/.test(header?.clusterId ?? "")) return;
-  clusterId ||= header.clusterId;
-  if (header.clusterId === clusterId) return;
+/** Reloads the page, and throws. The user may refuse the reload; then every later `call` fails. */
+export function leaveOtherCluster() {
   if (!isOtherCluster) location.reload();
   isOtherCluster = true;
   throw otherCluster();
+}
+
+/** Reloads the page if an answer is from another cluster. */
+function checkCluster(header) {
+  if (!header?.clusterId) return;
+  // A node has an id of zeros until its cluster has formed.
+  if (/^0*$/.test(clusterId)) clusterId = header.clusterId;
+  if (header.clusterId !== clusterId) leaveOtherCluster();
 }
 
 async function send(method, url, { body, signal, timeoutMs } = {}) {

@@ -78,7 +78,7 @@ export function lagText(member, { lastIndex = 0, committedIndex = 0, appliedInde
 export const knowsAll = (status) =>
   !status.clustered ||
   status.role === "ROLE_LEADER" ||
-  (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
+  status.members.every((member) => member.leader || member.silenceMs !== undefined);
 
 /** How many more voters may fail; a lower bound if the state of some is not known. */
 export const tolerance = (status) =>
@@ -129,7 +129,7 @@ export function verdict(status, more) {
   const rest = !status.clustered
     ? "Single node: there is no failover."
     : knowsAll(status)
-      ? `${worst ? "" : `All ${many(status.members?.length, "member")} answer. `}${spare === 0 ? "One more failure stops writes." : `The cluster can lose ${many(spare, "node")}.`}`
+      ? `${worst ? "" : `All ${many(status.members.length, "member")} answer. `}${spare === 0 ? "One more failure stops writes." : `The cluster can lose ${many(spare, "node")}.`}`
       : `The leader, ${visible(status.leader?.name)}, knows the state of the other members.`;
   const well = knowsAll(status) ? "All is well" : "This node is well";
   return [worst ? "warn" : "good", worst ?? well, [...others.map((other) => `${other}.`), rest].join(" ")];

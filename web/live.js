@@ -2,7 +2,7 @@
 // reconnects when the node was unreachable.
 
 import { get } from "./api.js";
-import { session } from "./session.js";
+import { checkName, session } from "./session.js";
 import { listen } from "./stream.js";
 
 const LEADERS_MAX = 100;
@@ -102,7 +102,8 @@ function event(name, data) {
     live.leaders = data.leaders ?? [];
   } else if (name === "status") {
     live.heardAt = Date.now();
-    live.status = data.status;
+    // The JSON omits an empty list, and a node has no members until its cluster has formed.
+    live.status = { members: [], ...data.status };
     live.leaderAdminAddress = data.leaderAdminAddress ?? "";
     if (live.leaderAdminAddress !== "")
       live.otherConsole = { name: data.status.leader?.name, address: live.leaderAdminAddress };
@@ -137,8 +138,8 @@ function pause(ms, signal) {
 async function follow(signal) {
   let delay = RETRY_MS_MIN;
   const opened = async () => {
-    // Another cluster may have taken the address. The status names no cluster, but the session does.
-    await get("/v1/session", { signal });
+    // Another cluster may have taken the address. The status has no cluster id, but the session has.
+    await Promise.all([checkName(signal), get("/v1/session", { signal })]);
     delay = RETRY_MS_MIN;
     became("open");
   };
@@ -172,7 +173,9 @@ async function probe(signal) {
       if (live.state === "away") return became("connecting");
       live.isReady = (await fetch("/readyz", { signal, cache: "no-store" })).ok;
     } catch (refusal) {
-      if (signal.aborted || refusal.signedOut) return stop();
+      // After an abort, `stop` would end the stream of the next user.
+      if (signal.aborted) return;
+      if (refusal.signedOut) return stop();
       if (refusal.unreachable) became("away", refusal);
     }
     await pause(PROBE_EVERY_MS, signal);

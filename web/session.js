@@ -1,6 +1,6 @@
 // Who uses the page. The token is in a cookie that scripts cannot read; the page knows the user and the proof for changes.
 
-import { get, onCsrfRefresh, onSignedOut, post, setCsrfToken } from "./api.js";
+import { get, leaveOtherCluster, onCsrfRefresh, onSignedOut, post, setCsrfToken } from "./api.js";
 import { matches } from "./format.js";
 
 /** How often a session in use is renewed. */
@@ -86,6 +86,12 @@ async function loadLabel() {
   document.documentElement.dataset.color = label.color;
 }
 
+/** Reloads the page if the cluster at its address has another name. Unlike the id, the name needs no login. */
+export async function checkName(signal) {
+  const label = await get("/console/cluster.json", { signal });
+  if (label.name !== cluster.name) leaveOtherCluster();
+}
+
 /** Asks the node who this is. Throws a `Refusal` when it cannot be asked. */
 export async function load() {
   await loadLabel();
@@ -117,6 +123,7 @@ export async function lookAgain() {
 
 export async function login(user, password) {
   await leaving;
+  await checkName();
   const answer = await post("/v1/login", { user, password, cookie: true }, { quiet: true });
   setCsrfToken(answer.csrfToken);
   await load();
@@ -166,13 +173,11 @@ pages.onmessage = lookAgain;
 onSignedOut(end);
 // The session may have ended because another cluster answers. The login page must not ask for the old one's password.
 onSignedOut(async () => {
-  const before = cluster.name;
   try {
-    await loadLabel();
+    await checkName();
   } catch (_refusal) {
     // Then a login fails too.
   }
-  if (cluster.name !== before) location.reload();
 });
 for (const name of ["keydown", "pointerdown"]) {
   addEventListener(name, () => (lastUse = Date.now()), { passive: true, capture: true });

@@ -15,6 +15,7 @@ mod flags;
 mod folders;
 mod history;
 mod hostile;
+mod other_cluster;
 mod page_data;
 mod pages;
 mod recovery;

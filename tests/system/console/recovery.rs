@@ -1,7 +1,6 @@
 //! Nodes go away and come back.
 
 use serde_json::json;
-use vaylix_testkit::Server;
 use vaylix_testkit::process::TIMEOUT;
 
 use crate::port::Port;
@@ -177,42 +176,4 @@ fn a_frozen_node_neither_hides_a_sent_change_nor_delays_a_logout() {
     browser.pick("#user", "Log out");
     browser.await_element("#login-user");
     node.server.signal("CONT").unwrap();
-}
-
-#[test]
-#[ignore = "needs chromium: tests/slow runs it"]
-fn the_page_shows_another_cluster_that_takes_its_address() {
-    for login in [&["--disable-auth"][..], &[]] {
-        let port = Port::reserve();
-        let number = port.number.to_string();
-        let flags = |name| [login, &["--admin-port", &number, "--console-name", name]].concat();
-        let mut node = SingleNode::start(&flags("staging"));
-        if login.is_empty() {
-            node.log_in();
-        } else {
-            node.browser.open(&node.url());
-        }
-        node.browser.await_text("#pulse", "Healthy");
-        node.server.kill().unwrap();
-        let _other = Server::start(&flags("production")).unwrap();
-        node.browser.await_text("body", "production");
-    }
-}
-
-/// A hidden page has no stream that could break, so the first answer of the other cluster is a new stream.
-#[test]
-#[ignore = "needs chromium: tests/slow runs it"]
-fn a_hidden_page_shows_another_cluster_that_has_taken_its_address() {
-    let port = Port::reserve();
-    let number = port.number.to_string();
-    let flags = |name| ["--disable-auth", "--admin-port", &number, "--console-name", name];
-    let mut node = SingleNode::start(&flags("staging"));
-    node.browser.open(&node.url());
-    node.browser.await_text("#glance", "All is well");
-    node.browser.minimize();
-    node.browser.await_text("#pulse", "Paused");
-    node.server.kill().unwrap();
-    let _other = Server::start(&flags("production")).unwrap();
-    node.browser.restore();
-    node.browser.await_text("#cluster-name", "production");
 }
