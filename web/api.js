@@ -154,6 +154,9 @@ export function headersFor(more = {}) {
 let clusterId = "";
 let isOtherCluster = false;
 
+/** A node has an id of zeros until its cluster has formed. */
+export const knowsClusterId = () => /[^0]/.test(clusterId);
+
 const otherCluster = () =>
   new Refusal({
     status: 409,
@@ -174,8 +177,7 @@ export function leaveOtherCluster() {
 /** Reloads the page if an answer is from another cluster. */
 function checkCluster(header) {
   if (!header?.clusterId) return;
-  // A node has an id of zeros until its cluster has formed.
-  if (/^0*$/.test(clusterId)) clusterId = header.clusterId;
+  if (!knowsClusterId()) clusterId = header.clusterId;
   if (header.clusterId !== clusterId) leaveOtherCluster();
 }
 
@@ -240,6 +242,7 @@ export const remove = (url, options) => call("DELETE", url, options);
 /** Sends a file; `progress` hears of the part that is under way, from 0 to 1. Only this kind of request tells that. */
 export function upload(url, file, progress, signal) {
   return new Promise((resolve, reject) => {
+    if (isOtherCluster) throw otherCluster();
     const request = new XMLHttpRequest();
     request.open("PUT", url);
     for (const [name, value] of Object.entries(headersFor())) request.setRequestHeader(name, value);

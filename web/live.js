@@ -1,7 +1,7 @@
 // The status stream of the node, one connection for the whole page. It pauses while the page is hidden, and
 // reconnects when the node was unreachable.
 
-import { get } from "./api.js";
+import { get, knowsClusterId } from "./api.js";
 import { checkName, session } from "./session.js";
 import { listen } from "./stream.js";
 
@@ -139,7 +139,8 @@ async function follow(signal) {
   let delay = RETRY_MS_MIN;
   const opened = async () => {
     // Another cluster may have taken the address. The status has no cluster id, but the session has.
-    await Promise.all([checkName(signal), get("/v1/session", { signal })]);
+    if (!knowsClusterId()) await checkName(signal);
+    await get("/v1/session", { signal });
     delay = RETRY_MS_MIN;
     became("open");
   };

@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { many, visible } from "./format.js";
 import { invalid } from "./key-store.js";
 import { checkbox, formDialog, toast, toastProblem } from "./parts.js";
-import { login, session } from "./session.js";
+import { checkName, login, session } from "./session.js";
 import { revokeToken, validTokens } from "./tokens.js";
 
 function ask(user, tokens, done) {
@@ -48,7 +48,10 @@ function ask(user, tokens, done) {
     async act({ current, password, again }) {
       if (isOwn && again !== password) throw invalid("the two passwords differ");
       // An open tab does not prove who sits in front of it.
-      if (isOwn) await post("/v1/login", { user, password: current }, { quiet: true });
+      if (isOwn) {
+        await checkName();
+        await post("/v1/login", { user, password: current }, { quiet: true });
+      }
       await put(path`/v1/users/${user}/password`, { password });
       // The new password has ended this login too.
       if (isOwn && session.loggedIn) await login(user, password);
