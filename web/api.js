@@ -181,6 +181,9 @@ function checkCluster(header) {
   if (header.clusterId !== clusterId) leaveOtherCluster();
 }
 
+/** Another cluster refuses this page's login session. A page without one checks the cluster before each change. */
+const needsClusterCheck = () => csrfToken === "" || isOtherCluster;
+
 async function send(method, url, { body, signal, timeoutMs } = {}) {
   if (isOtherCluster) throw otherCluster();
   const reads = method === "GET";
@@ -211,6 +214,8 @@ async function send(method, url, { body, signal, timeoutMs } = {}) {
  * Throws a `Refusal`; what `signal` ended throws an `AbortError`.
  */
 export async function call(method, url, options = {}) {
+  if (method !== "GET" && url !== "/v1/login" && needsClusterCheck())
+    await get("/v1/session", { signal: options.signal });
   let response = await send(method, url, options);
   // The user may have logged in anew in another tab: the proof belongs to the session, so this tab learns the new one. Nothing
   // happened. What one user wanted is not done in the name of another.
@@ -240,9 +245,9 @@ export const put = (url, body = {}, options = {}) => call("PUT", url, { ...optio
 export const remove = (url, options) => call("DELETE", url, options);
 
 /** Sends a file; `progress` hears of the part that is under way, from 0 to 1. Only this kind of request tells that. */
-export function upload(url, file, progress, signal) {
+export async function upload(url, file, progress, signal) {
+  if (needsClusterCheck()) await get("/v1/session", { signal });
   return new Promise((resolve, reject) => {
-    if (isOtherCluster) throw otherCluster();
     const request = new XMLHttpRequest();
     request.open("PUT", url);
     for (const [name, value] of Object.entries(headersFor())) request.setRequestHeader(name, value);

@@ -1,10 +1,11 @@
 //! Another cluster takes the address of an open page.
 
+use serde_json::json;
 use vaylix_testkit::Server;
 use vaylix_testkit::cluster::steady::Cluster;
 
 use crate::port::Port;
-use crate::{ADMIN, SingleNode};
+use crate::{ADMIN, CONFIRM, SingleNode};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -86,4 +87,28 @@ fn the_page_follows_a_cluster_that_forms_at_its_address() {
     cluster.nodes[0].kill();
     let _other = Server::start(&[&flags[..], &["--console-name", "production"]].concat()).unwrap();
     node.browser.await_text("#cluster-name", "production");
+}
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn no_change_reaches_another_cluster_before_the_page_has_noticed_it() {
+    let port = Port::reserve();
+    let number = port.number.to_string();
+    let flags = |name| ["--disable-auth", "--admin-port", &number, "--console-name", name];
+    let mut node = SingleNode::start(&flags("staging"));
+    node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
+    // Without its streams, the page cannot notice the other cluster by itself.
+    node.browser.chromium("Network.enable", &json!({}));
+    node.browser.chromium("Network.setBlockedURLs", &json!({ "urls": ["*/v1/events", "*/v1/watch*"] }));
+    node.browser.open(&format!("{}#/keys?key=k", node.url()));
+    node.browser.pick("#key-menu", "Delete");
+    node.browser.await_element(CONFIRM);
+    node.server.kill().unwrap();
+    let _other = Server::start(&flags("production")).unwrap();
+    node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
+    let before = node.call("GET", "/v1/keys/k", "")["entry"].take();
+    assert!(before.is_object(), "{before}");
+    node.browser.click(CONFIRM);
+    node.browser.await_text("#cluster-name", "production");
+    assert_eq!(node.call("GET", "/v1/keys/k", "")["entry"], before);
 }
