@@ -181,8 +181,8 @@ function checkCluster(header) {
   if (header.clusterId !== clusterId) leaveOtherCluster();
 }
 
-/** Another cluster refuses this page's login session. A page without one checks the cluster before each change. */
-const needsClusterCheck = () => csrfToken === "" || isOtherCluster;
+/** Throws if another cluster has taken the address. The answer to a change would tell that too late. */
+export const confirmCluster = (signal) => get("/v1/session", { signal });
 
 async function send(method, url, { body, signal, timeoutMs } = {}) {
   if (isOtherCluster) throw otherCluster();
@@ -214,8 +214,8 @@ async function send(method, url, { body, signal, timeoutMs } = {}) {
  * Throws a `Refusal`; what `signal` ended throws an `AbortError`.
  */
 export async function call(method, url, options = {}) {
-  if (method !== "GET" && url !== "/v1/login" && needsClusterCheck())
-    await get("/v1/session", { signal: options.signal });
+  // A login has no session to ask with, and a logout must not wait.
+  if (method !== "GET" && !["/v1/login", "/v1/logout"].includes(url)) await confirmCluster(options.signal);
   let response = await send(method, url, options);
   // The user may have logged in anew in another tab: the proof belongs to the session, so this tab learns the new one. Nothing
   // happened. What one user wanted is not done in the name of another.
@@ -246,7 +246,7 @@ export const remove = (url, options) => call("DELETE", url, options);
 
 /** Sends a file; `progress` hears of the part that is under way, from 0 to 1. Only this kind of request tells that. */
 export async function upload(url, file, progress, signal) {
-  if (needsClusterCheck()) await get("/v1/session", { signal });
+  await confirmCluster(signal);
   return new Promise((resolve, reject) => {
     const request = new XMLHttpRequest();
     request.open("PUT", url);

@@ -1,7 +1,7 @@
 // The status stream of the node, one connection for the whole page. It pauses while the page is hidden, and
 // reconnects when the node was unreachable.
 
-import { get, knowsClusterId } from "./api.js";
+import { confirmCluster, get, knowsClusterId } from "./api.js";
 import { checkName, session } from "./session.js";
 import { listen } from "./stream.js";
 
@@ -138,9 +138,9 @@ function pause(ms, signal) {
 async function follow(signal) {
   let delay = RETRY_MS_MIN;
   const opened = async () => {
-    // Another cluster may have taken the address. The status has no cluster id, but the session has.
+    // Another cluster may have taken the address. The status does not name its cluster.
     if (!knowsClusterId()) await checkName(signal);
-    await get("/v1/session", { signal });
+    await confirmCluster(signal);
     delay = RETRY_MS_MIN;
     became("open");
   };

@@ -1,12 +1,12 @@
 // The dialog that sets a password: the user's own, or that of another user.
 
 import { PASSWORD_HINT, passwordInput } from "./access-parts.js";
-import { path, post, put } from "./api.js";
+import { confirmCluster, path, post, put } from "./api.js";
 import { h } from "./dom.js";
 import { many, visible } from "./format.js";
 import { invalid } from "./key-store.js";
 import { checkbox, formDialog, toast, toastProblem } from "./parts.js";
-import { checkName, login, session } from "./session.js";
+import { login, session } from "./session.js";
 import { revokeToken, validTokens } from "./tokens.js";
 
 function ask(user, tokens, done) {
@@ -49,7 +49,7 @@ function ask(user, tokens, done) {
       if (isOwn && again !== password) throw invalid("the two passwords differ");
       // An open tab does not prove who sits in front of it.
       if (isOwn) {
-        await checkName();
+        await confirmCluster();
         await post("/v1/login", { user, password: current }, { quiet: true });
       }
       await put(path`/v1/users/${user}/password`, { password });

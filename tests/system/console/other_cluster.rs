@@ -5,7 +5,7 @@ use vaylix_testkit::Server;
 use vaylix_testkit::cluster::steady::Cluster;
 
 use crate::port::Port;
-use crate::{ADMIN, CONFIRM, SingleNode};
+use crate::{ADMIN, CONFIRM, SingleNode, log_in};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -94,21 +94,26 @@ fn the_page_follows_a_cluster_that_forms_at_its_address() {
 fn no_change_reaches_another_cluster_before_the_page_has_noticed_it() {
     let port = Port::reserve();
     let number = port.number.to_string();
-    let flags = |name| ["--disable-auth", "--admin-port", &number, "--console-name", name];
-    let mut node = SingleNode::start(&flags("staging"));
-    node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
-    // Without its streams, the page cannot notice the other cluster by itself.
-    node.browser.chromium("Network.enable", &json!({}));
-    node.browser.chromium("Network.setBlockedURLs", &json!({ "urls": ["*/v1/events", "*/v1/watch*"] }));
-    node.browser.open(&format!("{}#/keys?key=k", node.url()));
-    node.browser.pick("#key-menu", "Delete");
-    node.browser.await_element(CONFIRM);
-    node.server.kill().unwrap();
-    let _other = Server::start(&flags("production")).unwrap();
-    node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
-    let before = node.call("GET", "/v1/keys/k", "")["entry"].take();
-    assert!(before.is_object(), "{before}");
-    node.browser.click(CONFIRM);
-    node.browser.await_text("#cluster-name", "production");
-    assert_eq!(node.call("GET", "/v1/keys/k", "")["entry"], before);
+    let flags = |name| ["--admin-port", &number, "--console-name", name];
+    for login in [&["--disable-auth"][..], &[]] {
+        let mut node = SingleNode::start(&[&flags("staging"), login].concat());
+        node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
+        // Without its streams, the page cannot notice the other cluster by itself.
+        node.browser.chromium("Network.enable", &json!({}));
+        node.browser.chromium("Network.setBlockedURLs", &json!({ "urls": ["*/v1/events", "*/v1/watch*"] }));
+        node.browser.open(&format!("{}#/keys?key=k", node.url()));
+        if login.is_empty() {
+            log_in(&node.browser, ADMIN);
+        }
+        node.browser.pick("#key-menu", "Delete");
+        node.browser.await_element(CONFIRM);
+        node.server.kill().unwrap();
+        let _other = Server::start(&[&flags("production")[..], &["--disable-auth"]].concat()).unwrap();
+        node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
+        let before = node.call("GET", "/v1/keys/k", "")["entry"].take();
+        assert!(before.is_object(), "{before}");
+        node.browser.click(CONFIRM);
+        node.browser.await_text("#cluster-name", "production");
+        assert_eq!(node.call("GET", "/v1/keys/k", "")["entry"], before);
+    }
 }
