@@ -25,7 +25,7 @@ pub(crate) async fn settle_feature_level(gateway: &Gateway) {
             match node.settle_feature_level().await {
                 Ok(true) => return,
                 Ok(false) => {}
-                Err(error) => tracing::debug!(%error, "cannot settle the feature level; will retry"),
+                Err(error) => tracing::debug!(%error, "cannot initialize the feature level; will retry"),
             }
             tokio::time::sleep(SETTLE_INTERVAL).await;
         }
@@ -78,7 +78,7 @@ pub fn check_candidate<'a>(
 /// Transfers leadership to this node.
 async fn promote(gateway: &Gateway) -> Result<Reply, ErrorReply> {
     if gateway.node.rpc_handler().is_none() {
-        return Err(errors::promotion("this node was started alone, and only followers may be promoted"));
+        return Err(errors::promotion("this is a standalone node, and only followers may be promoted"));
     }
     if !gateway.node.is_follower() {
         return Err(errors::promotion("only followers may be promoted"));

@@ -289,7 +289,7 @@ fn watch_request(mut parameters: BTreeMap<String, String>) -> Result<WatchReques
     let mut request = WatchRequest {
         pattern: parameters
             .remove("pattern")
-            .ok_or_else(|| ApiError::field("pattern", "it is missing; * matches every key"))?,
+            .ok_or_else(|| ApiError::field("pattern", "a value is required; * matches every key"))?,
         ..WatchRequest::default()
     };
     for (name, value) in parameters {
@@ -321,7 +321,7 @@ fn tail_request(parameters: BTreeMap<String, String>) -> Result<TailEventsReques
             "status" => filter.status = value,
             "last" => {
                 request.last =
-                    value.parse().map_err(|_| ApiError::field("last", "it is a number of events"))?;
+                    value.parse().map_err(|_| ApiError::field("last", "expected a number of events"))?;
             }
             _ => return Err(query::unknown(&name)),
         }

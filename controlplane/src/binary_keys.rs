@@ -24,7 +24,7 @@ pub(crate) fn key_of(key: String, is_escaped: bool) -> Result<Key> {
     }
     let bytes = unescape(&key).map_err(|error| ApiError::field("key", error))?;
     if !is_binary(&bytes) {
-        return Err(ApiError::field("escaped", "the key is UTF-8: give it without escapes"));
+        return Err(ApiError::field("escaped", "the key is valid UTF-8: specify it without escapes"));
     }
     Ok(bytes.into())
 }
@@ -40,7 +40,7 @@ pub(crate) fn check_forwarded(request: &dyn Any, auth: &RequestAuth) -> Result<(
     if is_escaped && is_early() {
         return Err(ApiError::field(
             "escaped",
-            "the cluster has no keys that are not UTF-8 before feature level 5",
+            "keys that are not UTF-8 require feature level 5",
         ));
     }
     Ok(())

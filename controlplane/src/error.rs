@@ -96,56 +96,60 @@ macro_rules! fixed {
 fixed! {
     /// A browser sent the request for a page of another site.
     cross_origin, PermissionDenied,
-        "permission denied: a page of another site had the browser send this (Origin, Sec-Fetch-Site)";
+        "permission denied: cross-site browser requests are not allowed (Origin, Sec-Fetch-Site)";
     /// The server is not ready yet.
     starting, EngineWorkerClosed, "engine worker is unavailable: the server is starting; see /startupz";
     /// The server is stopping, so streams end.
     stopping, EngineWorkerClosed, "engine worker is unavailable: the server is stopping";
     /// Too many requests are in progress.
     busy, RateLimitExceeded,
-        "request rate limit exceeded: too many requests of the control plane are in progress";
+        "request rate limit exceeded: too many control plane requests are in progress";
     /// The body did not arrive in time: nothing was begun.
     body_timed_out, RequestDeadlineExceeded as REQUEST_TIMEOUT,
-        "request deadline exceeded: the body of the request did not arrive in time; nothing was done";
+        "request deadline exceeded: the request body did not arrive in time; nothing was done";
     /// There is no route for the path.
     no_such_path, UnsupportedRemoteCommand as NOT_FOUND,
-        "unsupported remote command: there is nothing at this path";
+        "unsupported remote command: there is no endpoint at this path";
     /// The path is that of a gRPC method, but the request uses another protocol.
     not_grpc, UnsupportedRemoteCommand as UNSUPPORTED_MEDIA_TYPE,
-        "unsupported remote command: this is a method of gRPC; the JSON API is described at /v1/openapi.json";
+        "unsupported remote command: this path is a gRPC method; the JSON API is described at /v1/openapi.json";
     /// The path does not support the method.
     no_such_method, UnsupportedRemoteCommand as METHOD_NOT_ALLOWED,
-        "unsupported remote command: this path does not know the method";
+        "unsupported remote command: this path does not support the HTTP method";
     /// The gateway returned an unexpected reply.
     unexpected_reply, UnsupportedRemoteCommand, "unsupported remote command";
     /// The request has a cookie, but not the CSRF token.
     missing_csrf_token, PermissionDenied,
-        "permission denied: a change by cookie needs the header x-csrf-token with the token of the session";
+        "permission denied: a change authenticated by cookie requires the session's CSRF token in the \
+         x-csrf-token header";
     /// The client of a stream does not read its messages. After this code, `vaylixctl` resumes a watch.
     unread_stream, EngineWorkerClosed,
-        "engine worker is unavailable: the client has not read the stream in time; open it again, a watch after its last token";
+        "engine worker is unavailable: the client did not read the stream in time; open it again (resume \
+         a watch from its last token)";
     /// The source of a stream has ended before the stream was complete.
     broken_stream, EngineWorkerClosed, "engine worker is unavailable: the stream is incomplete; open it again";
     /// The leader would ignore a condition on the revision.
     revision_condition_too_new, FeatureNotActive,
-        "expected_revision needs a leader of release 0.12 or later, and a cluster with revisions; nothing was done: \
-         finish the upgrade, or use expected_version";
+        "expected_revision requires a leader running release 0.12 or later and a cluster that supports \
+         revisions; nothing was done: finish the upgrade, or use expected_version";
     /// The leader might ignore that a prefix is to be audited.
     audit_too_new, FeatureNotActive,
-        "the audit of a prefix needs feature level 5; nothing was done: upgrade all nodes, and run vaylixctl upgrade finalize";
+        "auditing a prefix requires feature level 5; nothing was done: upgrade all nodes and run \
+         vaylixctl upgrade finalize";
     /// The leader might take the missing password for an empty one.
     no_password_too_new, FeatureNotActive,
-        "a user without a password needs feature level 4; nothing was done: upgrade all nodes, and run vaylixctl upgrade finalize";
+        "a user without a password requires feature level 4; nothing was done: upgrade all nodes and run \
+         vaylixctl upgrade finalize";
     /// The leader does not know the operation.
     leader_too_old, FeatureNotActive,
-        "the leader runs an earlier release without this operation; nothing was done: upgrade all nodes, and run \
-         vaylixctl upgrade finalize";
+        "the leader runs an earlier release that does not support this operation; nothing was done: \
+         upgrade all nodes and run vaylixctl upgrade finalize";
     /// The `authorization` header cannot be read.
     unreadable_credentials, AuthenticationRequired,
-        "client authentication is required: the authorization header is neither Basic nor Bearer, or there is more than one";
+        "client authentication is required: send exactly one authorization header, with the Basic or Bearer scheme";
     /// The rule for certificates finds no user in this one.
     certificate_without_user, AuthenticationRequired,
-        "client authentication is required: the client certificate names no user, or more than one";
+        "client authentication is required: the client certificate must identify exactly one user";
 }
 
 impl ApiError {
@@ -182,7 +186,7 @@ impl ApiError {
 
     /// The body exceeds the limit.
     pub(crate) fn too_large(bytes_max: usize) -> Self {
-        let message = format!("request exceeds configured quotas: a body holds at most {bytes_max} bytes");
+        let message = format!("request exceeds configured quotas: a request body can have at most {bytes_max} bytes");
         Self::new(Code::QuotaExceeded, message).with_status(StatusCode::PAYLOAD_TOO_LARGE)
     }
 
@@ -192,7 +196,7 @@ impl ApiError {
         if causes.any(<dyn std::error::Error>::is::<LengthLimitError>) {
             return Self::too_large(bytes_max);
         }
-        Self::field("body", format!("it cannot be read: {error}"))
+        Self::field("body", format!("cannot be read: {error}"))
     }
 
     /// A precondition of the request no longer holds (`SRV-030`).

@@ -124,10 +124,10 @@ pub(crate) async fn audit(
 fn sequence_of(id: &str, node: &str) -> Result<u64> {
     let invalid = |problem| ApiError::field("last-event-id", problem);
     let (origin, sequence) = id.rsplit_once('-').unwrap_or((node, id));
-    let sequence = sequence.parse().map_err(|_| invalid("it is the id of an audit event"))?;
+    let sequence = sequence.parse().map_err(|_| invalid("expected an audit event id"))?;
     if origin != node {
         return Err(invalid(
-            "it is from another node, and each node has its own audit log; leave it out here",
+            "this id is from another node, and each node has its own audit log; omit it on this node",
         ));
     }
     Ok(sequence)

@@ -25,7 +25,7 @@ pub(crate) fn page(
     node(&mut page, report);
     page.gauge(
         "vaylix_state_revision",
-        "Revision of the state: the number of the last change of keys that this node has applied.",
+        "Revision of the last key change that this node has applied.",
         revision,
     );
     requests(&mut page, report);
@@ -60,7 +60,7 @@ fn node(page: &mut Page, report: &MetricsReport) {
     let overview = &report.overview;
     let status = &overview.status;
     let (version, sha) = (label_value(&overview.report.version), label_value(&overview.report.git_sha));
-    page.family("vaylix_build_info", "gauge", "The release; always 1.");
+    page.family("vaylix_build_info", "gauge", "The Vaylix version, as a label. The value is always 1.");
     page.sample("vaylix_build_info", &format!("{{version=\"{version}\",git_sha=\"{sha}\"}}"), 1);
     for (name, help, value) in [
         ("vaylix_node_ready", "1 if the node is ready.", u64::from(overview.health.ready)),
@@ -73,17 +73,17 @@ fn node(page: &mut Page, report: &MetricsReport) {
         ),
         (
             "vaylix_memory_limit_bytes",
-            "Size of the process at which writes that add data are refused; 0 without a limit.",
+            "Process memory usage at which writes that add data are refused; 0 if there is no limit.",
             overview.memory_limit_bytes.unwrap_or_default(),
         ),
         (
             "vaylix_memory_writes_refused",
-            "1 while the leader or this node has no memory for new data of at least one user.",
+            "1 while the leader or this node is too low on memory to accept new data from at least one user.",
             u64::from(overview.fill.lacks_memory),
         ),
         (
             "vaylix_cluster_secrets",
-            "Cluster secrets that this member accepts; more than 1 until a rotation is finished.",
+            "Number of cluster secrets that this member accepts; more than 1 during a rotation.",
             overview
                 .members
                 .iter()
@@ -98,7 +98,7 @@ fn node(page: &mut Page, report: &MetricsReport) {
         ),
         (
             "vaylix_disk_slow",
-            "1 if the syncs of the disk are nearly too slow to elect a leader.",
+            "1 if disk syncs are slow enough to put leader elections at risk.",
             u64::from(status.cluster.as_ref().is_some_and(|cluster| cluster.slow_disk.is_some())),
         ),
         ("vaylix_raft_term", "Current Raft term.", status.term),
@@ -118,7 +118,7 @@ fn node(page: &mut Page, report: &MetricsReport) {
     let sign = if status.clock_offset_ms < 0 { "-" } else { "" };
     page.gauge(
         "vaylix_clock_offset_seconds",
-        "Wall clock of the node minus the time by which keys expire.",
+        "Difference between the node's wall clock and the clock used for key expiry.",
         format_args!("{sign}{}", Page::seconds(offset)),
     );
 }
@@ -153,7 +153,7 @@ fn members(page: &mut Page, report: &MetricsReport) {
         let is_leader = status.role == Role::Leader;
         overview.members.iter().filter(move |member| is_leader && member.node != status.identity.node)
     };
-    page.family("vaylix_peer_lag_entries", "gauge", "Log entries that a follower is behind (leader only).");
+    page.family("vaylix_peer_lag_entries", "gauge", "Replication lag of a follower, in log entries (leader only).");
     for member in followers() {
         // A new leader does not know what a member has that does not answer.
         if let Some(matched) = member.matched_index {
@@ -164,7 +164,7 @@ fn members(page: &mut Page, report: &MetricsReport) {
     page.family(
         "vaylix_peer_silence_seconds",
         "gauge",
-        "Seconds since the last response of a follower (leader only).",
+        "Seconds since a follower last responded (leader only).",
     );
     for member in followers() {
         if let Some(elapsed) = member.since_last_contact {
@@ -193,15 +193,15 @@ fn storage(page: &mut Page, report: &MetricsReport) {
     page.family(
         "vaylix_snapshot_written_bytes_total",
         "counter",
-        "Bytes of all snapshots written since the start.",
+        "Total size of the snapshots written since startup.",
     );
     page.sample("vaylix_snapshot_written_bytes_total", "", status.snapshots.bytes);
     for (name, help, value) in [
         ("vaylix_wal_size_bytes", "Size of the log on disk.", wal.size_bytes),
-        ("vaylix_wal_segments", "Segments of the log on disk.", wal.segment_count as u64),
+        ("vaylix_wal_segments", "Number of log segments on disk.", wal.segment_count as u64),
         (
             "vaylix_wal_since_snapshot_bytes",
-            "Bytes of log since the last snapshot; a restart replays them.",
+            "Log bytes written since the last snapshot, which a restart must replay.",
             status.log_bytes_since_snapshot,
         ),
         ("vaylix_disk_full", "1 if the disk is full.", u64::from(wal.is_disk_full)),
@@ -212,19 +212,19 @@ fn storage(page: &mut Page, report: &MetricsReport) {
         ),
         (
             "vaylix_snapshot_size_bytes",
-            "Size of the last snapshot; 0 without one.",
+            "Size of the last snapshot; 0 if there is none.",
             status.snapshot.map_or(0, |s| s.size_bytes),
         ),
-        ("vaylix_snapshot_failures", "Snapshots that failed since the start.", status.snapshots.failed),
+        ("vaylix_snapshot_failures", "Failed snapshots since startup.", status.snapshots.failed),
         (
             "vaylix_storage_findings",
-            "Problems found by the last storage verification; 0 before the first one, when there is no \
-             vaylix_storage_verified_timestamp_seconds.",
+            "Problems found by the last storage verification. Also 0 if none has run yet, in which case \
+             vaylix_storage_verified_timestamp_seconds is absent.",
             overview.last_verification.map_or(0, |verified| verified.findings),
         ),
         (
             "vaylix_storage_key_age_seconds",
-            "Age of the storage key in use.",
+            "Age of the active encryption key.",
             overview.now_ms.saturating_sub(status.keys.active_created_ms) / 1000,
         ),
     ] {
@@ -233,7 +233,7 @@ fn storage(page: &mut Page, report: &MetricsReport) {
     if overview.last_backup_ms > 0 {
         page.gauge(
             "vaylix_backup_taken_timestamp_seconds",
-            "Unix time of the last backup that this node has made, also of one that vaylixctl has saved elsewhere.",
+            "Unix time of this node's last backup, including backups that vaylixctl saved elsewhere.",
             Page::seconds(Duration::from_millis(overview.last_backup_ms)),
         );
     }
@@ -259,8 +259,8 @@ fn resources(page: &mut Page, sample: &MetricsSample) {
     let (free, size) = sample.disk_bytes.unzip();
     for (name, help, value) in [
         ("vaylix_memory_bytes", "Resident memory of the process.", sample.memory_bytes),
-        ("vaylix_disk_free_bytes", "Free space on the disk of the data directory.", free),
-        ("vaylix_disk_size_bytes", "Size of the disk of the data directory.", size),
+        ("vaylix_disk_free_bytes", "Free space on the disk that holds the data directory.", free),
+        ("vaylix_disk_size_bytes", "Size of the disk that holds the data directory.", size),
     ] {
         if let Some(value) = value {
             page.gauge(name, help, value);

@@ -159,7 +159,7 @@ impl Middleware {
                 // The password is checked later, and a stranger must not take that much memory.
                 if login.is_none() && !is_open {
                     let refusal = ApiError::too_large(VALUE_BODY_BYTES_MAX);
-                    return Err(refusal.with_advice("a larger one needs a token"));
+                    return Err(refusal.with_advice("a larger body requires token authentication"));
                 }
                 self.large_bodies.acquire(sender).map_err(|_| ApiError::busy())
             };

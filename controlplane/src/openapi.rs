@@ -74,11 +74,12 @@ fn build_document() -> Value {
                 "bearer": { "type": "http", "scheme": "bearer" },
                 "cookie": {
                     "type": "apiKey", "in": "cookie", "name": "vaylix_session",
-                    "description": "Set by a login with `cookie`; its name goes on with a part of the node's id. Suffices for GET.",
+                    "description": "Session cookie, set by a login request with `cookie`. The cookie name ends with \
+                         part of the node id. GET requests need only this cookie.",
                 },
                 "confirmation": {
                     "type": "apiKey", "in": "header", "name": "x-csrf-token",
-                    "description": "What every other method needs beside the cookie: `csrfToken` of the session.",
+                    "description": "The session's `csrfToken`. All methods except GET require it in addition to the cookie.",
                 },
             },
         },
@@ -110,16 +111,16 @@ fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
     }
     let mut described = method(operation.rpc, operation.service, &parameters, &done(&operation.response()));
     if can_wait {
-        let token = format!("The header `{}` has the token for `after`.", api::TOKEN_HEADER);
+        let token = format!("The `{}` header contains the token to pass as `after`.", api::TOKEN_HEADER);
         // Only in words: a choice of schemas would change the type that programs generate for the plain request.
         described["responses"]["200"]["description"] =
-            json!(format!("The key; with `after` its changes, as a `WatchResponse`. {token}"));
-        let unchanged = format!("With `after`: the key has not changed within the time of `wait`. {token}");
+            json!(format!("The key or, if `after` is set, its changes as a `WatchResponse`. {token}"));
+        let unchanged = format!("`after` was set, and the key did not change before the `wait` timeout. {token}");
         described["responses"]["204"] = json!({ "description": unchanged });
     }
     if operation.is(Mark::Leader) {
-        let redirect = "The leader is of an earlier release, and executes nothing for other nodes: the same request goes to \
-                        `Location`.";
+        let redirect = "The leader runs an earlier release that does not accept forwarded requests. Send the same \
+             request to `Location`.";
         described["responses"]["307"] = json!({ "description": redirect });
     }
     if operation.is(Mark::Open) {
@@ -139,7 +140,7 @@ fn in_query(name: &str, schema: &Value) -> Value {
 fn backup_content() -> Value {
     let parameters = [path_parameter("name")];
     let bytes = json!({ "application/json": { "schema": { "type": "string", "format": "binary" } } });
-    let file = json!({ "description": "The backup as it is in its file.", "content": bytes });
+    let file = json!({ "description": "The contents of the backup file.", "content": bytes });
     let mut upload = method("upload_backup", "BackupService", &parameters, &done("UploadBackupResponse"));
     upload["requestBody"] = json!({ "content": bytes });
     json!({ "get": method("download_backup", "BackupService", &parameters, &file), "put": upload })
@@ -147,25 +148,25 @@ fn backup_content() -> Value {
 
 fn status_events() -> Value {
     let events = [
-        ("history", "LiveHistory", "Once, at the beginning"),
-        ("status", "LiveStatus", "At once, and every second"),
-        ("end", "StreamEnd", "Why nothing more follows"),
+        ("history", "LiveHistory", "Sent once, when the stream opens"),
+        ("status", "LiveStatus", "Sent immediately, then every second"),
+        ("end", "StreamEnd", "The reason why the stream is closing"),
     ];
     stream("status_events", "ClusterService", &[], &events)
 }
 
 fn member_events() -> Value {
     let events = [
-        ("member", "MemberFigures", "Every second, for each member that answers"),
-        ("end", "StreamEnd", "Why nothing more follows"),
+        ("member", "MemberFigures", "Sent every second for each member that responds"),
+        ("end", "StreamEnd", "The reason why the stream is closing"),
     ];
     stream("member_events", "ClusterService", &[], &events)
 }
 
 fn audit_events() -> Value {
     let events = [
-        ("audit", "TailEventsResponse", "Each event that is chosen"),
-        ("end", "StreamEnd", "Why nothing more follows"),
+        ("audit", "TailEventsResponse", "An audit event that matches the filter"),
+        ("end", "StreamEnd", "The reason why the stream is closing"),
     ];
     let text = json!({ "type": "string" });
     let mut parameters: Vec<Value> = ["user", "key", "eventType", "typeContains", "status"]
@@ -179,12 +180,12 @@ fn audit_events() -> Value {
 
 fn key_events(schemas: &Map<String, Value>) -> Value {
     let events = [
-        ("state", "WatchResponse", "Present keys"),
-        ("synced", "WatchResponse", "The present keys are complete"),
+        ("state", "WatchResponse", "A batch of current keys"),
+        ("synced", "WatchResponse", "All current keys have been sent"),
         ("changes", "WatchResponse", "Changes as they happen"),
         ("progress", "WatchResponse", "Nothing has changed"),
-        ("resync", "WatchResponse", "Changes are missing, and the present keys follow"),
-        ("end", "StreamEnd", "Why nothing more follows"),
+        ("resync", "WatchResponse", "Changes were missed, so the current keys are sent again"),
+        ("end", "StreamEnd", "The reason why the stream is closing"),
     ];
     let fields = schemas["WatchRequest"]["properties"].as_object();
     let parameters: Vec<Value> =
@@ -200,7 +201,7 @@ fn stream(id: &str, tag: &str, parameters: &[Value], events: &[(&str, &str, &str
     schemas.dedup();
     let data: Vec<Value> = schemas.into_iter().map(reference).collect();
     let events = json!({
-        "description": format!("Server-Sent Events, whose data are JSON. {description}"),
+        "description": format!("Server-Sent Events with JSON data. {description}"),
         "content": { "text/event-stream": { "schema": { "oneOf": data } } },
     });
     method(id, tag, parameters, &events)
@@ -209,13 +210,13 @@ fn stream(id: &str, tag: &str, parameters: &[Value], events: &[(&str, &str, &str
 /// One method of a path.
 fn method(id: &str, tag: &str, parameters: &[Value], success: &Value) -> Value {
     let problem = content("application/problem+json", "Problem");
-    let failure = json!({ "description": "Refused or failed.", "content": problem });
+    let failure = json!({ "description": "The request was refused or failed.", "content": problem });
     let responses = json!({ "200": success, "default": failure });
     json!({ "operationId": id, "tags": [tag], "parameters": parameters, "responses": responses })
 }
 
 fn done(schema: &str) -> Value {
-    json!({ "description": "Done.", "content": content("application/json", schema) })
+    json!({ "description": "The request succeeded.", "content": content("application/json", schema) })
 }
 
 fn path_parameter(name: &str) -> Value {
@@ -247,9 +248,9 @@ pub(crate) fn kind_of(message: &str, field: &str) -> Option<&'static str> {
     let schema = schema_of(message, field)?;
     match (schema["type"].as_str()?, schema["format"].as_str(), schema["contentEncoding"].as_str()) {
         ("boolean", ..) => Some("true or false"),
-        ("integer", ..) | ("string", Some(_), _) => Some("a whole number, from 0"),
-        ("string", _, Some(_)) => Some("bytes, written in base64; what is text goes into `text`"),
-        ("string", ..) => Some("a text"),
+        ("integer", ..) | ("string", Some(_), _) => Some("a non-negative integer"),
+        ("string", _, Some(_)) => Some("base64-encoded bytes; use `text` for plain text"),
+        ("string", ..) => Some("a string"),
         _ => None,
     }
 }
@@ -345,7 +346,7 @@ fn problem() -> Value {
             "title": { "type": "string" },
             "status": { "type": "integer" },
             "detail": { "type": "string" },
-            "code": { "type": "string", "description": "The stable code, for example SRV-017." },
+            "code": { "type": "string", "description": "The stable error code, for example SRV-017." },
             "retry": { "type": "string", "enum": ["never", "backoff", "at_leader", "outcome_unknown"] },
             "field": { "type": "string" },
             "leaderAdminAddress": { "type": "string" },

@@ -85,7 +85,7 @@ impl PermitSlot {
         let claim = identity.claim();
         self.place.claim(claim).map_err(|NoPlace(places)| {
             errors::busy(format_args!(
-                "the control plane has {places} connections, and this user has its share"
+                "the control plane allows {places} connections, and this user has used up its share"
             ))
         })?;
         let mut held = self.held.lock();

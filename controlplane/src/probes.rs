@@ -79,16 +79,16 @@ fn checks(lifecycle: &Lifecycle) -> [(&'static str, Option<&'static str>); 6] {
         // The disk and the audit log have checks of their own.
         Some(health) if !health.serves_reads() => Some(health.reason),
         // The first users of a new cluster are written after the election of its first leader.
-        Some(health) if !health.informed => Some("it does not know the users of its cluster yet"),
+        Some(health) if !health.informed => Some("the node has not loaded the cluster's users yet"),
         Some(_) => None,
     };
     [
         ("started", lifecycle.gateway().is_none().then_some("the data is being recovered")),
-        ("not-stopping", lifecycle.is_stopping().then_some("the server has been told to stop")),
+        ("not-stopping", lifecycle.is_stopping().then_some("the server is shutting down")),
         ("cluster", cluster),
-        ("draining", known.filter(|health| health.draining).map(|_| "it leaves clients to others")),
+        ("draining", known.filter(|health| health.draining).map(|_| "the node is drained")),
         ("disk", known.map(|health| health.disk).filter(|reason| *reason != "none")),
-        ("audit-log", known.filter(|health| !health.audit_works).map(|_| "it cannot be written")),
+        ("audit-log", known.filter(|health| !health.audit_works).map(|_| "the audit log cannot be written")),
     ]
 }
 
@@ -125,7 +125,7 @@ fn probe_as_etcd(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
 
 fn probe_read_only(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
     let Ok(max_lag) = query::values(query, "max_lag").last().map(str::parse::<u64>).transpose() else {
-        return ApiError::field("max_lag", "it is a number of log entries").into_http(None);
+        return ApiError::field("max_lag", "expected a number of log entries").into_http(None);
     };
     role(lifecycle, |health| {
         health.serves_reads()

@@ -10,7 +10,7 @@ use crate::error::{ApiError, Result};
 
 /// The error for a parameter that the route does not take.
 pub(crate) fn unknown(name: &str) -> ApiError {
-    ApiError::field("query", format!("there is no parameter {name:?}"))
+    ApiError::field("query", format!("unknown parameter {name:?}"))
 }
 
 /// Checks that there are no more parameters.
@@ -28,7 +28,7 @@ pub(crate) fn switch(field: &str, text: &str) -> Result<bool> {
     match text {
         "" | "true" => Ok(true),
         "false" => Ok(false),
-        _ => Err(ApiError::field(field, "it is true or false")),
+        _ => Err(ApiError::field(field, "expected true or false")),
     }
 }
 
@@ -37,9 +37,9 @@ pub(crate) fn parameters(query: Option<&str>) -> Result<BTreeMap<String, String>
     let mut parameters = BTreeMap::new();
     for (name, value) in pairs(query) {
         let value = decode_percent(value)
-            .ok_or_else(|| ApiError::field("query", "it is not percent-encoded UTF-8"))?;
+            .ok_or_else(|| ApiError::field("query", "expected percent-encoded UTF-8"))?;
         if parameters.insert(name.to_owned(), value).is_some() {
-            return Err(ApiError::field("query", format!("the parameter {name:?} is there twice")));
+            return Err(ApiError::field("query", format!("the parameter {name:?} is specified twice")));
         }
     }
     Ok(parameters)

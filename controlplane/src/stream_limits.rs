@@ -40,7 +40,7 @@ impl StreamLimits {
     /// `SRV-012` when none is left.
     pub(crate) fn acquire(&self, kind: StreamKind, user: Text, is_console: bool) -> Result<Permit> {
         let (permit, what) = match kind {
-            StreamKind::Monitor => (self.monitors.acquire(user), "streams of the status and the audit log"),
+            StreamKind::Monitor => (self.monitors.acquire(user), "status and audit log streams"),
             StreamKind::Watch => {
                 let permit = self.watches.acquire(user.clone()).or_else(|exhausted| {
                     is_console.then(|| self.console_watches.acquire(user).ok()).flatten().ok_or(exhausted)
@@ -52,7 +52,7 @@ impl StreamLimits {
             let problem = match exhausted {
                 Exhausted::Total(count) => format!("this node serves at most {count} {what}"),
                 Exhausted::Share(count) => {
-                    format!("this user may have {count}: three quarters of the {what} that other users leave")
+                    format!("this user is limited to {count}, which is three quarters of the {what} not in use by other users")
                 }
             };
             ApiError::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {problem}"))

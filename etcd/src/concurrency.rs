@@ -182,7 +182,7 @@ impl Drop for Withdrawal {
             for _ in 0..WITHDRAWALS_MAX {
                 match request.origin.shared.etcd.withdraw(&request.caller, key.clone(), modified).await.map_err(Status::from) {
                     Err(status) if status.code == Code::Unavailable => tokio::time::sleep(WITHDRAWAL_PAUSE).await,
-                    Err(status) => return tracing::debug!(target: "etcd.lock", ?status, "a contender that has gone keeps its key"),
+                    Err(status) => return tracing::debug!(target: "etcd.lock", ?status, "cannot remove the key of a disconnected lock or election contender"),
                     Ok(()) => return,
                 }
             }

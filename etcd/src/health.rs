@@ -126,8 +126,8 @@ impl Check {
                     () if health.draining => Some("the node is drained"),
                     () if health.disk == "disk_failing" => Some("the disk is failing"),
                     () if health.reason == "data_directory_gone" => Some("the data directory is gone"),
-                    () if health.reason == "awaiting_vote" => Some("the node has no vote yet"),
-                    () if !health.informed => Some("the node does not know the users of its cluster yet"),
+                    () if health.reason == "awaiting_vote" => Some("the node cannot vote yet"),
+                    () if !health.informed => Some("the node has not loaded the cluster's users yet"),
                     () => None,
                 }
             }
@@ -163,7 +163,7 @@ pub(crate) async fn watch(request: Request, mut incoming: Incoming, outgoing: &O
     let HealthCheckRequest { service } = incoming.only().await?;
     let shared = &request.origin.shared;
     // After any other code, a client of gRPC takes the node for unhealthy.
-    let too_many = |_| Status::own(Code::Unimplemented, "too many clients watch the health: use Check");
+    let too_many = |_| Status::own(Code::Unimplemented, "too many health watches are open: use Check");
     let _permit = shared.health_watches.acquire(request.origin.stranger()).map_err(too_many)?;
     let status = if service.is_empty() { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
     outgoing.send(&response(status)).await?;

@@ -79,7 +79,7 @@ impl Incoming {
             while self.fill().await? {}
             Ok(self.buffer.split().freeze())
         };
-        let late = |_| Status::own(Code::DeadlineExceeded, "the request has not arrived in time");
+        let late = |_| Status::own(Code::DeadlineExceeded, "the request did not arrive in time");
         let message = timeout(MESSAGE_TIME_MAX, read).await.map_err(late)??;
         // The call may take long, and needs only the room of what has arrived.
         if let Some(permit) = &mut self.permit {
@@ -126,7 +126,7 @@ impl Incoming {
 
     /// The body has ended.
     fn end(&self) -> Result<Option<Bytes>> {
-        if self.buffer.is_empty() { Ok(None) } else { Err(invalid("the request ends within a message")) }
+        if self.buffer.is_empty() { Ok(None) } else { Err(invalid("the request ends in the middle of a message")) }
     }
 
     /// Reads more, after the buffer was found to have no whole message. `false` at the end of the body.
@@ -156,7 +156,7 @@ impl Incoming {
 fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>> {
     let Some(prefix) = buffer.first_chunk() else { return Ok(None) };
     let Some(len) = grpc::message_len(prefix) else {
-        return Err(Status::own(Code::Unimplemented, "compressed messages are not served"));
+        return Err(Status::own(Code::Unimplemented, "compressed messages are not supported"));
     };
     if len > bytes_max {
         return Err(too_large(bytes_max));
@@ -169,7 +169,7 @@ fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>> 
 }
 
 fn too_large(bytes_max: usize) -> Status {
-    Status::own(Code::ResourceExhausted, format_args!("a message has at most {bytes_max} bytes here"))
+    Status::own(Code::ResourceExhausted, format_args!("a message for this call can have at most {bytes_max} bytes"))
 }
 
 impl Form {

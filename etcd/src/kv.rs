@@ -134,5 +134,5 @@ pub(crate) fn key_value(
 
 /// The gateway has answered something else than was asked.
 pub(crate) fn unexpected() -> Status {
-    Status::own(Code::Internal, "the answer does not fit the call")
+    Status::own(Code::Internal, "the response type does not match the call")
 }

@@ -128,11 +128,11 @@ impl Metrics {
         for (name, help, count) in [
             (
                 "etcd_server_proposals_failed_total",
-                "Writes without a leader or a majority.",
+                "Writes that failed because there was no leader or no quorum.",
                 &self.failed_changes,
             ),
-            ("etcd_network_client_grpc_received_bytes_total", "Bytes of requests.", &self.received_bytes),
-            ("etcd_network_client_grpc_sent_bytes_total", "Bytes of responses.", &self.sent_bytes),
+            ("etcd_network_client_grpc_received_bytes_total", "Bytes received from etcd clients.", &self.received_bytes),
+            ("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to etcd clients.", &self.sent_bytes),
         ] {
             page.counter(name, help, count.load(Ordering::Relaxed));
         }
@@ -144,11 +144,11 @@ impl Metrics {
         const STARTED: &str = "grpc_server_started_total";
         const HANDLED: &str = "grpc_server_handled_total";
         const HANDLING: &str = "grpc_server_handling_seconds";
-        page.family(STARTED, "counter", "Calls of etcd's API that have begun, also in JSON.");
+        page.family(STARTED, "counter", "etcd API calls started, including JSON calls.");
         for method in &self.methods {
             page.sample(STARTED, &format!("{{{}}}", method.labels), method.started.load(Ordering::Relaxed));
         }
-        page.family(HANDLED, "counter", "Calls of etcd's API that have ended, by code.");
+        page.family(HANDLED, "counter", "etcd API calls completed, by status code.");
         for method in &self.methods {
             for (code, count) in CODES.into_iter().zip(&method.handled) {
                 let count = count.load(Ordering::Relaxed);
@@ -157,7 +157,7 @@ impl Metrics {
                 }
             }
         }
-        page.family(HANDLING, "histogram", "Latency of the calls of etcd's API with one answer.");
+        page.family(HANDLING, "histogram", "Latency of unary etcd API calls.");
         for method in &self.methods {
             let durations = method.durations.as_ref().map(SharedDurationHistogram::get);
             if let Some(durations) = durations.filter(|durations| !durations.is_empty()) {
@@ -169,14 +169,14 @@ impl Metrics {
 
 fn write_member(page: &mut MetricsPage, report: &NodeReport) {
     let status = &report.status;
-    page.family("etcd_server_version", "gauge", "The release of etcd whose API is served; always 1.");
+    page.family("etcd_server_version", "gauge", "The etcd version whose API is served, as a label. The value is always 1.");
     page.sample("etcd_server_version", &format!("{{server_version=\"{VERSION}\"}}"), 1);
-    page.family("etcd_server_id", "gauge", "The id of this member; always 1.");
+    page.family("etcd_server_id", "gauge", "This member's id, as a label. The value is always 1.");
     page.sample("etcd_server_id", &format!("{{server_id=\"{:x}\"}}", status.identity.node.get()), 1);
     for (name, help, is_so) in [
-        ("etcd_server_has_leader", "1 if the node knows a leader.", status.leader.is_some()),
+        ("etcd_server_has_leader", "1 if the node has a leader.", status.leader.is_some()),
         ("etcd_server_is_leader", "1 if the node is the leader.", status.role == Role::Leader),
-        ("etcd_server_is_learner", "1 if the node has no vote.", status.role == Role::Learner),
+        ("etcd_server_is_learner", "1 if the node is a learner (a non-voting member).", status.role == Role::Learner),
     ] {
         page.gauge(name, help, u8::from(is_so));
     }
@@ -185,7 +185,7 @@ fn write_member(page: &mut MetricsPage, report: &NodeReport) {
         ("etcd_server_proposals_applied_total", "Index of the last applied entry.", status.applied_index),
         (
             "etcd_server_proposals_pending",
-            "Entries of the log that are not committed yet.",
+            "Log entries that are not committed yet.",
             status.last_index.saturating_sub(status.commit_index),
         ),
     ] {
@@ -193,13 +193,13 @@ fn write_member(page: &mut MetricsPage, report: &NodeReport) {
     }
     page.counter(
         "etcd_server_leader_changes_seen_total",
-        "Leaders that have taken over since the start.",
+        "Leader changes seen since startup.",
         status.leader_changes,
     );
     let calls = status.cluster.as_ref().map(|cluster| cluster.calls).unwrap_or_default();
     page.counter(
         "etcd_network_peer_sent_failures_total",
-        "Heartbeats and entries that other members have not answered.",
+        "Heartbeats and log entries to which other members did not respond.",
         calls.heartbeats_failed + calls.appends_failed,
     );
     page.family("etcd_disk_wal_fsync_duration_seconds", "histogram", "Latency of log fsyncs.");
@@ -211,16 +211,16 @@ fn write_store(page: &mut MetricsPage, Figures { report, key_count, compacted }:
     let resident = resident_bytes();
     let size = if report.fill.quota_bytes.is_some() { Some(report.fill.size_bytes) } else { resident };
     for (name, help, value) in [
-        ("etcd_mvcc_db_total_size_in_bytes", "The memory that the leader counts towards the quota.", size),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing needs a defragmentation.", size),
+        ("etcd_mvcc_db_total_size_in_bytes", "Memory usage that the leader counts towards the quota.", size),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Equal to etcd_mvcc_db_total_size_in_bytes, because Vaylix needs no defragmentation.", size),
         (
             "etcd_server_quota_backend_bytes",
-            "The size from which the leader can refuse a user.",
+            "Memory usage at which the leader may start to refuse a user's writes.",
             report.fill.quota_bytes,
         ),
         ("process_resident_memory_bytes", "Resident memory of the process.", resident),
         ("etcd_debugging_mvcc_keys_total", "Number of keys.", Some(*key_count)),
-        ("etcd_debugging_mvcc_current_revision", "Revision of the state.", Some(report.status.revision)),
+        ("etcd_debugging_mvcc_current_revision", "Current revision of the store.", Some(report.status.revision)),
         ("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", Some(*compacted)),
     ] {
         if let Some(value) = value {
@@ -246,8 +246,8 @@ pub(crate) async fn page(origin: &Origin, headers: &HeaderMap) -> Response<Body>
         }
         Err(status) => status,
     };
-    let advice = "/metrics needs the API token or the client certificate of a user with the permission `metrics`; \
-                  the port of --metrics-bind needs no login";
+    let advice = "/metrics requires the API token or client certificate of a user with the `metrics` permission; the \
+         --metrics-bind port requires no authentication";
     let lacks_login = [Status::NO_USER, Status::LOGIN_FAILED, Status::INVALID_TOKEN].contains(&status);
     let code = if lacks_login { StatusCode::UNAUTHORIZED } else { http_status(status.code) };
     let mut response = text(code, format!("{}\n{advice}\n", status.message));

@@ -164,7 +164,7 @@ impl Request {
         self.origin.connection.place.claim(claim).map_err(|NoPlace(places)| {
             // With this code, clients try another node.
             let reason =
-                format_args!("this node has {places} connections, and this user has its share of them");
+                format_args!("this node allows {places} connections, and this user has used up its share");
             Status::own(Code::Unavailable, reason)
         })?;
         Ok(claim.user)

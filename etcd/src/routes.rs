@@ -147,7 +147,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     (
         "/etcdserverpb.Auth/",
         "auth/",
-        "logins are on unless the server has --disable-auth; see `vaylixctl user`",
+        "authentication is enabled unless the server runs with --disable-auth; see `vaylixctl user`",
     ),
     ("/etcdserverpb.Cluster/", "cluster/", "change members with `vaylixctl member`"),
     ("/etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade", "see `vaylixctl upgrade status`"),
@@ -266,7 +266,7 @@ async fn serve(
 fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
     // Calls in JSON need no content type, so any page could make a browser send them.
     if request.headers().contains_key(ORIGIN) {
-        return Err(Status::own(Code::PermissionDenied, "etcd's API takes no requests of browsers"));
+        return Err(Status::own(Code::PermissionDenied, "the etcd API does not accept requests from browsers"));
     }
     let path = request.uri().path();
     let json =
@@ -278,20 +278,20 @@ fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
         return if is_post {
             Ok(position)
         } else {
-            Err(Status::own(Code::Unimplemented, "this call takes POST"))
+            Err(Status::own(Code::Unimplemented, "this call requires POST"))
         };
     }
     let shown: String = path.chars().take(100).collect();
     match REFUSED.iter().find(|(of_grpc, of_json, _)| path.starts_with(of_grpc) || json.starts_with(of_json))
     {
         Some((.., instead)) => {
-            Err(Status::own(Code::Unimplemented, format_args!("{shown} is not served: {instead}")))
+            Err(Status::own(Code::Unimplemented, format_args!("{shown} is not supported: {instead}")))
         }
         None => {
             let code = if form == Form::Grpc { Code::Unimplemented } else { Code::NotFound };
             Err(Status::own(
                 code,
-                format_args!("{shown} is not served: this port has etcd's API of version 3"),
+                format_args!("{shown} is not supported: this port serves the etcd v3 API"),
             ))
         }
     }

@@ -29,8 +29,8 @@ pub(crate) async fn snapshot(
                 // etcdctl would repeat the call for ever, and a backup job would hang.
                 refusal if refusal.message == Status::NO_LEADER.message => Status::own(
                     Code::FailedPrecondition,
-                    "a snapshot needs a leader, and this node has none; \
-                     `vaylixctl backup save FILE --stale` saves the keys that it has",
+                    "a snapshot needs a leader, and this node has none; use `vaylixctl backup save FILE \
+                     --stale` to save this node's local keys",
                 ),
                 refusal => refusal,
             },

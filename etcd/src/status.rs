@@ -86,7 +86,7 @@ impl From<Refusal> for Status {
             // The words of the state machine are fixed by its feature level.
             Refusal::OverBudget(limit) if limit.contains("changes at most") => Self::own(
                 Code::ResourceExhausted,
-                format_args!("{limit}; `vaylixctl key delete --prefix PREFIX` deletes any number"),
+                format_args!("{limit}; `vaylixctl key delete --prefix PREFIX` deletes any number of keys"),
             ),
             Refusal::OverBudget(_) => Self::own(Code::ResourceExhausted, refusal),
             Refusal::OverQuota(exceeded) => Self { reason: Some(exceeded.to_string()), ..Self::NO_SPACE },

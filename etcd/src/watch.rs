@@ -41,7 +41,7 @@ pub(crate) async fn watch(
     match serve(&mut stream, incoming).await {
         // Go's client gives up after any other code. With this one it opens a new stream, which needs a login.
         Err(_) if stream.watches.is_terminated() => {
-            Err(Status::own(Code::Unavailable, "an administrator has ended the session; log in again"))
+            Err(Status::own(Code::Unavailable, "an administrator terminated the session; log in again"))
         }
         ended => ended,
     }

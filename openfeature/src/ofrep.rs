@@ -76,7 +76,8 @@ pub(crate) async fn answer(listener: &Listener, connection: &Connection, request
             evaluate(listener, connection, &head, key.as_deref().map(str::to_owned), body).await
         } else {
             let message = format!(
-                "unsupported remote command: this port has POST {PATH}[/KEY], flagd's protocols, /healthz and /readyz"
+                "unsupported remote command: this port serves POST {PATH}[/KEY], the flagd protocols, \
+                 /healthz and /readyz"
             );
             Err(ErrorReply::new(Code::UnsupportedRemoteCommand, message))
         }

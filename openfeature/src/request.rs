@@ -17,7 +17,7 @@ use vaylix_proto::{Code, ErrorReply, Text, api_token};
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, LARGE_RESPONSE_BYTES};
 use crate::listener::{Connection, Listener};
 
-const TOO_MANY_RESPONSES: &str = "too many responses have not been read";
+const TOO_MANY_RESPONSES: &str = "too many responses are waiting to be read by clients";
 
 /// Who asks, and for which set.
 pub(crate) struct Login<'r> {
@@ -54,11 +54,11 @@ impl Listener {
             Some(Ok(Ok(body))) => body.to_bytes(),
             Some(Ok(Err(error))) if error.is::<LengthLimitError>() => {
                 let bytes_max = vaylix_flags::CONTEXT_BYTES_MAX;
-                return Err(errors::quota_exceeded(format_args!("a context has at most {bytes_max} bytes")));
+                return Err(errors::quota_exceeded(format_args!("an evaluation context can have at most {bytes_max} bytes")));
             }
             Some(Ok(Err(error))) => return Err(invalid(format_args!("the body cannot be read: {error}"))),
             Some(Err(_elapsed)) => return Err(errors::too_late()),
-            None => return Err(busy("too many requests wait for their bodies")),
+            None => return Err(busy("too many request bodies are still being received")),
         };
         if connection.shared.count_request() { Ok(body) } else { Err(errors::rate_limited()) }
     }
@@ -105,8 +105,8 @@ impl Listener {
                 self.gateway.client_from_bearer(connection.shared.client, request_id, token).await?
             }
             token => {
-                const MESSAGE: &str = "client authentication is required: send a whole API token (vxt_…) as \
-                                       Authorization: Bearer, as X-API-Key, or as token=… in the selector";
+                const MESSAGE: &str = "client authentication is required: send a complete API token (vxt_…) as Authorization: \
+                     Bearer, as X-API-Key, or as token=… in the selector";
                 let refusal = ErrorReply::new(Code::AuthenticationRequired, MESSAGE);
                 let Some(token) = token else {
                     self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);
@@ -136,7 +136,7 @@ impl<'a> Selector<'a> {
                 Some(("flagSetId" | "source", set)) if selector.set.is_empty() => selector.set = set,
                 None if selector.set.is_empty() => selector.set = part.trim(),
                 Some(("token", token)) if selector.token.is_none() => selector.token = Some(token),
-                _ => return Err(invalid("a selector is flagSetId=NAME, or flagSetId=NAME,token=TOKEN")),
+                _ => return Err(invalid("a selector must have the form flagSetId=NAME or flagSetId=NAME,token=TOKEN")),
             }
         }
         Ok(selector)

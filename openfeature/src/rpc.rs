@@ -159,7 +159,7 @@ impl Form {
             {
                 Ok(message)
             }
-            _ => Err(invalid("the request must be one message without compression")),
+            _ => Err(invalid("the request must be a single uncompressed message")),
         }
     }
 
@@ -221,6 +221,6 @@ fn prefixed(flags: u8, message: &[u8]) -> Bytes {
 
 pub(crate) fn unknown_method() -> ErrorReply {
     const MESSAGE: &str =
-        "unsupported remote command: this port has flagd.evaluation.v1 and v2, and flagd.sync.v1";
+        "unsupported remote command: this port serves flagd.evaluation.v1 and v2, and flagd.sync.v1";
     ErrorReply::new(Code::UnsupportedRemoteCommand, MESSAGE)
 }

@@ -87,7 +87,7 @@ impl Backups {
     /// Records a backup's time, but only logs a failure: the backup may rescue a full or lost data directory.
     pub(super) async fn note_backup(&self, created_at_ms: u64) {
         if let Err(error) = self.record_backup(created_at_ms).await {
-            tracing::warn!(%error, "the backup is made, but a restart will forget its time");
+            tracing::warn!(%error, "the backup was created, but its timestamp will be lost on restart");
         }
     }
 
@@ -227,7 +227,7 @@ impl Backups {
         if restored.is_err()
             && let Err(error) = restore.abandon().await
         {
-            tracing::debug!(%error, "failed restore: prepared data is freed later");
+            tracing::debug!(%error, "restore failed; the prepared data will be freed later");
         }
         Ok(restored?)
     }

@@ -29,11 +29,11 @@ pub(super) fn resolve(
     let imported = ImportedLeases { leases: leases.collect(), keys: keys.collect() };
     if imported.size_estimate_bytes() > BYTES_MAX {
         return Err(invalid(format_args!(
-            "the leases and the names of their keys exceed {BYTES_MAX} bytes: leave some out with --prefix"
+            "the leases and their key names exceed {BYTES_MAX} bytes: import fewer keys with --prefix"
         )));
     }
     if let Some(owner) = too_frequent(imported.leases.iter().map(|lease| &lease.owner), leases_per_user_max) {
-        return Err(invalid(format_args!("{owner} would get too many leases: raise --max-leases-per-user")));
+        return Err(invalid(format_args!("{owner} would own too many leases: raise --max-leases-per-user")));
     }
     if let Some(id) = too_frequent(imported.keys.iter().map(|(_, lease)| lease), KEYS_CHANGED_MAX) {
         return Err(invalid(format_args!("the lease {id} has more than {KEYS_CHANGED_MAX} keys")));
@@ -65,7 +65,7 @@ pub(super) fn check_owners(imported: &ImportedLeases, policy: &Policy) -> Result
         let owner = owners[lease];
         if !identities[owner].rights().allow_key(Permission::Write.into(), key) {
             let message = format!(
-                "{owner} may not write {key}, which has a lease; --lease-owner PREFIX=USER names another owner"
+                "{owner} may not write {key}, which has a lease; choose another owner with --lease-owner PREFIX=USER"
             );
             return Err(ErrorReply::new(Code::PermissionDenied, message));
         }

@@ -167,8 +167,8 @@ impl Backups {
         if jumped.feature_level() < FeatureLevel::BACKUP_REVISIONS {
             tracing::warn!(
                 revision,
-                "revisions and fencing tokens continue below those of the backup: run `vaylixctl upgrade finalize`, and \
-                 restore again"
+                "new revisions and fencing tokens will be lower than those in the backup: run `vaylixctl \
+                 upgrade finalize` and restore again"
             );
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl Backups {
         let parse = move || {
             let document = Document::parse(&text).map_err(|error| dump_error(&error, Purpose::Restore))?;
             if document.summary().etcd_leases.is_some() {
-                return Err(errors::invalid("a document with etcd_leases is restored only from a file"));
+                return Err(errors::invalid("a backup that contains etcd_leases can be restored only from a file"));
             }
             if let Some(mut sizes) = sizes {
                 document.entries().iter().for_each(|entry| sizes.add(entry));

@@ -93,8 +93,8 @@ impl Backups {
         let unapplied = node.status().last_index.saturating_sub(node.applied_index());
         if unapplied > 0 && !node.is_caught_up() {
             return Err(errors::backup_not_current(&format!(
-                "this node has not applied {unapplied} entries of its log since its start; without a majority, \
-                 stop it and use `vaylix pitr restore`"
+                "this node has not applied {unapplied} log entries since it started; if quorum is lost, \
+                 stop the node and use `vaylix pitr restore`"
             )));
         }
         Ok(node.local())

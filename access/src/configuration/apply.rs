@@ -105,7 +105,7 @@ async fn execute_plan(
         Ok((plan, _)) if plan.writes.is_empty() => Ok(plan),
         Ok((plan, committed)) => Ok(Plan { revision: committed.revision, ..plan }),
         Err(WriteError::Failed(ProposeError::Stale)) => {
-            Err(conflict("other clients keep changing keys under the prefix; take a longer prefix"))
+            Err(conflict("other clients keep changing keys under the prefix; use a more specific prefix"))
         }
         Err(error) => Err(error.into()),
     }
@@ -134,7 +134,7 @@ impl Planning {
             }
             if bytes > ENTRY_BYTES_MAX {
                 return Err(errors::quota_exceeded(format_args!(
-                    "the keys and values of a plan have at most {ENTRY_BYTES_MAX} bytes, not {bytes}"
+                    "the keys and values in a plan are limited to {ENTRY_BYTES_MAX} bytes, but this plan has {bytes}"
                 )));
             }
         }

@@ -77,11 +77,12 @@ pub(crate) fn plan_without_prefixes(backup: Option<&[Prefix]>, present: &Managed
     let warnings = match backup {
         Some(backup) => losses(backup, present, present),
         None if present.is_empty() => vec![
-            "neither the backup nor the cluster has settings of prefixes: no secret is masked, and no flag is served"
+            "neither the backup nor the cluster has prefix settings: no secret is masked, and no flag is served"
                 .to_owned(),
         ],
         None => vec![
-            "the backup has no settings of prefixes: only the cluster's own mask secrets and serve flags".to_owned(),
+            "the backup has no prefix settings: the cluster's current settings determine which secrets \
+             are masked and which flags are served".to_owned(),
         ],
     };
     PrefixPlan { changes: NameChanges::default(), warnings }
@@ -120,14 +121,14 @@ fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edi
     let dropped_count = before.record_count() - after.record_count();
     if dropped_count > 0 {
         warnings.push(format!(
-            "the settings of the backup drop recorded changes from the history: {dropped_count}"
+            "the backup's prefix settings drop recorded changes from the history: {dropped_count}"
         ));
     }
     for (prefix, rules) in &changed {
         let present = before.prefixes().get(prefix).and_then(|present| present.history);
         if present.zip(rules.history).is_some_and(|(present, saved)| saved.age_ms < present.age_ms) {
             warnings.push(format!(
-                "older changes are dropped: the backup keeps the history of the prefix {prefix:?} for a shorter time"
+                "older changes are dropped: the backup has a shorter history retention for the prefix {prefix:?}"
             ));
         }
     }
@@ -169,7 +170,7 @@ fn restored_rules(settings: &Prefix, present: Option<&PrefixRules>) -> Result<Pr
 
 fn of_prefix(prefix: &str) -> impl FnOnce(ErrorReply) -> ErrorReply {
     move |mut refusal| {
-        refusal.message = format!("{} (the prefix {prefix:?} of the backup)", refusal.message).into();
+        refusal.message = format!("{} (the prefix {prefix:?} in the backup)", refusal.message).into();
         refusal
     }
 }
@@ -190,11 +191,11 @@ fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) 
         let narrower: Vec<_> = settings.caseless_secrets.iter().filter(is_narrower).collect();
         if !narrower.is_empty() {
             warnings
-                .push(format!("secrets are unmasked: case matters in {narrower:?} of the prefix {prefix:?}"));
+                .push(format!("secrets are unmasked: the patterns {narrower:?} of the prefix {prefix:?} are case-sensitive"));
         }
         if settings.audit && !after.covering(prefix.as_bytes()).any(|managed| managed.rules.audit) {
             warnings
-                .push(format!("reads and writes are not audited: the prefix {prefix:?} lacks that setting"));
+                .push(format!("reads and writes are not audited: the prefix {prefix:?} has auditing disabled"));
         }
         warnings.extend(set_loss(prefix, flag_set_of(settings).as_ref(), set_after(prefix)));
     }
@@ -214,7 +215,7 @@ fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) 
         if leaves_saved_set || leaves_present_set {
             let prefix = &**prefix;
             warnings.push(format!(
-                "flags are not served: the prefix {prefix:?} takes its keys out of the set {:?}",
+                "flags are not served: the prefix {prefix:?} removes its keys from the flag set {:?}",
                 set.name
             ));
         }
@@ -228,8 +229,9 @@ fn set_loss(prefix: &str, wanted: Option<&FlagSet>, after: Option<&FlagSet>) -> 
     match after {
         Some(set) if set.name == *name && set.bucketing == *bucketing => None,
         Some(set) if set.name == *name => Some(format!(
-            "users get other variants: the flag set {name:?} of the prefix {prefix:?} has another bucketing"
+            "users will receive different variants: the flag set {name:?} under the prefix {prefix:?} \
+             uses a different bucketing algorithm"
         )),
-        _ => Some(format!("flags are not served: the prefix {prefix:?} will not have the set {name:?}")),
+        _ => Some(format!("flags are not served: the prefix {prefix:?} will not hold the flag set {name:?}")),
     }
 }

@@ -16,8 +16,9 @@ use crate::core::{CallFuture, Caller, Identity, Keys, Operation};
 /// How far the clock of a client may be ahead of the time of the log.
 const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;
 
-const HOLDER_WARNING: &str = "some of these keys have a lease of etcd's API. Its client does not notice their deletion, \
-                              so a lock can get two holders. `vaylixctl lock break` ends the lease too";
+const HOLDER_WARNING: &str = "some of these keys are attached to an etcd lease. The etcd client will not notice that they were \
+     deleted, so a lock can end up with two holders. Use `vaylixctl lock break`, which also revokes the \
+     lease";
 
 /// Selects recorded changes.
 #[derive(Clone, Debug, Default)]
@@ -112,8 +113,8 @@ fn has_lease_of_etcd(root: &StateView, entry: &Entry) -> bool {
 
 pub(super) fn strain_warning(prefix: &str) -> String {
     format!(
-        "these changes are large for the history of {prefix:?}: an undo of them, or of older changes, may become \
-         impossible. `vaylixctl prefix set --history-bytes` makes room beforehand"
+        "these changes are large compared with the history limit of {prefix:?}, so you may be unable to \
+         undo them or older changes. Raise the limit first with `vaylixctl prefix set --history-bytes`"
     )
 }
 
@@ -151,7 +152,7 @@ pub(crate) fn check_reached(root: &StateView, at: At, now_ms: u64) -> Result<(),
             Err(invalid(format_args!("the time {} is in the future", rfc3339(time_ms))))
         }
         At::Revision(revision) if revision > root.revision() => Err(invalid(format_args!(
-            "there is no revision {revision} yet; the newest is {}",
+            "there is no revision {revision} yet; the latest is {}",
             root.revision()
         ))),
         _ => Ok(()),

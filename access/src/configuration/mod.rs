@@ -73,7 +73,7 @@ pub(crate) fn unavailable(prefix: &str, why: Unavailable) -> ErrorReply {
     let when = |revision: u64, time_ms: u64| format!("{} (revision {revision})", rfc3339(time_ms));
     history_unavailable(match why {
         Unavailable::NotRecorded => {
-            format!("no key under {prefix:?} has history; vaylixctl prefix set turns it on for later changes")
+            format!("no key under {prefix:?} has history; use vaylixctl prefix set to record future changes")
         }
         Unavailable::Before(floor) => {
             format!("the history of {prefix:?} begins at {}", when(floor.revision, floor.time_ms))

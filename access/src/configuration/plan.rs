@@ -200,18 +200,20 @@ impl Wanted<'_> {
         let warnings = [
             named(&self.revived).map(|keys| {
                 format!(
-                    "the old values of {keys} had a lease, and come back without one: they stay until they are deleted"
+                    "the old values of {keys} had a lease and are restored without one, so they remain \
+                     until you delete them"
                 )
             }),
             named(&self.expiring)
-                .map(|keys| format!("{keys} will still expire: `vaylixctl key persist` keeps a key")),
+                .map(|keys| format!("{keys} will still expire: use `vaylixctl key persist` to remove the expiry")),
             named(&self.changed_secrets)
-                .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
-            named(&self.paused_flags).map(|keys| format!("the pause of {keys} stays: `vaylixctl flag resume` ends it")),
+                .map(|keys| format!("the secrets {keys} will be overwritten, because the source has different values for them")),
+            named(&self.paused_flags).map(|keys| format!("{keys} will stay paused: use `vaylixctl flag resume` to resume a flag")),
             named(&self.skipped_flags).map(|keys| {
                 format!(
-                    "the paused flags {keys} are skipped, because the source deletes or disables them, or \
-                     changes the variant of their pause: run `vaylixctl flag resume` first"
+                    "the paused flags {keys} are skipped, because the source deletes them, disables them \
+                     or changes the variant that they serve while paused: run `vaylixctl flag resume` \
+                     first"
                 )
             }),
         ];
@@ -278,14 +280,14 @@ impl<'a> Planner<'a> {
             && let Some((key, _)) = keys.iter().find(|(key, _)| is_binary(key))
         {
             return Err(invalid(format_args!(
-                "the plan changes the key {}, which is not UTF-8: use vaylixctl 0.13, or set binaryKeys",
+                "the plan changes the key {}, which is not UTF-8: use vaylixctl 0.13 or later, or set binaryKeys",
                 Shown(key)
             )));
         }
         let hash = self.hash(prefix, &keys);
         if expected.is_some_and(|(_, _, expected)| expected != hash) {
             return Err(conflict(
-                "the changes are not those of the plan: it was made from other input, or on another cluster",
+                "the changes do not match the plan, which was created from different input or on another cluster",
             ));
         }
 
@@ -324,7 +326,7 @@ impl<'a> Planner<'a> {
     ) -> Result<Wanted<'a>, ErrorReply> {
         check_reads_prefix(self.identity, prefix)?;
         if prunes && prefix.is_empty() {
-            return Err(invalid("pruning needs a prefix"));
+            return Err(invalid("pruning requires a prefix"));
         }
         let prefixes = self.root.key_history().prefixes();
         let mut given = BTreeSet::new();
@@ -344,7 +346,7 @@ impl<'a> Planner<'a> {
                 continue;
             }
             if !given.insert(&**key) {
-                return Err(invalid(format_args!("the key {key:?} is given twice")));
+                return Err(invalid(format_args!("the key {key:?} is specified twice")));
             }
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
@@ -379,13 +381,14 @@ impl<'a> Planner<'a> {
         }
         if let Some(keys) = named(&misfits) {
             return Err(invalid(format_args!(
-                "the source has a placeholder in the secret {keys} or lacks a part of it, and the cluster has no \
-                 value that fits the rest: fill the secret in, or write the key with `vaylixctl key put` first"
+                "the source has a placeholder or a missing part in the secret {keys}, and the cluster \
+                 has no matching value to keep: provide the complete secret, or write the key with \
+                 `vaylixctl key put` first"
             )));
         } else if let Some(keys) = named(&unasked) {
             return Err(invalid(format_args!(
-                "a placeholder would replace the secret {keys}: --skip-secrets keeps the secret, and `vaylixctl key \
-                 put` stores any text"
+                "a placeholder would replace the secret {keys}: use --skip-secrets to keep the secret, \
+                 or `vaylixctl key put` to store the placeholder literally"
             )));
         }
         let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
@@ -442,13 +445,13 @@ impl<'a> Planner<'a> {
         let records: Vec<_> = records.filter(|record| only.is_none_or(|key| *record.key == *key)).collect();
         let Some(first) = records.first() else {
             return Err(history_unavailable(format_args!(
-                "no history has a change of these keys at revision {revision}: it has changed other keys, or is \
-                 too old or too large"
+                "the history has no change to these keys at revision {revision}: that revision changed \
+                 other keys, or was too old or too large to keep"
             )));
         };
         // The error names no key: the user may not know them.
         if records.iter().any(|record| check_key(self.identity, Permission::Read, &record.key).is_err()) {
-            return Err(super::denied(Permission::Read, "all keys of the revision; name a key or a prefix"));
+            return Err(super::denied(Permission::Read, "all keys of the revision; specify a key or a prefix"));
         }
         let history = self.root.key_history();
         let dropped =
@@ -462,8 +465,8 @@ impl<'a> Planner<'a> {
                 || history.after(prefix, At::Revision(revision)).any(follows_it));
         if is_torn && !is_forced {
             return Err(conflict(format_args!(
-                "the history lacks at least {dropped} of the changes of revision {revision}, so an undo would take \
-                 back only a part of it"
+                "the history lacks at least {dropped} of the changes of revision {revision}, so the \
+                 revision could be only partly undone"
             )));
         }
         let unknown = u64::from(is_torn) * dropped + u64::from(is_whole) * first.origin.unrecorded_count;
@@ -599,8 +602,8 @@ impl<'a> Planner<'a> {
         let (count, bytes) = (keys.len(), keys.iter().map(len).sum::<usize>());
         if count > count_max || bytes > bytes_max {
             return Err(errors::quota_exceeded(format_args!(
-                "a plan has at most {count_max} changes and {bytes_max} bytes, not {count} and {bytes}; take longer \
-                 prefixes, one at a time"
+                "a plan is limited to {count_max} changes and {bytes_max} bytes, but this one has \
+                 {count} changes and {bytes} bytes; apply more specific prefixes one at a time"
             )));
         }
         let is_leased = |key: &&[u8]| self.root.get(key, self.now_ms).is_some_and(has_lease);
@@ -703,7 +706,7 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
         let (count, hash) = rest.split_once('-')?;
         Some((revision.parse().ok()?, count.parse().ok()?, hash)).filter(|_| hash.len() == 2 * HASH_BYTES)
     };
-    read().ok_or_else(|| invalid("this is not the id of a plan"))
+    read().ok_or_else(|| invalid("invalid plan id"))
 }
 
 fn has_lease(entry: &Entry) -> bool {
@@ -713,8 +716,8 @@ fn has_lease(entry: &Entry) -> bool {
 fn lease_conflict(key: impl AsRef<[u8]>) -> ErrorReply {
     let key = Shown(key.as_ref());
     let message = format!(
-        "the key {key:?} has a lease, and a plan does not write it; nothing was changed. Delete the key first, or end \
-         its lease"
+        "the key {key:?} has a lease, so a plan cannot write it; nothing was changed. Delete the key or \
+         revoke its lease first"
     );
     ErrorReply::new(Code::LeaseConflict, message)
 }

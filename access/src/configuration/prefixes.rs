@@ -234,7 +234,7 @@ pub(super) fn new_rules() -> Result<PrefixRules, ErrorReply> {
 }
 
 pub(super) fn too_many_prefixes() -> ErrorReply {
-    errors::quota_exceeded(format_args!("there are at most {PREFIXES_MAX} managed prefixes"))
+    errors::quota_exceeded(format_args!("a cluster can have at most {PREFIXES_MAX} managed prefixes"))
 }
 
 impl PrefixUpdate {
@@ -247,7 +247,7 @@ impl PrefixUpdate {
         let mut rules = present.cloned().map_or_else(new_rules, Ok)?;
         let has_limits = self.history_ms.is_some() || self.history_bytes.is_some();
         if has_limits && self.history == Some(false) {
-            return Err(invalid("a prefix without history has no limits of it"));
+            return Err(invalid("history limits cannot be set on a prefix that has history disabled"));
         }
         let makes_flags = self.flags.as_ref().is_some_and(|name| !name.is_empty());
         // Auditing alone leaves the keys with the history that they have, or without one.
@@ -270,7 +270,7 @@ impl PrefixUpdate {
         let bucketing = self.bucketing.or(rules.flags.as_ref().map(|set| set.bucketing)).unwrap_or_default();
         let name = self.flags.clone().or(rules.flags.map(|set| set.name)).filter(|name| !name.is_empty());
         if name.is_none() && self.bucketing.is_some() {
-            return Err(invalid("only a flag set has a bucketing"));
+            return Err(invalid("bucketing can be set only on a flag set"));
         }
         rules.flags = name.map(|name| FlagSet { name, bucketing });
         rules.audit = self.audit.unwrap_or(rules.audit);
@@ -304,7 +304,7 @@ pub(super) fn check(
     size_limits::check_entry(prefix, &[], limits)?;
     if prefix.is_empty() || prefix.contains(['*', '?']) {
         return Err(invalid(
-            "a managed prefix is literal text, such as shop/: not empty, and without * and ?",
+            "a managed prefix is literal text, such as shop/: it must not be empty or contain * or ?",
         ));
     }
     let others = || all.iter().filter(|managed| managed.prefix != prefix);
@@ -313,20 +313,21 @@ pub(super) fn check(
     }
     if let Some(HistoryLimits { age_ms, bytes }) = rules.history {
         if age_ms < HISTORY_AGE_MS_MIN || !HISTORY_BYTES.contains(&bytes) {
-            return Err(invalid("a history lasts at least a second, and has from 64 KiB to 256 MiB"));
+            return Err(invalid("the history retention must be at least one second, and the history size must be from 64 KiB to 256 MiB"));
         }
         let used: u64 =
             others().filter_map(|managed| managed.rules.history).map(|history| history.bytes).sum();
         if used + bytes > ALL_HISTORY_BYTES_MAX {
             return Err(errors::quota_exceeded(format_args!(
-                "the histories of all prefixes have at most {ALL_HISTORY_BYTES_MAX} bytes; the others have {used}"
+                "the history limits of all prefixes can total at most {ALL_HISTORY_BYTES_MAX} bytes, and \
+                 other prefixes already use {used}"
             )));
         }
     }
     let is_fit = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
     if rules.secrets.len() > SECRETS_MAX || !rules.secrets.iter().all(is_fit) {
         return Err(invalid(format_args!(
-            "a prefix has at most {SECRETS_MAX} secret patterns, each of 1 to {TEXT_BYTES_MAX} bytes"
+            "a prefix can have at most {SECRETS_MAX} secret patterns, each 1 to {TEXT_BYTES_MAX} bytes long"
         )));
     }
     rules.secrets.iter().try_for_each(|pattern| size_limits::check_pattern(pattern, limits))?;
@@ -334,14 +335,14 @@ pub(super) fn check(
     // A name appears in selectors, between `=` and `,`.
     if !is_fit(name) || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
         return Err(invalid(format_args!(
-            "the name of a flag set has at most {TEXT_BYTES_MAX} letters, digits and -_./"
+            "a flag set name can have at most {TEXT_BYTES_MAX} characters, which must be letters, digits or -_./"
         )));
     }
     if rules.history.is_none() {
-        return Err(invalid("a flag set has history"));
+        return Err(invalid("a flag set requires history to be enabled"));
     }
     match others().find(|managed| managed.rules.flags.as_ref().is_some_and(|set| set.name == *name)) {
-        Some(other) => Err(invalid(format_args!("the flag set {name} has the prefix {:?}", &*other.prefix))),
+        Some(other) => Err(invalid(format_args!("the flag set {name} already exists under the prefix {:?}", &*other.prefix))),
         None => Ok(()),
     }
 }

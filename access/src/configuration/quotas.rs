@@ -92,11 +92,11 @@ pub(super) fn edits(
         size_limits::check_entry(prefix, &[], limits)?;
         if prefix.is_empty() || prefix.contains(['*', '?']) {
             return Err(invalid(
-                "the prefix of a quota is literal text, such as shop/: not empty, and without * and ?",
+                "a quota prefix is literal text, such as shop/: it must not be empty or contain * or ?",
             ));
         }
         if bytes == Some(0) {
-            return Err(invalid(format_args!("the quota of {prefix:?} has at least one byte")));
+            return Err(invalid(format_args!("the quota of {prefix:?} must be at least one byte")));
         }
         let present = root.quotas().get(prefix);
         if bytes != present {
@@ -110,7 +110,7 @@ pub(super) fn edits(
         return Err(proposal_error(ProposeError::FeatureNotActive { needed: FeatureLevel::QUOTAS, current }));
     }
     if count > QUOTAS_MAX {
-        return Err(errors::quota_exceeded(format_args!("at most {QUOTAS_MAX} prefixes have a quota")));
+        return Err(errors::quota_exceeded(format_args!("at most {QUOTAS_MAX} prefixes can have a quota")));
     }
     Ok(edits)
 }
@@ -167,8 +167,8 @@ impl RestoredSizes {
             };
             quota.check(present_bytes, restored_bytes).map_err(|exceeded| {
                 errors::quota_exceeded(format_args!(
-                    "the backup has {restored_bytes} bytes under the prefix '{}', whose quota is {} bytes; an \
-                     administrator raises it with `vaylixctl prefix set --quota`",
+                    "the backup has {restored_bytes} bytes under the prefix '{}', whose quota is {} \
+                     bytes; an administrator can raise the quota with `vaylixctl prefix set --quota`",
                     exceeded.prefix, exceeded.quota_bytes
                 ))
             })?;

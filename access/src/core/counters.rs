@@ -41,11 +41,11 @@ metrics! {
     ConnectionsCompleted, "vaylix.server.connection.completed.count", counter, "connection",
         "Closed client connections.";
     Requests, "vaylix.server.request.count", counter, "request",
-        "Handled requests, without those rejected by the rate limit.";
+        "Requests handled, excluding those rejected by the rate limit.";
     LoginsSucceeded, "vaylix.server.auth.success.count", counter, "authentication",
         "Successful logins.";
     LoginsFailed, "vaylix.server.auth.failure.count", counter, "authentication",
-        "Failed logins, and requests without the required login.";
+        "Failed logins and requests rejected for lack of authentication.";
     LoginsLocked, "vaylix.server.auth.locked.attempt.count", counter, "authentication",
         "Logins rejected during a lockout.";
     TransactionsBegun, "vaylix.server.transaction.begin.count", counter, "transaction",
@@ -53,9 +53,9 @@ metrics! {
     TransactionsCommitted, "vaylix.server.transaction.commit.count", counter, "transaction",
         "Transactions executed by EXEC.";
     TransactionsDiscarded, "vaylix.server.transaction.discard.count", counter, "transaction",
-        "Transactions dropped by DISCARD or by the end of their connection.";
+        "Transactions discarded by DISCARD or because their connection closed.";
     TransactionsExpired, "vaylix.server.transaction.timeout.count", counter, "transaction",
-        "Transactions dropped by the transaction timeout.";
+        "Transactions discarded because they timed out.";
     IdleDisconnects, "vaylix.server.connection.idle.disconnect.count", counter, "disconnect",
         "Connections closed by the idle timeout.";
     Snapshots, "vaylix.persistence.snapshot.completed.count", counter, "snapshot",
@@ -67,7 +67,7 @@ metrics! {
     SlowCommands, "vaylix.server.command.slow.count", counter, "command",
         "Commands slower than the configured threshold.";
     ReplayedEntries, "vaylix.persistence.wal.entry.replayed.count", counter, "entry",
-        "Log entries replayed at the last start.";
+        "Log entries replayed at startup.";
     FastReads, "vaylix.server.read.fastpath.hit.count", counter, "request",
         "Point reads served by the fast path.";
     SlowReads, "vaylix.server.read.fastpath.fallback.count", counter, "request",
@@ -77,7 +77,7 @@ metrics! {
     CoordinatedWrites, "vaylix.server.ha.write.coordinated.count", counter, "request",
         "Writes that went through the replicated log.";
     LargestWriteBatch, "vaylix.server.ha.write.batch.max.size", gauge, "request",
-        "Largest number of writes in one batch since the start.";
+        "Largest number of writes in one batch since startup.";
     ReadLag, "vaylix.server.read.index.lag", gauge, "entry",
         "Committed log entries that are not applied yet.";
     StateChecksAgreed, "vaylix.replication.state.check.agreed.count", counter, "check",
@@ -85,11 +85,11 @@ metrics! {
     StateChecksDiverged, "vaylix.replication.state.check.diverged.count", counter, "check",
         "State digest checks that found a divergence.";
     StateChecksUndecided, "vaylix.replication.state.check.undecided.count", counter, "check",
-        "State digest comparisons without a majority (leader only).";
+        "State digest comparisons in which no quorum agreed (leader only).";
     StateRepaired, "vaylix.replication.state.relearned.count", counter, "state",
-        "State repairs from the leader.";
+        "Times that this node's state was repaired from the leader.";
     StateQuarantined, "vaylix.replication.state.quarantined", gauge, "node",
-        "1 while the node is quarantined (state diverged), else 0.";
+        "1 while the node is quarantined because of state divergence, otherwise 0.";
     TlsHandshakeFailures, "vaylix.server.tls.handshake.failure.count", counter, "handshake",
         "Failed TLS handshakes.";
     TlsReloads, "vaylix.server.tls.reload.success.count", counter, "reload",
@@ -97,31 +97,32 @@ metrics! {
     TlsReloadFailures, "vaylix.server.tls.reload.failure.count", counter, "reload",
         "Failed reloads of the TLS files.";
     CertificateNotAfter, "vaylix.server.tls.certificate.not.after", gauge, "second",
-        "Expiry time of the certificate, or of an authority in use that expires earlier, in seconds since 1970; 0 without TLS.";
+        "Unix time at which the TLS certificate or a CA certificate in use expires, whichever is first; 0 without TLS.";
     CertificateRemaining, "vaylix.server.tls.certificate.remaining", gauge, "second",
-        "Remaining validity of the certificate, or of an authority in use that expires earlier; 0 without TLS or after expiry.";
+        "Time until the TLS certificate or a CA certificate in use expires, whichever is first; 0 \
+         without TLS or after expiry.";
     Watches, "vaylix.server.watch.active", gauge, "watch",
         "Open watches.";
     WatchChanges, "vaylix.server.watch.change.sent.count", counter, "change",
         "Changes sent to watchers.";
     WatchResyncs, "vaylix.server.watch.resync.count", counter, "watch",
-        "Times that a watcher had missed changes and got the state again.";
+        "Times that a watcher missed changes and had to resynchronize.";
     WatchHistoryAge, "vaylix.server.watch.history.age", gauge, "second",
-        "Age of the oldest change that a watch can still resume after.";
+        "Age of the oldest change from which a watch can still resume.";
     Leases, "vaylix.server.lease.active", gauge, "lease",
-        "Leases of all users.";
+        "Active leases across all users.";
     LockWaiters, "vaylix.server.lock.waiter.active", gauge, "lease",
-        "Places in the queues of locks.";
+        "Waiters in lock queues.";
     Writers, "vaylix.server.writer.active", gauge, "writer",
-        "Clients whose answers are kept for repeated writes.";
+        "Clients whose responses are cached so that their writes can be retried safely.";
     HoldingsMemory, "vaylix.server.holdings.memory", gauge, "byte",
-        "Estimated memory of leases, queues and writers.";
+        "Estimated memory used by leases, lock queues and cached write responses.";
     FlagStreams, "vaylix.server.flag.stream.active", gauge, "stream",
-        "Open streams of flagd's sync protocol.";
+        "Open flagd sync streams.";
     FlagEvaluations, "vaylix.server.flag.evaluation.count", counter, "request",
-        "Requests to evaluate one flag or all of a set.";
+        "Flag evaluation requests, both single and bulk.";
     FlagsLeftOut, "vaylix.server.flag.omitted", gauge, "flag",
-        "Flags that the listener does not serve, because they are invalid or their set is full.";
+        "Flags that are not served because they are invalid or their flag set is full.";
 }
 
 /// The metrics of one server. Every operation is one relaxed atomic access: metrics order nothing.

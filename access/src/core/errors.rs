@@ -22,7 +22,8 @@ macro_rules! fixed {
 fixed! {
     /// The audit log cannot be written, and the request must not be executed without an event.
     audit_unwritable, ServerFilesystemIoFailure,
-        "filesystem I/O failed: the audit log cannot be written; logins and administration are refused until it can";
+        "filesystem I/O failed: the audit log cannot be written; logins and administration are refused \
+         until it is writable again";
     /// A cluster member cannot audit a login. With this code, clients try the next node.
     audit_unwritable_here, EngineWorkerClosed,
         "the audit log cannot be written, so this node refuses logins; try another node";
@@ -40,42 +41,44 @@ fixed! {
         "client authentication is required: the API token is unknown, revoked or expired";
     /// The API token of a login is not valid, or belongs to another user.
     token_login_failed, AuthenticationFailed,
-        "client authentication failed: the API token is unknown, revoked, expired or that of another user";
+        "client authentication failed: the API token is unknown, revoked, expired or belongs to another user";
     /// A login by an API token must not get credentials that outlive the token.
     by_token, PermissionDenied,
-        "permission denied: a login with an API token cannot create tokens or change passwords; log in with a password";
+        "permission denied: an API token cannot create tokens or change passwords; log in with a password";
     /// A login would take this password for a token.
     token_as_password, PasswordPolicyViolation,
-        "password does not satisfy the configured policy: it is an API token, which only clients can use as a password";
+        "password does not satisfy the configured policy: an API token cannot be set as a user's password";
     /// A user creates too many API tokens in a short time.
-    tokens_too_fast, RateLimitExceeded, "request rate limit exceeded: a user creates at most one API token a second";
+    tokens_too_fast, RateLimitExceeded, "request rate limit exceeded: a user can create at most one API token per second";
     /// The client wants the users of a backup that has none.
     backup_without_users, InvalidArguments,
         "invalid arguments: this backup was made without users, roles and tokens; nothing was restored";
     /// A restore asks for settings of prefixes that its backup lacks.
     backup_without_prefixes, InvalidArguments,
-        "invalid arguments: this backup was made without the settings of prefixes; nothing was restored";
+        "invalid arguments: this backup was made without prefix settings; nothing was restored";
     /// The client of a backup has stopped reading.
-    backup_not_read, EngineWorkerClosed, "the backup is incomplete: the client has not read it in time";
+    backup_not_read, EngineWorkerClosed, "the backup is incomplete: the client did not read it in time";
     /// The node keeps no more tokens.
-    too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many tokens are valid; try again later";
+    too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many active login tokens; try again later";
     /// Only the tokens of browsers can be renewed.
     not_renewable, InvalidArguments, "this token cannot be renewed; log in again";
     /// The feature level of the cluster is too low for watches.
-    without_revisions, FeatureNotActive, "the cluster has no revisions yet: run `vaylixctl upgrade finalize`";
+    without_revisions, FeatureNotActive, "the cluster does not support revisions yet: run `vaylixctl upgrade finalize`";
     /// The feature level of the cluster is too low for etcd's API.
-    without_etcd, FeatureNotActive, "the cluster cannot serve etcd's API yet: run `vaylixctl upgrade finalize`";
+    without_etcd, FeatureNotActive, "the cluster cannot serve the etcd API yet: run `vaylixctl upgrade finalize`";
     /// Nodes of release 0.12 would not serve a flag.
     without_default_variant, FeatureNotActive,
         "the cluster cannot serve a flag without defaultVariant yet: set it to null, or run `vaylixctl upgrade finalize`";
     /// Nodes of release 0.12 would not serve all flags of a set.
     without_linked_rules, FeatureNotActive,
-        "the cluster cannot serve a flag set with so many uses of its shared rules yet: run `vaylixctl upgrade finalize`";
+        "the cluster cannot yet serve a flag set with this many references to shared rules: run \
+         `vaylixctl upgrade finalize`";
     /// A call of etcd's API exceeds a size limit.
     key_or_value_too_long, FrameTooLarge, "a key or a value is too long (--max-key-bytes, --max-value-bytes)";
     /// The node cannot tell yet whether its cluster has revisions.
     not_ready_for_watches, ReplicationAcknowledgementUnavailable,
-        "this node is starting, or its new cluster waits for a member; try again, or watch on another node";
+        "this node is starting, or its cluster is waiting for a member to bootstrap; try again, or watch \
+         on another node";
     /// User or password is wrong; the response does not say which.
     login_failed, AuthenticationFailed, "client authentication failed";
     /// The connection sends faster than its bucket is refilled.
@@ -91,20 +94,21 @@ fixed! {
         "unsupported remote command: authentication is disabled (--disable-auth), so there are no users and roles";
     /// The server was started without a history of changes.
     without_watches, UnsupportedRemoteCommand,
-        "unsupported remote command: this server keeps no changes for watches (--watch-history-bytes 0)";
+        "unsupported remote command: watches are disabled on this server (--watch-history-bytes 0)";
     /// The command cannot wait for EXEC.
     not_in_transaction, UnsupportedRemoteCommand,
-        "unsupported remote command: it cannot be part of a transaction, so EXEC will execute nothing";
+        "unsupported remote command: this command cannot be part of a transaction, so EXEC will execute nothing";
     /// The command is part of the protocol, but this release does not offer it.
     unavailable, UnsupportedRemoteCommand, "unsupported remote command: not available in this release";
     /// A node that was started alone is not a member of a cluster.
     standalone, UnsupportedRemoteCommand,
-        "unsupported remote command: this node was started alone; to make it the first of a cluster, start it on the same data \
-         directory with --node-id, --cluster-peers and --cluster-secret-file, then add the others with `vaylixctl member add`";
+        "unsupported remote command: this is a standalone node; to make it the first member of a \
+         cluster, restart it on the same data directory with --node-id, --cluster-peers and \
+         --cluster-secret-file, then add the other nodes with `vaylixctl member add`";
     /// The process is above its memory limit, and the command would add data.
     memory_full, MemoryLimitReached,
-        "memory limit reached: writes that add data are refused until keys are deleted or expire. \
-         `vaylixctl usage` shows what takes the memory, and `vaylixctl key delete --prefix` frees it";
+        "memory limit reached: writes that add data are refused until keys are deleted or expire. Run \
+         `vaylixctl usage` to see what is using memory, and `vaylixctl key delete --prefix` to free it";
     /// The process is above its memory limit, and a history may keep the values of deleted keys.
     memory_full_with_history, MemoryLimitReached,
         "memory limit reached: writes that add data are refused until keys are deleted or expire. The history of a \
@@ -125,27 +129,27 @@ fixed! {
         "replication write acknowledgement is unavailable: the outcome is unknown; read before writing again";
     /// The leader has no quorum, so it accepts no writes; nothing was done.
     no_quorum, ReplicationAcknowledgementUnavailable,
-        "replication write acknowledgement is unavailable: no majority of the nodes answers; nothing was done";
+        "replication write acknowledgement is unavailable: the leader cannot reach a quorum; nothing was done";
     /// The leader could not confirm its leadership, so its state may be stale.
     unconfirmed, ReplicationAcknowledgementUnavailable,
-        "no majority of the nodes confirms the read; try again";
+        "the read could not be confirmed by a quorum; try again";
     /// The node does not have the users of its cluster yet.
     users_unknown, EngineWorkerClosed,
-        "this node does not know the users of its cluster yet: it has no leader, is catching up, or waits to be \
-         added; try again, or see its log";
+        "this node has not loaded the cluster's users yet: it has no leader, is catching up, or is \
+         waiting to be added; try again, or see its log";
     /// The state of the node has diverged from that of its cluster.
     quarantined, EngineWorkerClosed,
-        "the state of this node diverged and is being repaired; ask another node, or try again later";
+        "the state of this node diverged and is being repaired; use another node, or try again later";
     /// The operator has paused the node, so it does not apply what it would have to read.
     paused, ReplicationAcknowledgementUnavailable,
-        "replication is paused on this node (PAUSE REPLICATION); read without linearizable consistency, or ask \
-         another node";
+        "replication is paused on this node (PAUSE REPLICATION); read without linearizable consistency, \
+         or use another node";
     /// The node was removed from its cluster, so it receives no more changes.
     removed, EngineWorkerClosed,
-        "this node was removed from its cluster, so its data is stale; ask another node";
+        "this node was removed from its cluster, so its data is stale; use another node";
     /// A node without a leader learns of no changes, so its watches end.
     leaderless, ReplicationAcknowledgementUnavailable,
-        "this node has no leader, so it learns of no changes; watch on another node";
+        "this node has no leader, so it is not receiving changes; watch on another node";
     /// The access rules changed again and again while the request was retried; nothing was done.
     contended, RateLimitExceeded, "access rules kept changing while the request was retried; nothing was done";
 }
@@ -180,7 +184,7 @@ pub(crate) fn key_too_long(key: &[u8], bytes_max: usize) -> ErrorReply {
     let start = Shown(&key[..start_len.min(key.len())]);
     let len = key.len();
     let message =
-        format!("{KEY_TOO_LONG}{start:?}... has {len} bytes where {bytes_max} are allowed (--max-key-bytes)");
+        format!("{KEY_TOO_LONG}{start:?}... has {len} bytes, but the limit is {bytes_max} (--max-key-bytes)");
     ErrorReply::new(Code::FrameTooLarge, message)
 }
 
@@ -200,14 +204,14 @@ pub fn is_key_too_long(reply: &ErrorReply) -> bool {
 
 /// The user has reached the limit that the command-line option `option` sets.
 pub(crate) fn user_limit(max: usize, what: &str, option: &str) -> ErrorReply {
-    quota_exceeded(format_args!("a user has at most {max} {what} (--{option})"))
+    quota_exceeded(format_args!("a user can have at most {max} {what} (--{option})"))
 }
 
 /// The resume token of a watch is malformed.
 #[must_use]
 pub fn invalid_token(token: &str) -> ErrorReply {
     let token = redact(token);
-    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {token:?} is no token of a watch"))
+    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {token:?} is not a valid watch token"))
 }
 
 /// A write reached a node that is not the leader. The message ends with the leader in a form that programs may parse:
@@ -220,7 +224,7 @@ pub fn not_leader(leader: Option<&LeaderHint>) -> ErrorReply {
             format!("{MESSAGE}; leader={} address={}", leader.name, leader.address).into()
         }
         _ => format!(
-            "{MESSAGE}; no leader is known: an election is in progress, or no majority of the nodes answers"
+            "{MESSAGE}; no leader is known: an election is in progress, or the cluster has no quorum"
         )
         .into(),
     };
@@ -256,7 +260,7 @@ pub(crate) fn backup_not_current(reason: &str) -> ErrorReply {
 /// The failure to restore the keys of a backup whose prefixes are restored.
 pub(crate) fn after_prefixes(mut refusal: ErrorReply) -> ErrorReply {
     refusal.message =
-        format!("the prefixes have their settings, but the restore of the keys failed: {}", refusal.message)
+        format!("the prefix settings were restored, but restoring the keys failed: {}", refusal.message)
             .into();
     refusal
 }
@@ -264,7 +268,7 @@ pub(crate) fn after_prefixes(mut refusal: ErrorReply) -> ErrorReply {
 /// The failure to restore the users of a backup whose keys are restored.
 pub(crate) fn after_keys(mut refusal: ErrorReply) -> ErrorReply {
     refusal.message =
-        format!("the keys are restored, but the restore of the users failed: {}", refusal.message).into();
+        format!("the keys were restored, but restoring the users failed: {}", refusal.message).into();
     refusal
 }
 
@@ -296,17 +300,18 @@ named! {
     /// CREATE ROLE names an existing role.
     role_exists, RoleAlreadyExists, "role already exists: {}";
     /// There is no such lease.
-    lease_not_found, LeaseNotFound, "there is no lease {}, or it has ended";
+    lease_not_found, LeaseNotFound, "there is no lease {}; it may have expired or been revoked";
     /// The TTL of a lease is not within this range.
-    lease_ttl, InvalidArguments, "invalid arguments: a lease lives {}";
+    lease_ttl, InvalidArguments, "invalid arguments: a lease TTL must be {}";
     /// A list of leases or locks takes more than this many bytes.
     list_too_large, FrameTooLarge,
-        "frame too large: the answer exceeds maximum {} bytes; `vaylixctl lease list` and `lock list` read pages";
+        "frame too large: the response exceeds maximum {} bytes; use `vaylixctl lease list` or `lock \
+         list`, which paginate";
     /// There is no such role.
     no_such_role, RoleNotFound, "role not found: {}";
     /// A transaction has this many commands already.
     transaction_too_long, QuotaExceeded,
-        "request exceeds configured quotas: a transaction has at most {} commands with its MULTI \
+        "request exceeds configured quotas: a transaction can have at most {} commands, including MULTI \
          (--max-transaction-queue-len)";
     /// A transaction outlived its limit, named in seconds.
     transaction_expired, TransactionExpired, "transaction expired after {} seconds";
@@ -314,17 +319,18 @@ named! {
     audit_unreadable, ServerFilesystemIoFailure, "filesystem I/O failed: the audit log cannot be read: {}";
     /// A backup would take the room of the next snapshot.
     no_room_for_backup, ServerFilesystemIoFailure,
-        "filesystem I/O failed: the disk is nearly full, and backups leave {} bytes free for the log and its \
-         snapshots; delete backups, or use `vaylixctl backup save`";
+        "filesystem I/O failed: the disk is nearly full, and backups must leave {} bytes free for the \
+         log and snapshots; delete backups, or use `vaylixctl backup save`";
     /// An access record cannot be written.
     record_unwritable, AuthStoreSerializationFailure, "auth store serialization failed: {}";
     /// An access record cannot be read.
     record_unreadable, AuthStoreDeserializationFailure, "auth store deserialization failed: {}";
     /// An answer that takes more than this many bytes.
-    answer_too_large, FrameTooLarge, "frame too large: the answer exceeds maximum {} bytes";
+    answer_too_large, FrameTooLarge, "frame too large: the response exceeds maximum {} bytes";
     /// A write has reached a majority, but not every node in time. The argument is its log index.
     not_on_all, ReplicationAcknowledgementTimeout,
-        "replication write acknowledgement timed out for sequence {} in mode all; a majority has it and it is in force";
+        "replication write acknowledgement timed out for sequence {} in mode all; the write was \
+         committed by a quorum and has taken effect";
     /// The membership change is invalid, or not possible now.
     membership, InvalidArguments, "{}";
     /// Leadership was not transferred.
@@ -333,12 +339,13 @@ named! {
     not_finalized, FeatureNotActive, "the upgrade cannot be finalized: {}";
     /// A restore of about this many bytes does not fit beside the present keys.
     restore_too_large, MemoryLimitReached,
-        "memory limit reached: the restore needs about {} bytes beside the present keys, which stay until it is complete; \
-         delete keys first, or raise the limit";
+        "memory limit reached: the restore needs about {} bytes in addition to the current keys, which \
+         stay in memory until it completes; delete keys first, or raise the limit";
     /// The user of this name has taken its share of the memory reserve.
     memory_share_taken, MemoryLimitReached,
-        "memory limit reached for the user {}: the rest of the memory is kept for other users; delete keys or end \
-         leases, or ask an administrator to raise --memory-limit-bytes. `vaylixctl usage` shows what takes it";
+        "memory limit reached for the user {}: the remaining memory is reserved for other users; delete \
+         keys, revoke leases, or ask an administrator to raise --memory-limit-bytes. Run `vaylixctl \
+         usage` to see what is using memory";
     /// A backup that no frame of this many bytes can carry.
     backup_too_large, FrameTooLarge, "frame too large: the backup exceeds maximum {} bytes";
 }

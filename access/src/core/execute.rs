@@ -567,7 +567,7 @@ fn read_response(answer: Result<Option<Reply>, Exceeded>, bytes_max: usize) -> R
         Ok(reply) => reply.ok_or_else(errors::unsupported),
         Err(Exceeded::Bytes) => Err(errors::answer_too_large(bytes_max)),
         Err(Exceeded::KeysExamined) => Err(errors::quota_exceeded(format_args!(
-            "a transaction that reads examines all keys at most {READ_PASSES_MAX} times; use fewer steps"
+            "a read-only transaction can scan all keys at most {READ_PASSES_MAX} times; use fewer steps"
         ))),
     }
 }

@@ -23,7 +23,7 @@ impl Etcd {
         Box::pin(async move {
             if self.gateway.feature_level() < FeatureLevel::BINARY_KEYS {
                 return Err(errors::invalid(
-                    "the cluster has no keys that are not UTF-8 before feature level 5",
+                    "keys that are not UTF-8 require feature level 5",
                 )
                 .into());
             }

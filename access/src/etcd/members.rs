@@ -125,7 +125,7 @@ impl Etcd {
                         etcd.ask_leader(&request).await
                     };
                     if let Err(error) = outcome {
-                        tracing::debug!(?error, "cannot announce the URL of etcd's API; will retry");
+                        tracing::debug!(?error, "cannot advertise the etcd API URL; will retry");
                     }
                 }
                 tokio::time::sleep(ANNOUNCE_PAUSE).await;

@@ -439,10 +439,10 @@ impl Etcd {
             Ok(answer) => return Ok((answer, revision)),
             Err(state::EtcdError::Refused(refusal)) => refusal,
             Err(state::EtcdError::Exceeded(Exceeded::Bytes)) => {
-                Refusal::OverBudget(format!("an answer has at most {bytes_max} bytes; read in pages"))
+                Refusal::OverBudget(format!("a response can have at most {bytes_max} bytes; paginate the read"))
             }
             Err(state::EtcdError::Exceeded(Exceeded::KeysExamined)) => Refusal::OverBudget(format!(
-                "a read examines all keys at most {READ_PASSES_MAX} times; long keys and compared values count more"
+                "a read can scan all keys at most {READ_PASSES_MAX} times; long keys and value comparisons count extra"
             )),
         };
         Err(refusal.into())

@@ -85,6 +85,6 @@ impl Etcd {
 pub(super) fn refusal(error: EtcdError) -> Refusal {
     match error {
         EtcdError::Refused(refusal) => refusal,
-        EtcdError::Exceeded(_) => Refusal::OverBudget("the read examines too many keys".to_owned()),
+        EtcdError::Exceeded(_) => Refusal::OverBudget("the read scans too many keys".to_owned()),
     }
 }

@@ -201,7 +201,7 @@ fn check_permission(caller: &mut Caller, set: &SetName, needed: Permission) -> R
         return Ok(());
     }
     let message =
-        format!("permission denied: this needs the permission {needed} on the prefix of the flag set");
+        format!("permission denied: this needs {needed} on the flag set's prefix");
     Err(ErrorReply::new(Code::PermissionDenied, message))
 }
 
@@ -237,10 +237,10 @@ fn choose(
             invalid("there is no flag set; create one with vaylixctl prefix set PREFIX --flags NAME")
         }
         [] => ErrorReply {
-            message: format!("permission denied: the user has the permission {needed} on no flag set").into(),
+            message: format!("permission denied: the user does not have the {needed} permission on any flag set").into(),
             ..errors::denied()
         },
-        _ if name.is_empty() => invalid(format_args!("name one of the flag sets: {names}")),
-        _ => invalid(format_args!("there is no flag set of this name; there are: {names}")),
+        _ if name.is_empty() => invalid(format_args!("specify one of the flag sets: {names}")),
+        _ => invalid(format_args!("there is no flag set with this name; available sets: {names}")),
     })
 }

@@ -28,7 +28,7 @@ impl Flags {
 
     /// Refuses while this node's flags may be much older than those that clients have seen.
     pub(super) fn check_current(&self) -> Result<(), ErrorReply> {
-        const MESSAGE: &str = "engine worker is unavailable: this node is catching up, being repaired, or removed; ask another node";
+        const MESSAGE: &str = "engine worker is unavailable: this node is catching up, is being repaired, or was removed; use another node";
         if self.is_serving() { Ok(()) } else { Err(ErrorReply::new(Code::EngineWorkerClosed, MESSAGE)) }
     }
 
@@ -84,6 +84,6 @@ impl Flags {
 fn warn(problem: &str) {
     tracing::warn!(
         problem,
-        "cannot note the applied entries; a start without a leader may serve older flags"
+        "cannot record the applied log index; after a restart without a leader, this node may serve older flags"
     );
 }

@@ -127,7 +127,7 @@ impl Flags {
         }
         let root = self.gateway.root().await?;
         let source = Source::new(set, &root);
-        source.bucketing().ok_or_else(|| errors::invalid("the flag set has ended"))?;
+        source.bucketing().ok_or_else(|| errors::invalid("the flag set no longer exists"))?;
         let revision = root.revision();
         let compiled = match &*known {
             Some(known) if known.compiled.is_of(source) => Arc::clone(&known.compiled),
@@ -218,7 +218,7 @@ impl Flags {
                 let flags = Vec::from_iter(snapshot.flags.left_out());
                 if let Some((name, problem)) = flags.iter().find(|(name, _)| !known.contains(&key_of(name))) {
                     let count = flags.len();
-                    tracing::warn!(key = ?key_of(name), %problem, count, "a flag is invalid, and is not served");
+                    tracing::warn!(key = ?key_of(name), %problem, count, "a flag is invalid and will not be served");
                 }
                 left_out.extend(flags.iter().map(|(name, _)| key_of(name)));
             }

@@ -61,7 +61,7 @@ impl FlagStream {
     pub fn next_version(&mut self) -> BoxFuture<'_, Result<Arc<Snapshot>, ErrorReply>> {
         Box::pin(async move {
             loop {
-                self.news.changed().await.map_err(|_| errors::invalid("the flag set has ended"))?;
+                self.news.changed().await.map_err(|_| errors::invalid("the flag set no longer exists"))?;
                 if self.flags.sets.outages.load(Ordering::Acquire) != self.outages {
                     return Err(errors::leaderless());
                 }

@@ -38,7 +38,7 @@ pub(crate) fn check_values(
         let Some(set) = prefixes.deciding(key).filter(|managed| managed.rules.flags.is_some()) else {
             continue;
         };
-        let Ok(key) = str::from_utf8(key) else { return Err(refusal(key, "the name of a flag is UTF-8")) };
+        let Ok(key) = str::from_utf8(key) else { return Err(refusal(key, "a flag name must be valid UTF-8")) };
         match value {
             Value::Given(value) => {
                 let name = &key[set.prefix.len()..];
@@ -161,7 +161,7 @@ impl Flags {
         if !will_end {
             let known = outlasting_rules(&before, old);
             if let Some(name) = outlasting_rules(&after, new).difference(&known).next() {
-                let problem = "it would stop being served when $evaluators expires, or loses its lease";
+                let problem = "it would stop being served when $evaluators expires or loses its lease";
                 return Err(refusal(format!("{}{name}", set.prefix), problem));
             }
         }

@@ -70,15 +70,16 @@ async fn files_with_old_values(caller: &mut Caller, backups: &Backups) -> [Strin
     };
     [
         format!(
-            "The log and the snapshots of every node hold the old values, encrypted, until the node deletes \
-             these files (on {node}: {data_dir}). A recovery to an earlier time brings them back."
+            "The log and snapshots on every node still hold the old values in encrypted form until the \
+             node deletes those files (on {node}: {data_dir}). A point-in-time recovery can bring the \
+             values back."
         ),
         format!(
-            "Earlier backups hold them unencrypted, on every node and wherever they were copied (on {node}, in \
-             {backup_dir}: {own})."
+            "Earlier backups still hold the old values unencrypted, on every node and wherever they were \
+             copied (on {node}, in {backup_dir}: {own})."
         ),
-        "An archive holds them, encrypted, for at least --archive-keep-days; the folders of earlier clusters in \
-         it, until you delete these."
+        "An archive holds the old values in encrypted form for at least --archive-keep-days. Archive \
+         directories of earlier clusters hold them until you delete those directories."
             .to_owned(),
     ]
 }
@@ -98,12 +99,12 @@ fn traces(root: &StateView, key: &Key, now_ms: u64) -> (u64, Vec<String>) {
     let is_present = root.get(key, now_ms).is_some();
     let warnings = [
         (!is_present && history.of_key(key).next().is_none())
-            .then(|| format!("There is no key {key:?}, and no history of one: check its spelling.")),
-        Some("Replace the secret where it is issued: clients may have read it.".to_owned()),
+            .then(|| format!("There is no key {key:?} and no history for it: check the spelling.")),
+        Some("Rotate the secret in the system that issued it, because clients may have read it.".to_owned()),
         is_present.then(|| {
-            "The present value stays. If it is the leaked one, change it and forget again.".to_owned()
+            "The current value is kept. If it is the leaked value, change it and run `vaylixctl key forget` again.".to_owned()
         }),
-        (!copies.is_empty()).then(|| format!("The key was renamed to {copies}: forget that too.")),
+        (!copies.is_empty()).then(|| format!("The key was renamed to {copies}: run `vaylixctl key forget` for the new name too.")),
     ];
     (records.len() as u64, warnings.into_iter().flatten().collect())
 }

@@ -95,7 +95,7 @@ async fn delete_lock(
         }
         let Some(key) = key.text() else {
             return Err(errors::invalid(
-                "no lease can wait for a key that is not UTF-8: delete the key instead",
+                "a key that is not UTF-8 cannot have lock waiters: delete the key instead",
             ));
         };
         // The condition protects a later holder. It also fails if this holder has written a new value.

@@ -181,8 +181,8 @@ impl ScrubProgress<'_> {
                     code: error.code().code(),
                     file: file.display().to_string(),
                     offset: None,
-                    advice: "compare the audit log with a copy kept elsewhere; this server continues to write it, but \
-                             the next start fails on a broken chain"
+                    advice: "compare the audit log with a copy kept elsewhere; the server continues to write the \
+                         log, but will not restart while the hash chain is broken"
                         .to_owned(),
                     message: error.to_string(),
                 });

@@ -139,8 +139,9 @@ impl Users {
         }
         if !is_changed {
             tracing::warn!(
-                "the administrator's name or password in the settings of this node is not that of the cluster, and has \
-                 no effect: give this node the pair of the others, or set a new one on all nodes"
+                "the administrator name or password configured on this node differs from the cluster's \
+                 and has no effect: use the same credentials as the other nodes, or set new ones on all \
+                 nodes"
             );
         }
         *differing = Some(applied);

@@ -98,18 +98,19 @@ pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
         || name.trim() != name
     {
         return Err(errors::membership(format_args!(
-            "a name has 1 to {NAME_BYTES_MAX} bytes, no control characters, and no blanks at its ends"
+            "a name must be 1 to {NAME_BYTES_MAX} bytes long, with no control characters and no leading \
+             or trailing whitespace"
         )));
     }
     if api_token::redact(name) != name {
-        return Err(errors::membership("a name must not contain an API token: lists and backups show it"));
+        return Err(errors::membership("a name must not contain an API token, because names appear in listings and backups"));
     }
     Ok(())
 }
 
 pub(super) fn check_user_name(name: &str) -> Result<(), ErrorReply> {
     if name == ANONYMOUS {
-        return Err(errors::membership(format_args!("{ANONYMOUS} is the name of clients without a login")));
+        return Err(errors::membership(format_args!("the name {ANONYMOUS} is reserved for unauthenticated clients")));
     }
     check_name(name)
 }
@@ -153,7 +154,7 @@ impl<'a> PolicyUpdate<'a> {
         tokens.retain(|_, other| other.user != token.user || !other.has_expired(token.created_at_ms));
         if tokens.values().filter(|other| other.user == token.user).count() >= API_TOKENS_PER_USER_MAX {
             return Err(errors::quota_exceeded(format_args!(
-                "a user has at most {API_TOKENS_PER_USER_MAX} API tokens; revoke one"
+                "a user can have at most {API_TOKENS_PER_USER_MAX} API tokens; revoke one first"
             )));
         }
         if tokens.insert(id.clone(), token).is_some() { Err(errors::contended()) } else { Ok(()) }

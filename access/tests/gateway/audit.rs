@@ -188,7 +188,7 @@ GET error SRV-013 - command {"reason":"REASON"}
 AUTH error SRV-013 - command {"reason":"REASON"}
 GET error SRV-017 bob command {"key":"a"}
 DROP_USER error SRV-017 bob rbac_drop_user {"result":"error","target_user":"root"}"#;
-        let reason = "request exceeds configured quotas: 2000 bytes in a key or name where 1024 are allowed (--max-key-bytes)";
+        let reason = "request exceeds configured quotas: 2000 bytes in a key or name, but the limit is 1024 (--max-key-bytes)";
         assert_eq!(refused, expected.replace("REASON", reason).trim().lines().collect::<Vec<_>>());
     });
 }

@@ -15,35 +15,35 @@ fn size_limits() {
             "> set 12345678 ok
             OK
             > set 123456789 no
-            {quota}: 9 bytes in a key or name where 8 are allowed (--max-key-bytes)
+            {quota}: 9 bytes in a key or name, but the limit is 8 (--max-key-bytes)
             > set éééé ok
             OK
             > set ééééé no
-            {quota}: 10 bytes in a key or name where 8 are allowed (--max-key-bytes)
+            {quota}: 10 bytes in a key or name, but the limit is 8 (--max-key-bytes)
             > set k 1234567890123456
             OK
             > set k 12345678901234567
-            {quota}: 17 bytes in a value where 16 are allowed (--max-value-bytes)
+            {quota}: 17 bytes in a value, but the limit is 16 (--max-value-bytes)
             > set k ééééééééé
-            {quota}: 18 bytes in a value where 16 are allowed (--max-value-bytes)
+            {quota}: 18 bytes in a value, but the limit is 16 (--max-value-bytes)
             > mget a b c
             (nil), (nil), (nil)
             > mget a b c d
-            {quota}: 4 keys in one command where 3 are allowed (--max-keys-per-batch)
+            {quota}: 4 keys in one command, but the limit is 3 (--max-keys-per-batch)
             > mset a 1 b 2 c 3 d 4
-            {quota}: 4 keys in one command where 3 are allowed (--max-keys-per-batch)
+            {quota}: 4 keys in one command, but the limit is 3 (--max-keys-per-batch)
             > del a b c d
-            {quota}: 4 keys in one command where 3 are allowed (--max-keys-per-batch)
+            {quota}: 4 keys in one command, but the limit is 3 (--max-keys-per-batch)
             > scan 0 match 12345678*
-            {quota}: 9 bytes in a key or name where 8 are allowed (--max-key-bytes)
+            {quota}: 9 bytes in a key or name, but the limit is 8 (--max-key-bytes)
             > create role 123456789
-            {quota}: 9 bytes in a key or name where 8 are allowed (--max-key-bytes)
+            {quota}: 9 bytes in a key or name, but the limit is 8 (--max-key-bytes)
             > create user bob password aaaaaaaaaaaaaaaa1
-            {quota}: 17 bytes in a value where 16 are allowed (--max-value-bytes)
+            {quota}: 17 bytes in a value, but the limit is 16 (--max-value-bytes)
             > multi
             OK
             > mget a b c d
-            {quota}: 4 keys in one command where 3 are allowed (--max-keys-per-batch)
+            {quota}: 4 keys in one command, but the limit is 3 (--max-keys-per-batch)
             > get k
             QUEUED
             > exec
@@ -124,17 +124,17 @@ fn commands_that_this_release_does_not_offer_are_refused() {
         let server = Server::start(&dir, required(root(true))).await;
         let mut main = server.login("root", "rootpw").await;
         for (line, reason) in [
-            ("cluster join n h:1", "this node was started alone"),
-            ("cluster remove n", "this node was started alone"),
-            ("pause replication", "this node was started alone"),
-            ("resume replication", "this node was started alone"),
+            ("cluster join n h:1", "this is a standalone node"),
+            ("cluster remove n", "this is a standalone node"),
+            ("pause replication", "this is a standalone node"),
+            ("resume replication", "this is a standalone node"),
         ] {
             let refusal = "ERROR [SRV-016] Unsupported Remote Command: unsupported remote command: ";
             let answer = main.line(line).await;
             assert!(answer.starts_with(&format!("{refusal}{reason}")), "{line}: {answer}");
         }
         let answer = main.line("promote follower").await;
-        let refusal = "ERROR [SRV-038] Replication Promotion Denied: replication promotion denied: this node was started alone";
+        let refusal = "ERROR [SRV-038] Replication Promotion Denied: replication promotion denied: this is a standalone node";
         assert!(answer.starts_with(refusal), "{answer}");
         main.check_replies(
             "> incr n
@@ -172,7 +172,7 @@ fn a_listing_that_fits_in_no_frame_is_refused_alone_and_in_transactions() {
         for n in 0..33 {
             assert_eq!(main.line(&format!("set k{n} {value}")).await, "OK");
         }
-        let refusal = "ERROR [TRN-006] Frame Too Large: frame too large: the answer exceeds maximum 8388";
+        let refusal = "ERROR [TRN-006] Frame Too Large: frame too large: the response exceeds maximum 8388";
         assert_eq!(main.line("list").await, format!("{refusal}608 bytes"));
         let keys: Vec<String> = (0..33).map(|n| format!("k{n}")).collect();
         assert_eq!(main.line(&format!("mget {}", keys.join(" "))).await, format!("{refusal}608 bytes"));

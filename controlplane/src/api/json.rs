@@ -117,17 +117,17 @@ fn read(
             match serde_json::from_slice(&json) {
                 Ok(Fields(fields)) => normalized(fields),
                 Err(error) if error.is_data() => return Err(ApiError::field("body", error)),
-                Err(error) => return Err(ApiError::field("body", format!("it is no JSON: {error}"))),
+                Err(error) => return Err(ApiError::field("body", format!("invalid JSON: {error}"))),
             }
         }
-        (false, false) => return Err(ApiError::field("body", "this method takes none")),
+        (false, false) => return Err(ApiError::field("body", "this method does not accept a request body")),
     };
     let source = if has_body { "body" } else { "query" };
     for (name, value) in parameters(query)? {
         match name.as_str() {
             // Operations with a body take all fields in it.
             _ if has_body => {
-                let problem = format!("{name:?} is not taken here: this method takes its fields in the body");
+                let problem = format!("{name:?} is not accepted as a query parameter: this method takes its fields in the body");
                 return Err(ApiError::field("query", problem));
             }
             "pageSize" => {
@@ -164,7 +164,7 @@ fn read(
         let value = Value::String(value.to_owned());
         // They contradict each other, and either may be the mistake.
         if fields.insert(name.to_owned(), value.clone()).is_some_and(|other| other != value) {
-            return Err(ApiError::field(source, format!("{name:?} is not what the path says")));
+            return Err(ApiError::field(source, format!("{name:?} conflicts with the value in the path")));
         }
     }
     Ok(JsonRequest { fields: Value::Object(fields), message: operation.request, source })
@@ -195,7 +195,7 @@ fn invalid_field(
         Some((name, value, error))
     })?;
     if let Some(kind) = openapi::kind_of(message, name) {
-        return Some((name.clone(), format!("it is {kind}")));
+        return Some((name.clone(), format!("expected {kind}")));
     }
     let Some((inner, is_list)) = openapi::message_of(message, name) else {
         return Some((name.clone(), describe(&error)));
@@ -206,13 +206,13 @@ fn invalid_field(
             .and_then(|fields| invalid_field(inner, fields, check))
         {
             Some((field, problem)) => (format!("{place}.{field}"), problem),
-            None if !value.is_object() => (place, "it is an object".to_owned()),
+            None if !value.is_object() => (place, "expected an object".to_owned()),
             None => (place, describe(error)),
         };
     if !is_list {
         return Some(in_message(name.clone(), value, &error, &|value| check(&json!({ name: value }))));
     }
-    let Some(items) = value.as_array() else { return Some((name.clone(), "it is a list".to_owned())) };
+    let Some(items) = value.as_array() else { return Some((name.clone(), "expected a list".to_owned())) };
     let check_item = |item: &Value| check(&json!({ name: [item] }));
     let (at, item, error) =
         items.iter().enumerate().find_map(|(at, item)| Some((at, item, check_item(item).err()?)))?;
@@ -224,7 +224,7 @@ fn invalid_field(
 fn describe(error: &serde_json::Error) -> String {
     let text = error.to_string();
     if let Some(field) = text.strip_prefix("duplicate field ") {
-        return format!("{field} excludes another field that is there");
+        return format!("{field} cannot be combined with another field in the request");
     }
     match text.split_once(", expected one of ") {
         Some((problem, names)) => {
@@ -253,7 +253,7 @@ impl<'de> Deserialize<'de> for Fields {
                 let mut fields = Map::new();
                 while let Some((name, value)) = object.next_entry::<String, Value>()? {
                     if fields.contains_key(&name) {
-                        return Err(A::Error::custom(format_args!("the field {name:?} is there twice")));
+                        return Err(A::Error::custom(format_args!("the field {name:?} is specified twice")));
                     }
                     fields.insert(name, value);
                 }

@@ -47,7 +47,7 @@ fn check(items: usize) -> Result<()> {
         return Ok(());
     }
     let message =
-        format!("request exceeds configured quotas: a request has at most {LARGE_ITEMS_MAX} entries");
+        format!("request exceeds configured quotas: a request can have at most {LARGE_ITEMS_MAX} entries");
     Err(ApiError::new(Code::QuotaExceeded, message))
 }
 

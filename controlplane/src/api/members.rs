@@ -65,7 +65,7 @@ pub(crate) async fn ask_all<Q: Unary>(
     let mut answers = Answers { given: Vec::new(), missing: Vec::new() };
     for (member, outcome) in outcomes {
         let decode =
-            |bytes| Q::Response::decode(bytes).map_err(|error| format!("its answer is invalid: {error}"));
+            |bytes| Q::Response::decode(bytes).map_err(|error| format!("its response is invalid: {error}"));
         match outcome.and_then(decode) {
             Ok(response) => answers.given.push((member, response)),
             Err(reason) => answers.missing.push(MissingMember {
@@ -88,7 +88,7 @@ async fn ask_other(gateway: Gateway, node: NodeId, request: Bytes) -> Result<Byt
     // A timeout of the transport closes the connection that forwarded writes use too. So this one ends first.
     let response = timeout(MEMBER_ANSWER_TIME_MAX, gateway.ask_member(node, request, REQUEST_TIME_MAX)).await;
     let response = response
-        .map_err(|_elapsed| format!("it has not answered within {} s", MEMBER_ANSWER_TIME_MAX.as_secs()))?;
+        .map_err(|_elapsed| format!("it did not respond within {} s", MEMBER_ANSWER_TIME_MAX.as_secs()))?;
     forwarding::decode_response(&response.map_err(unreachable_reason)?).map_err(refusal_reason)
 }
 
@@ -101,7 +101,7 @@ fn unreachable_reason(error: Unreachable) -> String {
 
 fn refusal_reason(error: ApiError) -> String {
     if error.is_no_such_path() {
-        return "it runs an earlier release, which answers only its own clients".to_owned();
+        return "it runs an earlier release, which accepts this request only from its own clients".to_owned();
     }
-    format!("it has refused: {} {}", error.code, error.message)
+    format!("it refused the request: {} {}", error.code, error.message)
 }

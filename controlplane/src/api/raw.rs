@@ -28,7 +28,7 @@ pub(super) async fn execute(
     if let Some(value) = parameters.remove(RAW)
         && !switch(RAW, &value)?
     {
-        return Err(ApiError::field(RAW, "leave it out for JSON"));
+        return Err(ApiError::field(RAW, "omit this parameter to get JSON"));
     }
     if !operation.has_body() {
         let escaped = parameters.remove("escaped").map_or(Ok(false), |value| switch("escaped", &value))?;

@@ -11,28 +11,28 @@ type Gauge<T> = (&'static str, &'static str, fn(&T) -> Option<u64>);
 const OF_PREFIXES: [Gauge<PrefixUse>; 3] = [
     (
         "vaylix_prefix_used_bytes",
-        "Bytes under a prefix, as its quota counts them. Needs a login with inspect, or with read on the prefix.",
+        "Bytes under a prefix that count towards its quota. Requires the inspect permission, or read on the prefix.",
         |used| Some(used.bytes),
     ),
-    ("vaylix_prefix_keys", "Keys under a prefix; the empty prefix has all.", |used| Some(used.key_count)),
-    ("vaylix_prefix_quota_bytes", "Quota of a prefix.", |used| used.quota_bytes),
+    ("vaylix_prefix_keys", "Number of keys under a prefix. The empty prefix counts all keys.", |used| Some(used.key_count)),
+    ("vaylix_prefix_quota_bytes", "Quota of a prefix, in bytes.", |used| used.quota_bytes),
 ];
 
 const OF_USERS: [Gauge<UserUse>; 3] = [
     (
         "vaylix_user_sessions",
-        "Sessions of a user on this node. Needs a login with inspect, or as that user.",
+        "Sessions per user on this node. Users without the inspect permission see only their own.",
         |used| Some(used.session_count),
     ),
-    ("vaylix_user_watches", "Watches of a user on this node.", |used| Some(used.watch_count)),
-    ("vaylix_user_leases", "Leases of a user in the cluster.", |used| Some(used.lease_count)),
+    ("vaylix_user_watches", "Watches per user on this node.", |used| Some(used.watch_count)),
+    ("vaylix_user_leases", "Leases per user in the cluster.", |used| Some(used.lease_count)),
 ];
 
 /// Their part of the page.
 pub(crate) fn text(fullest_quota: Option<f64>, report: &UsageReport) -> String {
     let mut page = Page::default();
     if let Some(ratio) = fullest_quota {
-        page.gauge("vaylix_quota_fullest_ratio", "Used part of the fullest quota; 0 without a quota.", ratio);
+        page.gauge("vaylix_quota_fullest_ratio", "Highest ratio of usage to quota among all prefixes; 0 if there are no quotas.", ratio);
     }
     for gauge in OF_PREFIXES {
         write(&mut page, gauge, "prefix", report.prefixes.iter().map(|used| (&used.prefix, used)));

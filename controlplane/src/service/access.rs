@@ -44,7 +44,7 @@ pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> 
     let mut caller = auth.identify().await?;
     auth.access()?.users.whoami(&mut caller).await?;
     let Some(token) = auth.token() else {
-        return Err(ApiError::field("authorization", "the request came with no token to renew"));
+        return Err(ApiError::field("authorization", "the request has no token to renew"));
     };
     let expires_at_ms = caller.gateway().renew_token(token)?;
     let mut csrf_token = String::new();
@@ -59,7 +59,7 @@ pub(crate) async fn get_rights(auth: RequestAuth, request: GetRightsRequest) -> 
     let GetRightsRequest { name, permission, key } = request;
     let checked_permission = match permission.as_str() {
         "" if key.is_empty() => None,
-        "" => return Err(ApiError::field("permission", "required if a key is given")),
+        "" => return Err(ApiError::field("permission", "required if a key is specified")),
         permission => Some(Permission::parse(permission).ok_or_else(|| {
             let unknown = format!("unknown permission: {permission}");
             ApiError::new(Code::InvalidPermission, unknown).with_field("permission")
@@ -86,7 +86,7 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
     let caller = auth.identify().await?;
     match auth.token() {
         Some(token) if api_token::id_of(token).is_some() => {
-            return Err(ApiError::field("authorization", "an API token has no logout; revoke it"));
+            return Err(ApiError::field("authorization", "an API token cannot be logged out; revoke it instead"));
         }
         Some(token) => caller.gateway().end_token(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),
@@ -125,7 +125,7 @@ pub(crate) async fn plan_revocation(
             let (permission, pattern) = required_grant(grant)?;
             Command::RevokePermission { permission, pattern, role }
         }
-        _ => return Err(ApiError::field("user", "give a user or a grant, not both")),
+        _ => return Err(ApiError::field("user", "specify a user or a grant, not both")),
     };
     let mut caller = auth.identify().await?;
     let LostKeys { writable, forbidden } = auth.access()?.users.keys_lost_by(&mut caller, command).await?;
@@ -182,7 +182,7 @@ pub(crate) fn omits_password_too_early(request: &dyn Any, auth: &RequestAuth) ->
 /// The new password. An empty one does not mean none: it may come from an empty variable in a script.
 fn password(password: String, no_password: bool) -> Result<Option<Text>> {
     if no_password && !password.is_empty() {
-        return Err(ApiError::field("no_password", "exclusive with password"));
+        return Err(ApiError::field("no_password", "cannot be combined with password"));
     }
     Ok((!no_password).then(|| password.into()))
 }
@@ -229,7 +229,7 @@ changes! {
 
 /// A field that must not be empty.
 pub(super) fn required(field: &'static str, text: String) -> Result<Text> {
-    if text.is_empty() { Err(ApiError::field(field, "it is missing")) } else { Ok(text.into()) }
+    if text.is_empty() { Err(ApiError::field(field, "a value is required")) } else { Ok(text.into()) }
 }
 
 /// Permission and pattern. A missing pattern does not mean every key: an empty variable in a script would grant
@@ -237,7 +237,7 @@ pub(super) fn required(field: &'static str, text: String) -> Result<Text> {
 pub(super) fn required_grant(grant: Option<Grant>) -> Result<(Text, Text)> {
     let Grant { permission, pattern } = grant.unwrap_or_default();
     if pattern.is_empty() {
-        return Err(ApiError::field("grant.pattern", "it is missing; * is every key"));
+        return Err(ApiError::field("grant.pattern", "a value is required; * matches every key"));
     }
     Ok((required("grant.permission", permission)?, pattern.into()))
 }

@@ -10,7 +10,7 @@ use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 
 const LEADER_WITHOUT_ARCHIVE: &str =
-    "the leader runs a release without an archive: upgrade it, or run vaylixctl leader transfer";
+    "the leader runs a release without archive support: upgrade it, or run vaylixctl leader transfer";
 
 pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetArchiveResponse> {
     let mut caller = auth.identify().await?;
@@ -83,10 +83,10 @@ pub(crate) async fn restore_prefix(
     let RestorePrefixRequest { prefix, time_ms, prune, validate_only, expected_plan, message, keys_only } =
         request;
     if prefix.is_empty() {
-        return Err(ApiError::field("prefix", "it is missing"));
+        return Err(ApiError::field("prefix", "a value is required"));
     }
     if time_ms == 0 {
-        return Err(ApiError::field("time_ms", "it is missing"));
+        return Err(ApiError::field("time_ms", "a value is required"));
     }
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;

@@ -20,7 +20,7 @@ use crate::stream_limits::StreamKind;
 
 pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
     if request.newest_first && request.with_kept {
-        return Err(ApiError::field("with_kept", "kept events are listed only with the oldest first"));
+        return Err(ApiError::field("with_kept", "retained events can be listed only oldest first"));
     }
     if request.newest_first {
         return read_backwards(auth, request).await;

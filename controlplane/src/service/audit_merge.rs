@@ -29,8 +29,8 @@ struct Position {
     end: u64,
 }
 
-const MISSED_A_PAGE: &str = "it did not answer for an earlier page";
-const IS_REMOVED: &str = "it is no member any more";
+const MISSED_A_PAGE: &str = "it did not respond for an earlier page";
+const IS_REMOVED: &str = "it is no longer a member";
 
 pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Result<ListEventsResponse> {
     let PageRequest { size, token } = request.page.unwrap_or_default();

@@ -82,7 +82,7 @@ pub(crate) async fn confirm(
     request: ConfirmBackupRequest,
 ) -> Result<ConfirmBackupResponse> {
     if request.created_at_ms == 0 {
-        return Err(ApiError::field("created_at_ms", "a backup has one"));
+        return Err(ApiError::field("created_at_ms", "the backup's creation time is required"));
     }
     let mut caller = auth.identify().await?;
     auth.access()?.backups.confirm(&mut caller, request.created_at_ms).await?;
@@ -178,7 +178,8 @@ fn of_follower(error: CallError) -> ApiError {
     let error = ApiError::from(error);
     match error.code() {
         Some(Code::FollowerWriteRejected) => error.with_advice(
-            "the backup is on this node: make it the leader, or download the backup and upload it to the leader",
+            "the backup is stored on this node: make this node the leader, or download the backup and \
+             upload it to the leader",
         ),
         _ => error,
     }
@@ -273,7 +274,7 @@ pub(crate) async fn upload(
 }
 
 fn path(name: String) -> Result<Text> {
-    if name.is_empty() { Err(ApiError::field("name", "a backup needs one")) } else { Ok(name.into()) }
+    if name.is_empty() { Err(ApiError::field("name", "a backup name is required")) } else { Ok(name.into()) }
 }
 
 fn to_proto(summary: &BackupContent, live_count: u64) -> BackupSummary {

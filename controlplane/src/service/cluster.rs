@@ -151,7 +151,7 @@ async fn upgrade_status(auth: &RequestAuth, caller: &mut Caller) -> Result<Upgra
     let obstacle = members.iter().find(|member| member.supported.is_none_or(|supported| supported < next));
     let obstacle = obstacle.filter(|_| next > current).map(|member| match &member.release {
         Some(release) => format!("{} runs release {release}", member.name),
-        None => format!("{} does not answer", member.name),
+        None => format!("{} does not respond", member.name),
     });
     let member = |member: MemberRelease| v1::MemberRelease {
         name: member.name,
@@ -198,7 +198,7 @@ fn plan(overview: &NodeReport, voters_after: usize) -> MembershipPlan {
         ));
     }
     if voters_after < voters_before && voters_after < 3 {
-        warnings.push(format!("{voters_after} voters tolerate no failure"));
+        warnings.push(format!("{voters_after} voters cannot tolerate any failure"));
     }
     let (before, after) = (quorum(voters_before), quorum(voters_after));
     MembershipPlan {

@@ -42,7 +42,7 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
     }
     if let Some(first) = kept.next() {
         let more = if kept.peek().is_some() { format!(" and {} more", kept.len()) } else { String::new() };
-        warn(&mut response, &format!("the secrets {first:?}{more} stay as they are"));
+        warn(&mut response, &format!("the secrets {first:?}{more} are left unchanged"));
     }
     Ok(ApplyResponse { header: header(&caller), done: !validate_only, ..response })
 }
@@ -90,7 +90,7 @@ pub(super) async fn describe(
     }
     if let Some(key) = unmasked {
         let reason = "no name inside its new value matches a secret pattern";
-        warn(&mut response, &format!("{} stops being masked: {reason}", Shown(key)));
+        warn(&mut response, &format!("{} will no longer be masked: {reason}", Shown(key)));
     }
     values.secrets.audit(caller).await?;
     Ok(response)
@@ -107,19 +107,19 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
     let ApplyRequest { prefix, entries, prune, undo_revision, key, force, expected_plan, .. } = request;
     let at = at_of(("to_revision", request.to_revision), request.to_time_ms)?;
     if (undo_revision.is_some() || at.is_some()) && (prune || !entries.is_empty()) {
-        return Err(ApiError::field("entries", "they and prune are exclusive with an undo and a return"));
+        return Err(ApiError::field("entries", "entries and prune cannot be combined with undo_revision, to_revision or to_time_ms"));
     }
     if undo_revision.is_none() && !key.is_empty() {
-        return Err(ApiError::field("key", "only an undo takes one"));
+        return Err(ApiError::field("key", "requires undo_revision"));
     }
     let key = key_of(key, request.escaped)?;
     let source = match (undo_revision, at) {
-        (Some(_), Some(_)) => return Err(ApiError::field("undo_revision", "exclusive with a return")),
+        (Some(_), Some(_)) => return Err(ApiError::field("undo_revision", "cannot be combined with to_revision or to_time_ms")),
         (Some(revision), None) => PlanSource::Undo { revision, key: Some(key).filter(|key| !key.is_empty()) },
         (None, Some(at)) => PlanSource::Return(at),
-        (None, None) if force => return Err(ApiError::field("force", "only an undo or a return takes it")),
+        (None, None) if force => return Err(ApiError::field("force", "requires undo_revision, to_revision or to_time_ms")),
         (None, None) if entries.is_empty() && prefix.is_empty() => {
-            return Err(ApiError::field("entries", "they or a prefix are required"));
+            return Err(ApiError::field("entries", "specify entries or a prefix"));
         }
         (None, None) => {
             let entries = entries.into_iter().enumerate().map(key_write).collect::<Result<_>>()?;
@@ -152,7 +152,7 @@ fn key_write((place, entry): (usize, ApplyEntry)) -> Result<KeyWrite<'static>> {
 /// The point in the past that a request gives as a revision, in the field of this name, or as a time.
 pub(super) fn at_of((field, revision): (&str, Option<u64>), time_ms: Option<u64>) -> Result<Option<At>> {
     match (revision, time_ms) {
-        (Some(_), Some(_)) => Err(ApiError::field(field, "exclusive with a time")),
+        (Some(_), Some(_)) => Err(ApiError::field(field, "cannot be combined with a time")),
         _ => Ok(revision.map(At::Revision).or(time_ms.map(At::Time))),
     }
 }
@@ -175,7 +175,7 @@ pub(crate) async fn list_history(
     } = request;
     let PageRequest { size, token } = page.unwrap_or_default();
     if !key.is_empty() && !prefix.is_empty() {
-        return Err(ApiError::field("key", "exclusive with a prefix"));
+        return Err(ApiError::field("key", "cannot be combined with a prefix"));
     }
 
     let choice = HistoryChoice {
@@ -253,7 +253,7 @@ fn change(record: &Record, values: &mut Values) -> HistoryChange {
 pub(crate) async fn forget(auth: RequestAuth, request: ForgetKeyRequest) -> Result<ForgetKeyResponse> {
     let ForgetKeyRequest { key, validate_only, escaped } = request;
     if key.is_empty() {
-        return Err(ApiError::field("key", "it is missing"));
+        return Err(ApiError::field("key", "a value is required"));
     }
     let mut caller = auth.identify().await?;
     let forgotten =

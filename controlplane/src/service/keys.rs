@@ -29,7 +29,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     let with_binary_keys = request.binary_keys;
     let value_part = request.value_contains.to_lowercase();
     if !value_part.is_empty() && (request.count || grouping.is_some()) {
-        return Err(ApiError::field("value_contains", "exclusive with delimiters and count"));
+        return Err(ApiError::field("value_contains", "cannot be combined with delimiters or count"));
     }
     let ListKeysRequest { prefix, glob, page, after, values, count, reveal, details, skip_gaps, .. } =
         request;
@@ -40,7 +40,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     let output = match (count, values) {
         (false, _) => KeyOutput::Page { count_max, value_bytes_max: values.then_some(VALUE_BYTES_MAX) },
         (true, false) => KeyOutput::Count,
-        (true, true) => return Err(ApiError::field("count", "exclusive with values")),
+        (true, true) => return Err(ApiError::field("count", "cannot be combined with values")),
     };
     let choice = KeyChoice {
         prefix: prefix.into(),
@@ -85,7 +85,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
 fn grouping_of(request: &ListKeysRequest) -> Result<Option<Grouping>> {
     let ListKeysRequest { delimiters, only, glob, contains, count, at_revision, at_time_ms, .. } = request;
     if !["", "keys", "folders"].contains(&only.as_str()) || (delimiters.is_empty() && !only.is_empty()) {
-        return Err(ApiError::field("only", "it is keys or folders, and needs delimiters"));
+        return Err(ApiError::field("only", "must be `keys` or `folders`, and requires delimiters"));
     }
     if delimiters.is_empty() {
         return Ok(None);
@@ -93,13 +93,13 @@ fn grouping_of(request: &ListKeysRequest) -> Result<Option<Grouping>> {
     if !delimiters.is_ascii() || delimiters.len() > DELIMITERS_MAX {
         return Err(ApiError::field(
             "delimiters",
-            format!("they are at most {DELIMITERS_MAX} ASCII characters"),
+            format!("expected at most {DELIMITERS_MAX} ASCII characters"),
         ));
     }
     if !glob.is_empty() || !contains.is_empty() || *count || at_revision.or(*at_time_ms).is_some() {
         return Err(ApiError::field(
             "delimiters",
-            "exclusive with glob, contains, count and an earlier state",
+            "cannot be combined with glob, contains, count, at_revision or at_time_ms",
         ));
     }
     Ok(Some(Grouping {
@@ -168,9 +168,9 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
     match (value, text) {
         (Some(value), None) => Ok(value.into()),
         (None, Some(text)) => Ok(text.into()),
-        (Some(_), Some(_)) => Err(Invalid { field: "text", problem: "exclusive with value" }),
+        (Some(_), Some(_)) => Err(Invalid { field: "text", problem: "cannot be combined with value" }),
         (None, None) => {
-            Err(Invalid { field: "value", problem: "it and text are missing; an empty one is \"\"" })
+            Err(Invalid { field: "value", problem: "set `value` or `text`; use \"\" for an empty value" })
         }
     }
 }
@@ -227,7 +227,7 @@ impl Expected {
             (Some(version), None) => Ok(Self::Version(version)),
             (None, Some(revision)) => Ok(Self::Revision(revision)),
             (Some(_), Some(_)) => {
-                Err(ApiError::field("expected_revision", "exclusive with expected_version"))
+                Err(ApiError::field("expected_revision", "cannot be combined with expected_version"))
             }
         }
     }
@@ -240,8 +240,8 @@ impl Expected {
     fn conflict(self) -> ApiError {
         let problem = match self {
             Self::Version(0) | Self::Revision(0) => "the key already exists",
-            Self::Revision(_) => "the key has another revision: it was changed or deleted concurrently",
-            _ => "the key has another version: it was changed or deleted concurrently",
+            Self::Revision(_) => "the key is not at the expected revision: it was changed or deleted concurrently",
+            _ => "the key is not at the expected version: it was changed or deleted concurrently",
         };
         ApiError::conflict(self.field(), problem)
     }
@@ -273,7 +273,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
     let value =
         value_of(value, text).map_err(|Invalid { field, problem }| ApiError::field(field, problem))?;
     if keep_ttl && ttl_ms > 0 {
-        return Err(ApiError::field("keep_ttl", "exclusive with a new expiry"));
+        return Err(ApiError::field("keep_ttl", "cannot be combined with a new expiry"));
     }
     let expected = Expected::of(expected_version, expected_revision)?;
     let expiration = (ttl_ms > 0).then_some(Expiration::Millis(ttl_ms));
@@ -351,21 +351,21 @@ pub(crate) async fn delete_matching(
 ) -> Result<DeleteKeysResponse> {
     let DeleteKeysRequest { prefix, glob, validate_only, message, binary_keys } = request;
     if binary_keys && !glob.is_empty() {
-        return Err(ApiError::field("binary_keys", "it needs a prefix in the place of a pattern"));
+        return Err(ApiError::field("binary_keys", "requires a prefix instead of a pattern"));
     }
     let pattern = match (prefix.as_str(), glob.as_str()) {
         ("", "") => {
-            return Err(ApiError::field("prefix", "it or a pattern is required; CLEAR deletes all keys"));
+            return Err(ApiError::field("prefix", "a prefix or a pattern is required; use CLEAR to delete all keys"));
         }
         (prefix, "") if prefix.contains(['*', '?']) => {
             return Err(ApiError::field(
                 "prefix",
-                "a prefix is literal text: leave out * and ?, or use a pattern (`glob`, `delrange`)",
+                "a prefix is literal text: remove * and ?, or use a pattern (`glob`, `delrange`)",
             ));
         }
         (prefix, "") => Text::from(format!("{prefix}*")),
         ("", glob) => Text::from(glob),
-        _ => return Err(ApiError::field("glob", "exclusive with a prefix")),
+        _ => return Err(ApiError::field("glob", "cannot be combined with a prefix")),
     };
     let mut caller = auth.identify_for_leader().await?;
     caller.set_message(&message)?;

@@ -67,7 +67,7 @@ pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> 
         }
         BrokenLock::NoLock => Err(ApiError::missing("key", "there is no such lock")),
         BrokenLock::OtherHolder => {
-            Err(ApiError::conflict("expected_token", "the lock has another token: another lease has it now"))
+            Err(ApiError::conflict("expected_token", "the lock does not have the expected token: another lease holds it now"))
         }
     }
 }
@@ -76,7 +76,7 @@ pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Re
     let EndLeaseRequest { id, validate_only } = request;
     let mut caller = auth.identify().await?;
     let ended = locks::end_lease(&mut caller, id, validate_only).await?;
-    let ended = ended.ok_or_else(|| ApiError::missing("id", "there is no such lease, or it has ended"))?;
+    let ended = ended.ok_or_else(|| ApiError::missing("id", "there is no such lease; it may have expired or been revoked"))?;
     Ok(EndLeaseResponse { header: header(&caller), done: !validate_only, lease: Some(lease(ended)) })
 }
 

@@ -23,7 +23,7 @@ pub(crate) async fn set_mode(
     request: SetMaintenanceModeRequest,
 ) -> Result<SetMaintenanceModeResponse> {
     let mut caller = auth.identify().await?;
-    let enabled = request.enabled.ok_or_else(|| ApiError::field("enabled", "it is missing"))?;
+    let enabled = request.enabled.ok_or_else(|| ApiError::field("enabled", "a value is required"))?;
     caller.run(if enabled { Command::MaintenanceOn } else { Command::MaintenanceOff }).await?;
     Ok(SetMaintenanceModeResponse { header: header(&caller), enabled })
 }
@@ -45,7 +45,7 @@ pub(crate) async fn rotate_storage_key(
 
 pub(crate) async fn drain(auth: RequestAuth, request: DrainRequest) -> Result<DrainResponse> {
     let mut caller = auth.identify().await?;
-    let draining = request.draining.ok_or_else(|| ApiError::field("draining", "it is missing"))?;
+    let draining = request.draining.ok_or_else(|| ApiError::field("draining", "a value is required"))?;
     auth.access()?.maintenance.drain(&mut caller, draining).await?;
     Ok(DrainResponse { header: header(&caller), draining })
 }

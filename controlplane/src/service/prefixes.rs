@@ -30,7 +30,7 @@ pub(crate) fn sets_audit_too_early(request: &dyn Any, auth: &RequestAuth) -> boo
 pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<SetPrefixResponse> {
     let bucketing = request.bucketing.map(|wanted| {
         let found = BUCKETINGS.into_iter().find(|(name, _)| *name == wanted);
-        found.map(|(_, bucketing)| bucketing).ok_or_else(|| ApiError::field("bucketing", "it is v2 or v3"))
+        found.map(|(_, bucketing)| bucketing).ok_or_else(|| ApiError::field("bucketing", "expected v2 or v3"))
     });
     let update = PrefixUpdate {
         history: request.history,

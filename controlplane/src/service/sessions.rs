@@ -51,7 +51,7 @@ async fn own_sessions(auth: &RequestAuth, caller: &mut Caller, suffix: &str) -> 
 pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Result<EndSessionsResponse> {
     let EndSessionsRequest { id, user, local } = request;
     if id.is_empty() == user.is_empty() {
-        return Err(ApiError::field("id", "give either a session id or a user name"));
+        return Err(ApiError::field("id", "specify either a session id or a user name"));
     }
     let mut caller = auth.identify().await?;
     let id = id.trim_end_matches(&format!("@{}", caller.executor().node_name)).to_owned();
@@ -69,7 +69,7 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     let is_asked = |member: &MemberStatus| node.is_none_or(|node| node == member.name);
     let answers = ask_all(&auth, &caller, |member| is_asked(member).then(|| question.clone())).await?;
     let ended_count = answers.given.iter().map(|(_, answer)| answer.ended_count).sum();
-    check_complete(&answers.missing, &format!("{ended_count} ended, but other sessions may still be open"))?;
+    check_complete(&answers.missing, &format!("{ended_count} terminated, but other sessions may still be open"))?;
     Ok(EndSessionsResponse { header: header(&caller), ended_count })
 }
 
@@ -80,7 +80,7 @@ fn check_complete(missing: &[MissingMember], consequence: &str) -> Result<()> {
     let each: Vec<_> =
         missing.iter().map(|member| format!("{}: {}", member.node_name, member.reason)).collect();
     let message = format!(
-        "{consequence}: not every member has answered ({}). Ask each node that runs by itself, with the option `local`",
+        "{consequence}: not every member responded ({}). Send the request to each running node with the `local` option",
         each.join("; ")
     );
     Err(ApiError::new(Code::ReplicationAcknowledgementUnavailable, message))

@@ -59,7 +59,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateTokenRequest) -> Re
 
 pub(crate) async fn revoke(auth: RequestAuth, request: RevokeTokenRequest) -> Result<RevokeTokenResponse> {
     if !api_token::is_id(&request.id) {
-        return Err(ApiError::field("id", "it is the 16 digits behind vxt_, as in the list of tokens"));
+        return Err(ApiError::field("id", "expected the 16 digits after vxt_, as shown in the token list"));
     }
     let mut caller = auth.identify().await?;
     let revoked = auth.access()?.users.revoke_token(&mut caller, request.id).await?;
@@ -75,7 +75,7 @@ pub(crate) async fn create_application(
     let ttl_ms = (ttl_ms > 0).then_some(ttl_ms);
     let wanted = TokenRequest { user: required("name", name)?, name: String::new(), ttl_ms };
     if grants.is_empty() {
-        return Err(ApiError::field("grants", "an application needs at least one"));
+        return Err(ApiError::field("grants", "an application requires at least one grant"));
     }
     let grants = grants.into_iter().map(Some).map(required_grant).collect::<Result<_>>()?;
     let mut caller = auth.identify().await?;

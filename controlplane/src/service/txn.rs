@@ -14,7 +14,7 @@ use crate::limits::TRANSACTION_ANSWER_BYTES_MAX;
 pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<TxnResponse> {
     let TxnRequest { conditions, then, otherwise, message } = request;
     if conditions.is_empty() && then.is_empty() && otherwise.is_empty() {
-        return Err(ApiError::field("then", "it is missing: a transaction has conditions or steps"));
+        return Err(ApiError::field("then", "a transaction requires at least one condition or step"));
     }
     let compares = each("if", conditions, compare)?;
     let command =
@@ -47,7 +47,7 @@ fn compare(condition: TxnCondition) -> Result<Compare, Invalid> {
         "!=" => Relation::NotEqual,
         "<" => Relation::Less,
         ">" => Relation::Greater,
-        _ => return Err(Invalid { field: "relation", problem: "it is =, !=, < or >" }),
+        _ => return Err(Invalid { field: "relation", problem: "expected =, !=, < or >" }),
     };
     let operand = match operand {
         Some(WantedOperand::Exists(exists)) => Operand::Exists(exists),
@@ -57,11 +57,11 @@ fn compare(condition: TxnCondition) -> Result<Compare, Invalid> {
         Some(WantedOperand::CreatedRevision(revision)) => Operand::Created(revision),
         Some(WantedOperand::ModifiedRevision(revision)) => Operand::Modified(revision),
         Some(WantedOperand::LockToken(_)) if matches!(relation, Relation::Less | Relation::Greater) => {
-            return Err(Invalid { field: "relation", problem: "a lock is compared with = or !=" });
+            return Err(Invalid { field: "relation", problem: "a lock can be compared only with = or !=" });
         }
         Some(WantedOperand::LockToken(token)) => Operand::Lock(token),
         None => {
-            let problem = "it needs one of exists, value, text, version, createdRevision, modifiedRevision and lockToken";
+            let problem = "set one of exists, value, text, version, createdRevision, modifiedRevision or lockToken";
             return Err(Invalid { field: "", problem });
         }
     };
@@ -70,7 +70,7 @@ fn compare(condition: TxnCondition) -> Result<Compare, Invalid> {
 
 fn step(mut step: TxnStep) -> Result<Command, Invalid> {
     let invalid = |field, problem| Invalid { field, problem };
-    let actions = "it needs one of get, exists, put, delete, deleteGlob, increment, decrement, expire, persist and rename";
+    let actions = "set one of get, exists, put, delete, deleteGlob, increment, decrement, expire, persist or rename";
     // What an action needs is taken out, so that the rest is what does not belong to it.
     let action = step.action.take().ok_or(invalid("", actions))?;
     let command = match action {
@@ -80,7 +80,7 @@ fn step(mut step: TxnStep) -> Result<Command, Invalid> {
             let value = value_of(step.value.take(), step.text.take())?;
             let (ttl_ms, keep_ttl) = (std::mem::take(&mut step.ttl_ms), std::mem::take(&mut step.keep_ttl));
             if keep_ttl && ttl_ms > 0 {
-                return Err(invalid("keepTtl", "exclusive with a new expiry"));
+                return Err(invalid("keepTtl", "cannot be combined with a new expiry"));
             }
             let expiration = (ttl_ms > 0).then_some(Expiration::Millis(ttl_ms));
             let options = SetOptions { expiration, keep_ttl, ..SetOptions::default() };
@@ -91,13 +91,13 @@ fn step(mut step: TxnStep) -> Result<Command, Invalid> {
         Action::Increment(key) => Command::Incr { key: key.into() },
         Action::Decrement(key) => Command::Decr { key: key.into() },
         Action::Expire(key) => match std::mem::take(&mut step.ttl_ms).div_ceil(MILLIS_PER_SECOND) {
-            0 => return Err(invalid("ttlMs", "it is missing; to remove the expiry, use persist")),
+            0 => return Err(invalid("ttlMs", "a value is required; to remove the expiry, use persist")),
             seconds => Command::Expire { key: key.into(), seconds },
         },
         Action::Persist(key) => Command::Persist { key: key.into() },
         Action::Rename(source) => {
             let destination: Text =
-                step.to.take().ok_or(invalid("to", "it is missing: the new name"))?.into();
+                step.to.take().ok_or(invalid("to", "the new key name is required"))?.into();
             Command::Rename { source: source.into(), destination }
         }
     };
@@ -109,7 +109,7 @@ fn step(mut step: TxnStep) -> Result<Command, Invalid> {
         ("to", step.to.is_some()),
     ];
     match foreign.into_iter().find(|(_, is_set)| *is_set) {
-        Some((field, _)) => Err(invalid(field, "it does not belong to this action")),
+        Some((field, _)) => Err(invalid(field, "does not apply to this action")),
         None => Ok(command),
     }
 }

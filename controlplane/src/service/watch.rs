@@ -106,12 +106,12 @@ pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result
 fn command(request: WatchRequest) -> Result<Command> {
     let WatchRequest { pattern, after, latest, previous, keys_only, skip_state, causes, .. } = request;
     if pattern.is_empty() {
-        return Err(ApiError::field("pattern", "it is empty; * matches every key"));
+        return Err(ApiError::field("pattern", "must not be empty; * matches every key"));
     }
     let causes = causes.iter().try_fold(Causes::default(), |causes, name| {
         let cause = Cause::from_name(name).ok_or_else(|| {
             let names = Cause::ALL.map(Cause::name).join(", ");
-            ApiError::field("causes", format!("there is no cause {name:?}; the causes are {names}"))
+            ApiError::field("causes", format!("unknown cause {name:?}; the causes are {names}"))
         })?;
         Ok::<_, ApiError>(causes.with(cause))
     })?;

@@ -80,7 +80,7 @@ impl Access {
         unique("token", self.tokens.iter().map(|token| &*token.id))?;
         for User { name, password_hash, roles: held, .. } in &self.users {
             if password_hash.as_ref().is_some_and(|hash| !hash.starts_with("$argon2id$")) {
-                return Err(format!("the password_hash of user {name} is not one of Argon2id"));
+                return Err(format!("the password_hash of user {name} is not an Argon2id hash"));
             }
             if let Some(role) = held.iter().find(|role| !roles.contains(role.as_str())) {
                 return Err(format!("user {name} has the role {role}, which is missing"));
@@ -111,7 +111,7 @@ pub(super) fn unique<'a>(
     let mut all = BTreeSet::new();
     for name in names {
         if !all.insert(name) {
-            return Err(format!("{what} {name} is there twice"));
+            return Err(format!("{what} {name} is listed twice"));
         }
     }
     Ok(all)

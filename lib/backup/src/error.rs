@@ -13,7 +13,7 @@ pub enum DumpError {
     #[error("{0}")]
     Io(io::Error),
     /// It is not JSON, or a member of the document is missing or wrong.
-    #[error("it is not a backup: {0}")]
+    #[error("not a backup: {0}")]
     Document(serde_json::Error),
     /// Its version is neither 1 nor 2.
     #[error("unsupported backup version {0}")]
@@ -38,7 +38,7 @@ pub enum DumpError {
         error: base64::DecodeError,
     },
     /// Key and value of an entry are longer than any that could be stored and read again.
-    #[error("entry {position}: key and value take {bytes} bytes, more than {ENTRY_BYTES_MAX}")]
+    #[error("entry {position}: the key and value total {bytes} bytes, more than the limit of {ENTRY_BYTES_MAX}")]
     EntryTooLarge {
         /// Which entry, counted from 1.
         position: u64,
@@ -47,8 +47,8 @@ pub enum DumpError {
     },
     /// Its time to live would have ended in the year 1970, so that a restore would drop the key.
     #[error(
-        "entry {position}: expires_at_ms is {expires_at_ms}, which is in the year 1970: it counts milliseconds, and \
-         this seems to be in seconds"
+        "entry {position}: expires_at_ms is {expires_at_ms}, which is in the year 1970: the value must \
+         be in milliseconds, but seems to be in seconds"
     )]
     DeadlineInSeconds {
         /// Which entry, counted from 1.

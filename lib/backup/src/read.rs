@@ -326,7 +326,7 @@ fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, 
                 STANDARD.decode(encoded).map_err(|error| DumpError::Base64 { position, error })?.into()
             }
             (None, None) => return Err(malformed(serde_json::Error::missing_field("key"))),
-            (Some(_), Some(_)) => return Err(invalid("it has both key and key_base64")),
+            (Some(_), Some(_)) => return Err(invalid("an entry has both key and key_base64")),
         };
         if expires_at_ms.is_some() && str::from_utf8(&key).is_err() {
             return Err(invalid("a key that is not UTF-8 cannot expire"));

@@ -46,10 +46,10 @@ pub struct Lease {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// It is something else.
-    #[error("it is no snapshot of etcd: {0}")]
+    #[error("not an etcd snapshot: {0}")]
     Foreign(&'static str),
     /// Its end is missing.
-    #[error("it is cut off: it has {found} bytes, and its database has {expected}")]
+    #[error("the snapshot is truncated: it has {found} bytes, but its database needs {expected}")]
     Cut {
         /// The size of the file.
         found: u64,
@@ -57,7 +57,7 @@ pub enum Error {
         expected: u64,
     },
     /// Its bytes contradict each other.
-    #[error("it is damaged: {0}")]
+    #[error("the snapshot is damaged: {0}")]
     Damaged(String),
     /// The system has failed to read it.
     #[error(transparent)]

@@ -49,7 +49,7 @@ impl<R: Read + Seek> Snapshot<R> {
             verify(&mut file, len - rest)?;
         } else if rest != 0 {
             return Err(Error::Damaged(format!(
-                "it ends with {rest} bytes that are no page and no checksum"
+                "it ends with {rest} bytes that are neither a page nor a checksum"
             )));
         }
         let database = Database::open(file, len - rest)?;
@@ -159,7 +159,7 @@ impl<R: Read + Seek> Snapshot<R> {
     }
 
     fn bucket(&mut self, name: &[u8]) -> Result<Bucket, Error> {
-        self.database.bucket(name)?.ok_or(Error::Foreign("it is a database of bbolt without etcd's buckets"))
+        self.database.bucket(name)?.ok_or(Error::Foreign("the file is a bbolt database without etcd's buckets"))
     }
 }
 
@@ -183,7 +183,7 @@ fn verify(file: &mut (impl Read + Seek), len: u64) -> Result<(), Error> {
     let mut stated = [0; CHECKSUM_BYTES];
     file.read_exact(&mut stated)?;
     if hash.finalize()[..] != stated {
-        return Err(Error::Damaged("its SHA-256 is not the one at its end".to_owned()));
+        return Err(Error::Damaged("its SHA-256 checksum does not match its contents".to_owned()));
     }
     Ok(())
 }

@@ -151,13 +151,13 @@ fn the_last_record_of_a_key_decides() {
 #[test]
 fn a_refusal_says_what_is_wrong_with_the_file() {
     let file = write(&random_store(&mut Rng::with_seed(2), 50));
-    assert!(refusal(b"").starts_with("it is no snapshot of etcd"));
-    assert!(refusal(&[b'{'; 5000]).starts_with("it is no snapshot of etcd"));
+    assert!(refusal(b"").starts_with("not an etcd snapshot"));
+    assert!(refusal(&[b'{'; 5000]).starts_with("not an etcd snapshot"));
     assert!(refusal(&database(b"containers", &[])).ends_with("without etcd's buckets"));
     for len in [100, PAGE_BYTES, 5 * PAGE_BYTES + CHECKSUM_BYTES, file.len() - CHECKSUM_BYTES - 1] {
-        assert!(refusal(&file[..len]).starts_with(&format!("it is cut off: it has {len} bytes")));
+        assert!(refusal(&file[..len]).starts_with(&format!("the snapshot is truncated: it has {len} bytes")));
     }
-    assert!(refusal(&file[..file.len() - 1]).contains("no page and no checksum"));
+    assert!(refusal(&file[..file.len() - 1]).contains("neither a page nor a checksum"));
     for (position, reason) in [(40, "page 0"), (PAGE_BYTES + 40, "page 1"), (file.len() / 2, "SHA-256")] {
         let mut damaged = file.clone();
         damaged[position] ^= 1;
@@ -172,7 +172,7 @@ fn a_branch_that_is_its_own_child_is_refused() {
     let is_branch = |(id, page): &(u64, &mut [u8])| page[..8] == id.to_le_bytes() && page[8] == 1;
     let (id, branch) = (0..).zip(file.chunks_mut(PAGE_BYTES)).find(is_branch).unwrap();
     branch[24..32].copy_from_slice(&id.to_le_bytes());
-    assert!(refusal(&file).ends_with("in a circle"));
+    assert!(refusal(&file).contains("a circular reference to page"));
 }
 
 #[test]

@@ -30,11 +30,11 @@ impl Context {
     /// When it is none, or is too large or too deep.
     pub fn parse(json: &str) -> Result<Self, Invalid> {
         if json.len() > CONTEXT_BYTES_MAX {
-            refuse!("a context has at most {CONTEXT_BYTES_MAX} bytes");
+            refuse!("an evaluation context can have at most {CONTEXT_BYTES_MAX} bytes");
         }
         vaylix_settings::check_json_names(json.as_bytes()).map_err(Invalid::new)?;
         let properties = serde_json::from_str(json)
-            .map_err(|error| Invalid::new(format_args!("the context is no JSON object: {error}")))?;
+            .map_err(|error| Invalid::new(format_args!("the context is not a JSON object: {error}")))?;
         Self::new(properties)
     }
 
@@ -47,7 +47,8 @@ impl Context {
         let mut context = Value::Object(properties);
         let (values, depth) = extent(&context);
         if values > CONTEXT_VALUES_MAX || depth > CONTEXT_DEPTH_MAX {
-            refuse!("a context has at most {CONTEXT_VALUES_MAX} values in {CONTEXT_DEPTH_MAX} levels");
+            refuse!("an evaluation context can have at most {CONTEXT_VALUES_MAX} values and {CONTEXT_DEPTH_MAX} \
+                 levels of nesting");
         }
         context.sort_all_objects();
         let search_cost = width(&context) / PROPERTIES_PER_COST;

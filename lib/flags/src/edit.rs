@@ -21,10 +21,10 @@ pub fn create(name: &str, variants: &[(&str, &str)], default: Option<&str>) -> R
     let mut listed = Vec::new();
     for (variant, value) in variants {
         if !members.insert(variant) {
-            refuse!("variant {variant:?} is given twice");
+            refuse!("variant {variant:?} is specified twice");
         }
         if let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(value) {
-            refuse!("the value of variant {variant:?} is no JSON: {error}");
+            refuse!("the value of variant {variant:?} is invalid JSON: {error}");
         }
         listed.push(format!("{}:{value}", json!(variant)));
     }
@@ -72,13 +72,14 @@ impl Flag {
         let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
         let is_pair = |names: &Vec<String>| names.len() < 2 || names.len() == 2 && names.contains(&variant);
         let Some(names) = names.filter(is_pair) else {
-            refuse!("the fractional is not between {variant:?} and one other variant: edit the flag's key");
+            refuse!("the existing fractional rule is not a split between {variant:?} and one other variant: edit \
+                 the flag's key directly");
         };
         let default = self.default_variant().map(str::to_owned);
         let pair = self.variants().map(str::to_owned).filter(|_| self.variants.len() == 2);
         let others = names.iter().cloned().chain(variant_name(place)).chain(default.clone()).chain(pair);
         let Some(other) = others.into_iter().find(|name| *name != variant) else {
-            refuse!("no variant is evident for the other users: first switch the flag to theirs");
+            refuse!("cannot determine which variant the remaining users should receive: first switch the flag to that variant");
         };
         let mut new = [json!([variant, weight]), json!([other, rest])];
         if names.first() == Some(&other) {
@@ -108,7 +109,7 @@ impl Flag {
         for (variant, percent) in shares {
             let variant = self.variant_for(variant)?;
             if parts.iter().any(|(earlier, _)| *earlier == variant) {
-                refuse!("variant {variant:?} is given twice");
+                refuse!("variant {variant:?} is specified twice");
             }
             parts.push((variant, steps(*percent)?));
         }
@@ -196,8 +197,8 @@ fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
     let place = last_branch(targeting);
     match operation(place) {
         Some(("fractional", _)) => {}
-        Some(_) => refuse!("the targeting is neither an if nor a fractional: edit the flag's key"),
-        None if has_split => refuse!("the flag's percentage is under a condition: edit the flag's key"),
+        Some(_) => refuse!("the targeting is neither an `if` nor a `fractional` rule: edit the flag's key directly"),
+        None if has_split => refuse!("the flag's rollout is nested under a condition: edit the flag's key directly"),
         None => {}
     }
     Ok(place)
@@ -207,7 +208,7 @@ fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
 fn steps(percent: f64) -> Result<u32, Invalid> {
     let steps = percent * f64::from(STEPS_PER_PERCENT);
     if !(0.0..=100.0).contains(&percent) || (steps - steps.round()).abs() > 1e-6 {
-        refuse!("a percentage is from 0 to 100, with at most three decimals");
+        refuse!("a percentage must be from 0 to 100, with at most three decimal places");
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to 100,000")]
     Ok(steps.round() as u32)

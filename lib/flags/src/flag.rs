@@ -58,23 +58,23 @@ fn check_metadata(metadata: &Map<String, Value>) -> Result<(), Invalid> {
     let mut bytes = 0;
     for (name, value) in metadata {
         if name.is_empty() || !matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_)) {
-            refuse!("metadata {name:?} needs a name, and a string, a number or a boolean as its value");
+            refuse!("metadata {name:?} must have a non-empty name and a string, number or boolean value");
         }
         bytes += name.len() + value.to_string().len();
     }
     if bytes > METADATA_BYTES_MAX {
-        refuse!("metadata has at most {METADATA_BYTES_MAX} bytes");
+        refuse!("metadata can have at most {METADATA_BYTES_MAX} bytes");
     }
     Ok(())
 }
 
 fn object<T: DeserializeOwned>(value: &[u8]) -> Result<T, Invalid> {
     if value.len() > FLAG_BYTES_MAX {
-        refuse!("it has {} bytes, and may have {FLAG_BYTES_MAX}", value.len());
+        refuse!("the definition has {} bytes, but the limit is {FLAG_BYTES_MAX}", value.len());
     }
     // serde would also read a struct from an array.
     if !value.trim_ascii_start().starts_with(b"{") {
-        refuse!("it must be a JSON object");
+        refuse!("the definition must be a JSON object");
     }
     vaylix_settings::check_json_names(value).map_err(Invalid::new)?;
     serde_json::from_slice(value).map_err(Invalid::new)
@@ -119,7 +119,7 @@ impl Flag {
     /// What is wrong.
     pub fn parse(name: &str, value: &[u8]) -> Result<Self, Invalid> {
         if name.is_empty() || name.starts_with('$') || name.contains(char::is_control) {
-            refuse!("the name of a flag must not be empty, begin with $ or have control characters");
+            refuse!("a flag name must not be empty, begin with $ or contain control characters");
         }
         let mut definition: Definition = object(value)?;
         definition.default_variant.take_if(|name| name.is_empty());
@@ -127,7 +127,7 @@ impl Flag {
         let flag_has = |variant: &str| variants.contains_key(variant);
         let names = || variants.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         if let Some(default) = definition.default_variant.as_deref().filter(|default| !flag_has(default)) {
-            refuse!("defaultVariant {default:?} is none of the variants: {}", names());
+            refuse!("defaultVariant {default:?} is not one of the variants: {}", names());
         }
         check_metadata(&definition.metadata)?;
         definition.targeting.take_if(|targeting| targeting.as_object().is_some_and(Map::is_empty));
@@ -137,7 +137,7 @@ impl Flag {
             }
             rule::check(targeting).map_err(|problem| Invalid::new(format_args!("targeting: {problem}")))?;
             if let Some(unknown) = rule::named_variants(targeting).into_iter().find(|name| !flag_has(name)) {
-                refuse!("targeting gives {unknown:?}, which is none of the variants: {}", names());
+                refuse!("targeting returns {unknown:?}, which is not one of the variants: {}", names());
             }
         }
         Ok(Self { definition, variants })
@@ -176,7 +176,7 @@ impl Flag {
 fn variants(json: &RawValue) -> Result<BTreeMap<String, Box<RawValue>>, Invalid> {
     let mut variants: BTreeMap<String, Box<RawValue>> = serde_json::from_str(json.get()).unwrap_or_default();
     if variants.is_empty() || variants.contains_key("") {
-        refuse!("variants must be an object with at least one name and its value, and no empty name");
+        refuse!("variants must be an object with at least one entry and no empty names");
     }
     let mut first = None;
     for (name, value) in &variants {
@@ -187,12 +187,12 @@ fn variants(json: &RawValue) -> Result<BTreeMap<String, Box<RawValue>>, Invalid>
             Value::Bool(_) => "a boolean",
             Value::Number(_) => "a number",
             Value::String(_) => "a string",
-            _ if extent(&value).1 > DEPTH_MAX => refuse!("variant {name:?} has more than {DEPTH_MAX} levels"),
+            _ if extent(&value).1 > DEPTH_MAX => refuse!("variant {name:?} has more than {DEPTH_MAX} levels of nesting"),
             Value::Array(_) | Value::Object(_) => "a structure",
         };
         let (first_name, first_kind) = *first.get_or_insert((name, kind));
         if kind != first_kind {
-            refuse!("variants must have one type: {first_name:?} is {first_kind}, {name:?} is {kind}");
+            refuse!("variants must all have the same type: {first_name:?} is {first_kind}, {name:?} is {kind}");
         }
     }
     // Some providers refuse a whole number where the application asks for a float.

@@ -63,7 +63,7 @@ pub(crate) fn operation(rule: &Value) -> Option<(&str, &[Value])> {
 /// Refuses what fails for every context.
 pub(crate) fn check(rule: &Value) -> Result<(), Invalid> {
     if extent(rule).1 > DEPTH_MAX {
-        refuse!("a rule has at most {DEPTH_MAX} levels");
+        refuse!("a rule can have at most {DEPTH_MAX} levels of nesting");
     }
     check_part(rule)
 }
@@ -76,7 +76,7 @@ fn check_part(rule: &Value) -> Result<(), Invalid> {
     };
     let Some((operator, arguments)) = operation(rule).filter(|_| members.len() == 1) else {
         refuse!(
-            "an object in a rule has one operator, and this one has {:?}",
+            "an object in a rule must have exactly one operator, but this one has {:?}",
             Vec::from_iter(members.keys())
         );
     };
@@ -85,10 +85,10 @@ fn check_part(rule: &Value) -> Result<(), Invalid> {
     }
     let Some((least, most)) = arity(operator) else { refuse!("unknown operator {operator:?}") };
     if arguments.len() < least {
-        refuse!("{operator:?} needs {least} arguments, and has {}", arguments.len());
+        refuse!("{operator:?} needs {least} arguments, but has {}", arguments.len());
     }
     if arguments.len() > most {
-        refuse!("{operator:?} takes at most {most} arguments, and has {}", arguments.len());
+        refuse!("{operator:?} takes at most {most} arguments, but has {}", arguments.len());
     }
     match (operator, arguments) {
         ("sem_ver", [left, comparison, right]) => check_versions(comparison, [left, right])?,
@@ -100,10 +100,10 @@ fn check_part(rule: &Value) -> Result<(), Invalid> {
 
 fn check_versions(comparison: &Value, versions: [&Value; 2]) -> Result<(), Invalid> {
     if !comparison.is_object() && !VERSION_COMPARISONS.iter().any(|known| comparison == known) {
-        refuse!("sem_ver compares with one of {}, not with {comparison}", VERSION_COMPARISONS.join(" "));
+        refuse!("the sem_ver comparison must be one of {}, not {comparison}", VERSION_COMPARISONS.join(" "));
     }
     match versions.into_iter().filter_map(Value::as_str).find(|text| version(text).is_none()) {
-        Some(text) => refuse!("sem_ver: {text:?} is no semantic version"),
+        Some(text) => refuse!("sem_ver: {text:?} is not a semantic version"),
         None => Ok(()),
     }
 }
@@ -128,11 +128,11 @@ fn check_fractions(fractions: &[Value]) -> Result<(), Invalid> {
         match weight.as_i64() {
             Some(weight @ 0..) => sum = sum.saturating_add(weight),
             None if weight.is_object() => is_computed = true,
-            _ => refuse!("a weight of fractional is a whole number from 0, not {weight}"),
+            _ => refuse!("a weight in `fractional` must be a non-negative integer, not {weight}"),
         }
     }
     if sum > WEIGHT_SUM_MAX || sum == 0 && !is_computed {
-        refuse!("the weights of fractional must add up to between 1 and {WEIGHT_SUM_MAX}");
+        refuse!("the weights in `fractional` must add up to between 1 and {WEIGHT_SUM_MAX}");
     }
     Ok(())
 }
@@ -227,7 +227,7 @@ impl Expansion {
             _ => self.json.push_str(&rule.to_string()),
         }
         if self.work() + self.linked_work > FLAG_BYTES_MAX {
-            refuse!("with its evaluators, the rule has more than {FLAG_BYTES_MAX} bytes");
+            refuse!("with its evaluators expanded, the rule has more than {FLAG_BYTES_MAX} bytes");
         }
         Ok(())
     }
@@ -259,7 +259,7 @@ impl Expansion {
 
     fn reach(&mut self, depth: usize) -> Result<(), Invalid> {
         if depth > DEPTH_MAX {
-            refuse!("with its evaluators, the rule has more than {DEPTH_MAX} levels or refers to itself");
+            refuse!("with its evaluators expanded, the rule has more than {DEPTH_MAX} levels or refers to itself");
         }
         self.depth = self.depth.max(depth);
         Ok(())

@@ -86,16 +86,16 @@ pub enum Failure {
     #[error("there is no such flag")]
     NotFound,
     /// The flag is [left out](crate::FlagSet::left_out).
-    #[error("the flag is invalid; vaylixctl flag list says why")]
+    #[error("the flag is invalid; run vaylixctl flag list to see why")]
     LeftOut,
     /// The rule gives something else than the name of a variant.
-    #[error("the rule of the flag gives none of its variants for this context")]
+    #[error("the flag's targeting rule does not return a known variant for this context")]
     NoVariant,
     /// An operation has failed, as arithmetic on a string does.
-    #[error("an operator in the rule of the flag cannot use the values of this context")]
+    #[error("an operator in the flag's targeting rule cannot use the values in this context")]
     Operation,
     /// The budget has ended.
-    #[error("the rule of the flag takes too much work for this context")]
+    #[error("the flag's targeting rule is too expensive to evaluate for this context")]
     TooCostly,
 }
 

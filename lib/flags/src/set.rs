@@ -379,5 +379,5 @@ fn is_shared(name: &str) -> bool {
 /// The problem of a flag for which its set has no room.
 #[must_use]
 pub fn set_is_full() -> Invalid {
-    Invalid::new(format_args!("the set is full: its flags have at most {SET_BYTES_MAX} bytes"))
+    Invalid::new(format_args!("the set is full: its flags can total at most {SET_BYTES_MAX} bytes"))
 }

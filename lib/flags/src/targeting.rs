@@ -81,7 +81,7 @@ impl Rule {
 impl Condition {
     fn to_json(&self) -> Result<Value, Invalid> {
         if self.property.is_empty() {
-            refuse!("a rule needs the name of a property");
+            refuse!("a rule requires a property name");
         }
         let property = json!({ "var": self.property });
         let condition = match &self.test {
@@ -102,9 +102,9 @@ impl Condition {
             Test::OneOf(values) if !values.is_empty() && values.iter().all(is_scalar) => {
                 json!({ "in": [property, values] })
             }
-            Test::Equals(_) | Test::OneOf(_) => refuse!("a rule compares with strings, numbers or booleans"),
+            Test::Equals(_) | Test::OneOf(_) => refuse!("a rule can compare only strings, numbers or booleans"),
             Test::StartsWith(text) | Test::EndsWith(text) if text.is_empty() => {
-                refuse!("every string starts and ends with the empty one")
+                refuse!("the prefix or suffix must not be empty, because it would match every string")
             }
             Test::StartsWith(start) => json!({ "starts_with": [property, start] }),
             Test::EndsWith(end) => json!({ "ends_with": [property, end] }),
@@ -213,11 +213,11 @@ impl Flag {
         let last = rules.len() + 1;
         let position = position.unwrap_or(last);
         if !(1..=last).contains(&position) {
-            refuse!("the position of the rule is from 1 to {last}");
+            refuse!("the rule position must be from 1 to {last}");
         }
         if let Some(at) = rules[..position - 1].iter().position(|rule| rule.condition == new.condition) {
             refuse!(
-                "rule {} has the same condition, so this one would never decide: remove it first",
+                "rule {} has the same condition, so the new rule would never apply: remove the existing rule first",
                 at + 1
             );
         }

@@ -17,7 +17,7 @@ pub enum TextError {
     Arity(&'static str),
     /// A transaction with conditions, which has several lines, is given as one command.
     #[error(
-        "txn has several lines: pipe them into the client, or give a file with them to vaylixctl key txn"
+        "txn takes several lines: pipe them into the client, or pass them in a file to vaylixctl key txn"
     )]
     SeveralLines,
     /// A number does not parse or does not fit.
@@ -55,14 +55,15 @@ pub enum TextError {
         detail: &'static str,
     },
     /// Something follows a closing quote without a blank between them.
-    #[error("byte {at} follows a closing quote: put a blank before it, or the quotes around the whole word")]
+    #[error("byte {at} follows a closing quote: add a space before it, or quote the whole argument")]
     TextAfterQuote {
         /// Offset of what follows in bytes.
         at: usize,
     },
     /// Too many words, and before them one that begins like a JSON document and is none.
     #[error(
-        "{error}; what begins with {start} is no valid JSON, so it ended at the first blank: correct or quote it"
+        "{error}; the argument that begins with {start} is invalid JSON, so it was split at the first \
+         space: correct or quote it"
     )]
     BrokenJson {
         /// What is wrong with the words.

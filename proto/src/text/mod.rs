@@ -111,12 +111,12 @@ mod tests {
         for (line, expected) in [
             (
                 r#"set a {"x": one"#,
-                "invalid option for set: one; what begins with {\"x\": is no valid JSON, so it ended at the first blank: \
+                "invalid option for set: one; the argument that begins with {\"x\": is invalid JSON, so it was split at the first space: \
                  correct or quote it",
             ),
             (
                 "setnx a [1, two",
-                "usage: setnx <key> <value>; what begins with [1, is no valid JSON, so it ended at the first blank: \
+                "usage: setnx <key> <value>; the argument that begins with [1, is invalid JSON, so it was split at the first space: \
                  correct or quote it",
             ),
             ("set a {} bogus", "invalid option for set: bogus"),

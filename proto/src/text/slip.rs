@@ -20,10 +20,10 @@ const CONDITIONS: [&str; 8] =
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Slip {
     /// `del old # note`.
-    #[error("{0} looks like a comment, and commands have none: remove it")]
+    #[error("{0} looks like a comment, but commands cannot contain comments: remove it")]
     Comment(String),
     /// `del old --dry-run`.
-    #[error("{0} looks like an option, and this command has none")]
+    #[error("{0} looks like an option, but this command takes no options")]
     Option(String),
 }
 
@@ -78,13 +78,13 @@ pub(super) fn check_condition(words: &[String], is_literal: impl Fn(usize) -> bo
         {
             (
                 "del",
-                "it takes no condition, and would delete a key for each word: write delif <key> lock <lock> <token>, \
-             or delif <key> revision <revision>",
+                "this command takes no condition and would delete each word as a key: use delif <key> \
+                 lock <lock> <token>, or delif <key> revision <revision>",
             )
         }
         ["mset", _, _, rest @ ..] if rest.chunks(2).any(has_condition) => (
             "mset",
-            "it takes no condition, and would write these words as keys: write a transaction with txn",
+            "this command takes no condition and would write these words as keys: use a txn transaction",
         ),
         _ => return Ok(()),
     };
@@ -96,7 +96,7 @@ pub(super) fn check_condition(words: &[String], is_literal: impl Fn(usize) -> bo
 pub fn pattern_warning(pattern: &str) -> Option<String> {
     (pattern.ends_with(['/', ':']) && !pattern.contains(['*', '?'])).then(|| {
         format!(
-            "{pattern} matches only the key of exactly this name: write {pattern}* for the keys that begin so"
+            "{pattern} matches only the key with exactly this name: use {pattern}* to match all keys with this prefix"
         )
     })
 }
@@ -108,8 +108,8 @@ pub fn grant_warning(permission: &str, pattern: &str) -> Option<String> {
         permission if permission.is_about_keys() => pattern_warning(pattern),
         _ if pattern == "*" => None,
         permission => Some(format!(
-            "{permission} on {pattern} allows nothing: {permission} counts only on *, and only read and write can \
-             be limited to keys"
+            "{permission} on {pattern} allows nothing: {permission} takes effect only on *, and only \
+             read and write can be limited to keys"
         )),
     }
 }

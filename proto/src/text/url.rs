@@ -85,23 +85,22 @@ impl UrlError {
     #[must_use]
     pub const fn message(self) -> &'static str {
         match self {
-            Self::NoScheme => "a URL begins with vaylix://, as in vaylix://user:password@host:9173",
+            Self::NoScheme => "the URL must begin with vaylix://, as in vaylix://user:password@host:9173",
             Self::SpecialCharacter => {
-                "the user or the password in the URL contains a special character as it is: write # as %23, / as %2F, ? as \
-                 %3F, @ as %40 and % as %25"
+                "the user name or password in the URL contains an unescaped special character: write # \
+                 as %23, / as %2F, ? as %3F, @ as %40 and % as %25"
             }
             Self::Escapes => "the percent escapes in the URL are not UTF-8",
             Self::NoHost => "one of the servers in the URL has no host",
-            Self::TooManyServers => "the URL names more than 64 servers",
-            Self::Blank => "the host in the URL contains a blank or a control character",
-            Self::Brackets => "an IPv6 address in a URL stands in brackets, as in vaylix://[::1]:9173",
+            Self::TooManyServers => "the URL lists more than 64 servers",
+            Self::Blank => "the host in the URL contains a space or a control character",
+            Self::Brackets => "an IPv6 address in a URL must be in brackets, as in vaylix://[::1]:9173",
             Self::Port => "the port in the URL is not a number from 0 to 65535",
             Self::Tls => {
-                "the URL asks for TLS in words that are not understood: write ssl=true, or ssl=false for a connection \
-                 without TLS"
+                "the URL has an unrecognized TLS option: use ssl=true, or ssl=false for a connection without TLS"
             }
             Self::TlsAndNone => {
-                "the URL asks for TLS and for a connection without it: leave one of the two out"
+                "the URL both enables and disables TLS: remove one of the two options"
             }
         }
     }

@@ -178,7 +178,7 @@ impl AuditCursor {
             let event: AuditEvent = match serde_json::from_slice(&line) {
                 // `end` is set only for the kept events. They are not verified, and have gaps anyway.
                 Err(error) if end < u64::MAX => {
-                    tracing::warn!(%error, after = self.sequence, "skipped a damaged line of the kept audit events");
+                    tracing::warn!(%error, after = self.sequence, "skipped a damaged line in the retained audit events");
                     continue;
                 }
                 event => event?,

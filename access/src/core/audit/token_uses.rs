@@ -67,7 +67,7 @@ impl TokenUses {
         let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let mut uses: Uses = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, path = %path.display(), "cannot read the last uses of tokens");
+                tracing::warn!(%error, path = %path.display(), "cannot read the last-used times of API tokens");
             }
             Uses::default()
         });
@@ -126,7 +126,7 @@ impl TokenUses {
         match files::replace(&path, |file| file.write_all(&content)) {
             Ok(()) => *saved = content,
             Err(error) => {
-                tracing::warn!(%error, path = %path.display(), "cannot save the last uses of tokens")
+                tracing::warn!(%error, path = %path.display(), "cannot save the last-used times of API tokens")
             }
         }
     }
@@ -159,7 +159,7 @@ pub(crate) async fn save(gateway: &Gateway) {
     let recorder = Arc::clone(&gateway.recorder);
     let save = move || recorder.token_uses.save(&recorder.audit.settings().path);
     if let Err(error) = host::blocking(save).await {
-        tracing::warn!(%error, "cannot save the last uses of tokens");
+        tracing::warn!(%error, "cannot save the last-used times of API tokens");
     }
 }
 

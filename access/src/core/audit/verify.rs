@@ -63,7 +63,7 @@ pub enum VerifyError {
         reason: String,
     },
     /// There is no file of a log at all (`SRV-004`).
-    #[error("filesystem I/O failed: there is no audit log {path}, and no closed file of one", path = path.display())]
+    #[error("filesystem I/O failed: there is no audit log {path}, and no rotated audit file", path = path.display())]
     Missing {
         /// Where the newest file would be.
         path: PathBuf,
@@ -147,7 +147,7 @@ fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
             return chain;
         }
     }
-    let source = io::Error::other("the server closes its files faster than they can be read: try again");
+    let source = io::Error::other("the server is rotating audit files faster than they can be read: try again");
     Err(VerifyError::Io { path: path.to_owned(), source })
 }
 

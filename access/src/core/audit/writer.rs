@@ -349,7 +349,7 @@ impl Writer {
             let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_DIVISOR;
             if let Err(error) = kept::add(&self.settings.path, oldest, kept_bytes_max) {
                 // The deletion goes on: a full disk needs it.
-                tracing::error!(target: "server.audit", %error, "cannot keep events of the oldest audit file");
+                tracing::error!(target: "server.audit", %error, "cannot retain events from the oldest audit file");
             }
             files::write_anchor(&self.settings.path, last)?;
             fs::remove_file(&oldest.path)?;
@@ -371,7 +371,8 @@ pub(super) fn check(path: &Path) -> io::Result<()> {
     }
     if !path.is_file() {
         return Err(io::Error::other(
-            "the audit log must be a regular file, because the server reads it again; `vaylixctl audit tail` streams it",
+            "the audit log must be a regular file, because the server reads it back; use `vaylixctl \
+             audit tail` to stream it",
         ));
     }
     let _locked = open_active(path)?;

@@ -101,7 +101,7 @@ impl Gateway {
         let room = self.forwarded.of(vaylix_fairness::current());
         let places = u32::try_from((1 + request.len() / PLACE_BYTES).min(PLACES_PER_USER)).unwrap_or(1);
         let Ok(Ok(places)) = timeout(time_max, room.acquire_many(places)).await else {
-            return Err(errors::busy("earlier requests of this user wait for the leader"));
+            return Err(errors::busy("earlier requests from this user are still waiting for the leader"));
         };
         let response = node.forward(leader, request, time_max).await;
         drop(places);
@@ -124,7 +124,7 @@ impl Gateway {
         };
         // A node that cannot catch up serves stale reads, as any follower may.
         if timeout(CATCH_UP_TIME_MAX, applied).await != Ok(true) {
-            tracing::debug!("answering a forwarded request before it is applied here");
+            tracing::debug!("responding to a forwarded request before it is applied on this node");
         }
         Ok(Some(answer))
     }
@@ -138,8 +138,8 @@ impl Gateway {
 /// The error for a request that the leader may have executed.
 fn no_answer(leader: &ForwardTarget, reason: impl Display) -> ErrorReply {
     let message = format!(
-        "replication write acknowledgement is unavailable: the leader at {} did not answer ({reason}); the outcome is \
-         unknown, so read before writing again",
+        "replication write acknowledgement is unavailable: the leader at {} did not respond ({reason}); \
+         the outcome is unknown, so read before writing again",
         leader.address()
     );
     ErrorReply::new(Code::ReplicationAcknowledgementUnavailable, message)

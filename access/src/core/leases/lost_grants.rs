@@ -103,7 +103,7 @@ async fn end_lost_leases(
     gateway.node.end_grants(&unrecorded).await.map_err(proposal_error)?;
 
     let count = leases.len().to_string();
-    tracing::info!(%user, count, "ended leases with keys that their user may no longer write; the audit log names them");
+    tracing::info!(%user, count, "revoked leases with keys that their owner may no longer write; see the audit log for details");
     let mut ended = AuditDetails::new("lease_end", &[("count", &count), ("target_user", user)]);
     let mut deleted = Vec::new();
     for lease in leases {
@@ -187,7 +187,7 @@ impl Search {
             tracing::warn!(
                 user = owner,
                 count = spared_count,
-                "leases from before the upgrade have keys that their user may not write; see vaylixctl lock list"
+                "leases from before the upgrade have keys that their owner may not write; see vaylixctl lock list"
             );
         }
         found

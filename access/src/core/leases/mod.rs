@@ -113,7 +113,7 @@ pub(crate) fn check_waiter_count(gateway: &Gateway, identity: &Identity) -> Resu
     if gateway.reader.leases_of(identity.user()).waiters >= waiters_max {
         return Err(errors::user_limit(
             waiters_max,
-            "places in queues of locks",
+            "waiters in lock queues",
             "max-lock-waiters-per-user",
         ));
     }
@@ -171,10 +171,10 @@ pub(crate) async fn watch_orphans(gateway: Gateway) {
         gateway.node.wait_until_leader().await;
         let _lock = gateway.rules.change_lock.lock().await;
         if let Err(error) = lost_grants::end_leases(&gateway, None).await {
-            tracing::debug!(%error, "cannot end the leases without a grant; will retry");
+            tracing::debug!(%error, "cannot revoke leases whose owner lost the write permission; will retry");
         }
         if let Err(error) = end_orphans(&gateway).await {
-            tracing::debug!(%error, "cannot end the leases of dropped users; will retry");
+            tracing::debug!(%error, "cannot revoke the leases of dropped users; will retry");
         }
     }
 }

@@ -237,9 +237,9 @@ impl Memory {
             return memory;
         }
         if resident_bytes().is_none() {
-            tracing::warn!("no memory limit: this system does not tell the size of the process");
+            tracing::warn!("no memory limit: the operating system does not report process memory usage");
         } else if memory.resize(available_bytes()).is_none() {
-            tracing::warn!("no memory limit: this system does not tell its memory; set --memory-limit-bytes");
+            tracing::warn!("no memory limit: the operating system does not report its total memory; set --memory-limit-bytes");
         }
         memory
     }
@@ -252,14 +252,14 @@ impl Memory {
             Some(before) if before == thresholds => {}
             _ if limit < PROCESS_BYTES => tracing::warn!(
                 limit,
-                "the memory limit is less than a server without keys needs: it is in bytes, or has a unit"
+                "the memory limit is less than an empty server needs; note that a value without a unit is in bytes"
             ),
             _ if available.is_some_and(|available| limit > available) => tracing::warn!(
                 limit,
                 available,
-                "the memory limit exceeds the memory of the machine or container: it protects nothing"
+                "the memory limit exceeds the memory of the machine or container, so it offers no protection"
             ),
-            Some(_) => tracing::info!(limit, available, "the memory of the machine or container has changed"),
+            Some(_) => tracing::info!(limit, available, "the memory available to the machine or container has changed"),
             None => tracing::debug!(limit, available, "memory limit"),
         }
         Some(thresholds)
@@ -310,12 +310,12 @@ impl Memory {
                 "memory limit reached: writes that add data are refused (SRV-101) until keys are deleted or expire"
             );
         } else if was_full && !judge.is_full {
-            tracing::info!(resident, limit, "there is memory again: all writes are accepted");
+            tracing::info!(resident, limit, "memory is available again: all writes are accepted");
         } else if judge.is_high && !was_high {
             tracing::warn!(
                 resident,
                 limit,
-                "memory above 80 % of its limit, at which writes that add data are refused"
+                "memory above 80 % of its limit; writes that add data will be refused at the limit"
             );
         }
     }

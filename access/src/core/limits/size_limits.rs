@@ -37,7 +37,7 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
         let items = compares.len() + then.len() + otherwise.len();
         if items > TRANSACTION_ITEMS_MAX {
             return Err(errors::quota_exceeded(format_args!(
-                "a transaction has at most {TRANSACTION_ITEMS_MAX} conditions and steps, not {items}"
+                "a transaction can have at most {TRANSACTION_ITEMS_MAX} conditions and steps, but this one has {items}"
             )));
         }
         for compare in compares {
@@ -98,7 +98,7 @@ pub(crate) fn check_pattern(pattern: &str, limits: &Limits) -> Result<(), ErrorR
         return Ok(());
     }
     Err(errors::quota_exceeded(format_args!(
-        "a part of a pattern between two `*` has at most {GAPPED_CHARS_MAX} characters if it has `?` inside"
+        "a pattern segment between two `*` that contains `?` can have at most {GAPPED_CHARS_MAX} characters"
     )))
 }
 
@@ -106,7 +106,7 @@ fn within(len: usize, max: usize, unit: &str, setting: &str) -> Result<(), Error
     if len <= max {
         return Ok(());
     }
-    Err(errors::quota_exceeded(format_args!("{len} {unit} where {max} are allowed (--{setting})")))
+    Err(errors::quota_exceeded(format_args!("{len} {unit}, but the limit is {max} (--{setting})")))
 }
 
 #[cfg(test)]

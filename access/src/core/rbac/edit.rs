@@ -66,10 +66,10 @@ impl Gateway {
         let ((result, drops_user, replaced), _) = self.write(authority, None, draft).await?;
         // Before `end_orphans`, because only this step keeps the values that other users have written.
         if let Err(error) = lost_grants::end_leases(self, Some(replaced)).await {
-            tracing::warn!(%error, "the rules have changed; the leader will end the leases that lack a grant");
+            tracing::warn!(%error, "permissions changed; the leader will revoke leases whose owner lost the write permission");
         }
         if drops_user && let Err(error) = leases::end_orphans(self).await {
-            tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
+            tracing::warn!(%error, "the user was dropped; the leader will revoke its remaining leases");
         }
         Ok(result)
     }

@@ -398,7 +398,7 @@ impl Caller {
         if message.len() > MESSAGE_BYTES_MAX {
             let len = message.len();
             return Err(errors::quota_exceeded(format_args!(
-                "a message has at most {MESSAGE_BYTES_MAX} bytes, not {len}"
+                "a change message can have at most {MESSAGE_BYTES_MAX} bytes, but this one has {len}"
             )));
         }
         self.client.message = (!message.is_empty()).then(|| api_token::redact(message).into());

@@ -50,12 +50,12 @@ impl<'a> Missing<'a> {
 impl fmt::Display for Missing<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Everywhere(permission) => write!(f, "the permission {}", permission.name()),
+            Self::Everywhere(permission) => write!(f, "the `{}` permission", permission.name()),
             Self::OnKey(permission, key) => {
-                write!(f, "the permission {} on the key {key:?}", permission.name())
+                write!(f, "the `{}` permission on the key {key:?}", permission.name())
             }
             Self::OnPattern(permission, pattern) => {
-                write!(f, "the permission {} on the keys {pattern:?}", permission.name())
+                write!(f, "the `{}` permission on the keys {pattern:?}", permission.name())
             }
         }
     }

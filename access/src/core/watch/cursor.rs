@@ -201,7 +201,7 @@ impl WatchCursor {
         let Stage::Transfer(transfer) = &self.stage else { return Ok(Next::Again) };
         let Some(view) = transfer.view.upgrade() else {
             return Err(errors::quota_exceeded(format_args!(
-                "a watch has {} seconds to read the state; watch fewer keys",
+                "the client must read the initial state of a watch within {} seconds; watch fewer keys",
                 TRANSFER_TIME_MAX.as_secs()
             )));
         };

@@ -197,11 +197,11 @@ impl Watches {
         let options = *options;
         if self.each.len() >= WATCHES_MAX {
             return Err(errors::quota_exceeded(format_args!(
-                "a connection has at most {WATCHES_MAX} watches"
+                "a connection can have at most {WATCHES_MAX} watches"
             )));
         }
         if self.each.iter().any(|watch| watch.id == id) {
-            return Err(WireError::StateViolation("a watch with this request id is open").into());
+            return Err(WireError::StateViolation("a watch with this request id is already open").into());
         }
         if self.gateway.reader.history().bytes_max() == 0 {
             return Err(errors::without_watches());

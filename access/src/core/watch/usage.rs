@@ -88,7 +88,7 @@ impl Usage {
         let share = if allowance.is_shared { left / 4 * 3 } else { left }.min(allowance.bytes_per_user);
         if own.bytes + bytes > share {
             return Err(errors::quota_exceeded(format_args!(
-                "the watches of this user may take {share} bytes of this node's memory at present \
+                "this user's watches are currently limited to {share} bytes of memory on this node \
                  (--memory-limit-bytes)"
             )));
         }

@@ -159,7 +159,7 @@ impl Gateway {
                 && described.as_ref().and_then(Payload::op).is_none_or(has_left)
                 && let Err(error) = Box::pin(leases::end_etcd_leases_before(self, committed.revision)).await
             {
-                tracing::warn!(%error, "clients of etcd may not notice that they have lost their locks");
+                tracing::warn!(%error, "etcd clients may not notice that they have lost their locks");
             }
             if let Some((request, op)) = request.zip(described.as_ref().and_then(Payload::op)) {
                 request.name_executed(&Effects::executed(&op, &committed));

@@ -76,7 +76,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Res
     let mut flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
     flag.describe(&description);
     let revision = write(&mut caller, &set, &name, &flag, 0).await?;
-    let revision = revision.ok_or_else(|| ApiError::conflict("flag", "it already exists"))?;
+    let revision = revision.ok_or_else(|| ApiError::conflict("flag", "a flag with this name already exists"))?;
     Ok(CreateFlagResponse { header: header(&caller), flag: Some(summary(&set, &name, Ok(&flag), revision)) })
 }
 
@@ -97,10 +97,10 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
 pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> Result<RollOutFlagResponse> {
     let RollOutFlagRequest { set, name, variant, percent, expected_revision, message, shares } = request;
     if shares.is_empty() && percent.is_none() {
-        return Err(ApiError::field("percent", "it is missing"));
+        return Err(ApiError::field("percent", "a value is required"));
     }
     if !shares.is_empty() && (percent.is_some() || !variant.is_empty()) {
-        return Err(ApiError::field("shares", "exclusive with variant and percent"));
+        return Err(ApiError::field("shares", "cannot be combined with variant or percent"));
     }
     let shares: Vec<_> = shares.iter().map(|share| (&*share.variant, share.percent)).collect();
     let variant = if variant.is_empty() { "on" } else { &variant };
@@ -141,7 +141,7 @@ pub(crate) async fn add_rule(auth: RequestAuth, request: AddFlagRuleRequest) -> 
     let AddFlagRuleRequest { set, name, condition, variant, position, expected_revision, message, replaces } =
         request;
     let condition =
-        rules::condition(condition.ok_or_else(|| ApiError::field("condition", "it is missing"))?)?;
+        rules::condition(condition.ok_or_else(|| ApiError::field("condition", "a value is required"))?)?;
     let variant = if variant.is_empty() { "on" } else { &variant };
     let position = (position > 0).then_some(position as usize);
     let mut caller = auth.identify().await?;
@@ -272,7 +272,7 @@ async fn read(
     if expected_revision.is_some_and(|expected| expected != found.modified) {
         return Err(ApiError::conflict(
             "expected_revision",
-            "the flag has another revision: it was changed concurrently",
+            "the flag is not at the expected revision: it was changed concurrently",
         ));
     }
     Ok((Flag::parse(name, found.entry.value()), found.modified))
@@ -350,7 +350,7 @@ fn invalid(name: &str, problem: &Invalid) -> ApiError {
 }
 
 fn no_such_flag(name: &str) -> ApiError {
-    ApiError::missing("name", &format!("the set has no flag {name:?}"))
+    ApiError::missing("name", &format!("the flag set has no flag {name:?}"))
 }
 
 fn keeps_changing() -> ApiError {

@@ -16,7 +16,7 @@ pub(super) fn condition(message: FlagCondition) -> Result<Condition> {
         _ => Err(ApiError::field(VALUES, "the operator takes one string")),
     };
     if operator != "version" && !comparison.is_empty() {
-        return Err(ApiError::field("condition.comparison", "only the operator version has one"));
+        return Err(ApiError::field("condition.comparison", "applies only to the version operator"));
     }
     let test = match (&*operator, &*values) {
         ("equals", [value]) => Test::Equals(value.clone()),
@@ -28,7 +28,7 @@ pub(super) fn condition(message: FlagCondition) -> Result<Condition> {
         _ => {
             return Err(ApiError::field(
                 "condition.operator",
-                "it is equals, one_of, starts_with, ends_with or version",
+                "expected equals, one_of, starts_with, ends_with or version",
             ));
         }
     };
@@ -37,10 +37,10 @@ pub(super) fn condition(message: FlagCondition) -> Result<Condition> {
 
 fn scalar(json: &str) -> Result<Value> {
     if json.trim_start().starts_with(['{', '[']) {
-        return Err(ApiError::field(VALUES, "each is a string, a number or a boolean"));
+        return Err(ApiError::field(VALUES, "each value must be a string, a number or a boolean"));
     }
     serde_json::from_str(json)
-        .map_err(|error| ApiError::field(VALUES, format_args!("one is no JSON: {error}")))
+        .map_err(|error| ApiError::field(VALUES, format_args!("a value is invalid JSON: {error}")))
 }
 
 pub(super) fn describe(rule: &Rule) -> FlagRule {

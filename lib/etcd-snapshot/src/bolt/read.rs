@@ -48,16 +48,16 @@ impl<R: Read + Seek> Database<R> {
     pub(crate) fn open(mut file: R, len: u64) -> Result<Self, Error> {
         const META_NODE_BYTES: usize = HEADER_BYTES + META_BYTES + size_of::<u64>();
         if len < META_NODE_BYTES as u64 {
-            return Err(Error::Foreign("it is empty, or has only a few bytes"));
+            return Err(Error::Foreign("the file is empty or too short"));
         }
         let node = read_at(&mut file, 0, META_NODE_BYTES)?;
         if Fields(&node[HEADER_BYTES..]).u32() != Some(MAGIC) {
             return Err(Error::Foreign(
-                "it does not begin as a database of bbolt does; if it is compressed, unpack it first",
+                "the file has no bbolt database header; if it is compressed, unpack it first",
             ));
         }
         // bbolt would fall back to the other meta, which may lack the latest writes.
-        let unreadable = |page| Error::Damaged(format!("page {page} has a wrong checksum or version"));
+        let unreadable = |page| Error::Damaged(format!("page {page} has an invalid checksum or version"));
         let first = Meta::decode(&node).ok_or_else(|| unreadable(0))?;
         first.check_len(len)?;
         let second = Meta::decode(&read_at(&mut file, first.page_bytes, META_NODE_BYTES)?);
@@ -116,13 +116,13 @@ impl<R: Read + Seek> Database<R> {
     fn node(&mut self, page: u64, pages_left: &mut u64) -> Result<Vec<u8>, Error> {
         let Meta { page_bytes, page_count, .. } = self.meta;
         if page >= page_count {
-            return Err(Error::Damaged(format!("it refers to page {page}, and has {page_count}")));
+            return Err(Error::Damaged(format!("it refers to page {page}, but has only {page_count} pages")));
         }
         let position = page * page_bytes;
         let header = Header::decode(&self.read(position, HEADER_BYTES)?);
         let header = header.filter(|header| header.id == page && header.page_count <= page_count - page);
         let taken = header.ok_or_else(|| malformed(position))?.page_count;
-        let again = || Error::Damaged(format!("it refers to page {page} in a circle"));
+        let again = || Error::Damaged(format!("it has a circular reference to page {page}"));
         *pages_left = pages_left.checked_sub(taken).ok_or_else(again)?;
         self.read(position, usize::try_from(taken * page_bytes).map_err(|_| malformed(position))?)
     }
