@@ -5,22 +5,23 @@ import { h } from "./dom.js";
 import { visible } from "./format.js";
 import { confirm, textInput } from "./parts.js";
 
-export const PASSWORD_HINT = "At least 12 characters with a letter and a digit";
+export const PASSWORD_HINT = "At least 12 characters, including a letter and a digit";
 
 /** Asks the `question` of `confirm`, and names the keys that end when a role loses this `user` or `grant`, or is deleted. */
 export async function confirmRevocation(role, revoked, question) {
   const lost = await post(path`/v1/roles/${role}/plan-revocation`, revoked).then(lostKeys, (refusal) =>
-    h("p", {}, `${LEASES_END} The server cannot name those keys now: ${refusal.message}`),
+    h("p", {}, `${LEASES_END} The server could not list the affected keys: ${refusal.message}`),
   );
   confirm({ ...question, text: [question.text, lost].flat() });
 }
 
-const LEASES_END = "A lease ends with all its keys when its user may no longer write one of them.";
+const LEASES_END =
+  "If a user loses write access to a leased key, the lease is revoked and all of its keys are deleted.";
 
 function lostKeys({ keys = [], keyCount }) {
-  if (keys.length === 0) return h("p", {}, `${LEASES_END} No key is affected now.`);
+  if (keys.length === 0) return h("p", {}, `${LEASES_END} No keys are currently affected.`);
   const names = keys.map((key) => h("li", { class: "mono break" }, visible(key)));
-  return [h("p", {}, `${LEASES_END} Keys that this deletes: ${keyCount}`), h("ul", {}, names)];
+  return [h("p", {}, `${LEASES_END} Keys that will be deleted: ${keyCount}`), h("ul", {}, names)];
 }
 
 /** Something granted, with a way to take it back. */

@@ -57,7 +57,7 @@ const TABS = [
   ["tokens", "Tokens"],
   ["sessions", "Sessions"],
   ["usage", "Usage"],
-  ["rights", "What may a user do?"],
+  ["rights", "Check permissions"],
 ];
 
 export function access(root, parameters) {
@@ -99,12 +99,17 @@ function tokens(body, actions, wanted) {
   const user = wanted.get("user") ?? undefined;
   const list = h("div");
   const all = user && [
-    ` These are the tokens of ${visible(user)}. `,
+    ` Showing only the tokens owned by ${visible(user)}. `,
     h("a", { href: "#/access?tab=tokens" }, "Show all"),
   ];
   fill(
     body,
-    h("p", { class: "lead break" }, "An API token has the permissions of its user, on every node.", all),
+    h(
+      "p",
+      { class: "lead break" },
+      "An API token has the same permissions as its user and is valid on every node.",
+      all,
+    ),
     list,
   );
   return tokenList(list, actions, user);
@@ -129,10 +134,10 @@ function roles(body, actions) {
         text: (role) => role.name,
       },
       {
-        title: "Grants",
+        title: "Permissions",
         cell: (role) => [
           role.name === BUILT_IN_ROLE
-            ? h("span", { class: "muted" }, "Every permission; this role is built in")
+            ? h("span", { class: "muted" }, "All permissions (built-in role)")
             : (role.grants ?? []).map((grant) =>
                 chip(
                   grantText(grant),
@@ -159,7 +164,7 @@ function roles(body, actions) {
   });
   const shown = pagedList({
     what: "roles",
-    permission: "the permission role_admin on *",
+    permission: "the role_admin permission on *",
     list,
     fetchPage: page("/v1/roles", "roles"),
     emptyNode: () => empty("No roles"),
@@ -196,14 +201,14 @@ function roles(body, actions) {
         { name: "permission", label: "Permission", control: options(PERMISSIONS, chosen) },
         {
           name: "pattern",
-          label: "Keys",
+          label: "Key pattern",
           control: keys,
-          hint: "* is any run of characters, ? is one; * alone is every key. Only read, write and evaluate can be limited to some keys",
+          hint: "* matches any number of characters and ? matches exactly one. Use * alone to match all keys. Only the read, write and evaluate permissions can be restricted to specific keys.",
         },
       ],
       act: ({ permission, pattern }) =>
         post(path`/v1/roles/${role.name}/grants`, { grant: { permission, pattern } }),
-      done: after("Granted"),
+      done: after("Permission granted"),
     });
   }
 
@@ -212,13 +217,13 @@ function roles(body, actions) {
       role.name,
       { grant: granted },
       {
-        title: "Remove the permission?",
+        title: "Remove this permission?",
         text: h(
           "p",
           {},
           "Users with the role ",
           h("strong", {}, visible(role.name)),
-          " lose ",
+          " will lose ",
           grantText(granted),
           ", unless another role grants it.",
         ),
@@ -240,11 +245,11 @@ function roles(body, actions) {
           {},
           "Users with the role ",
           h("strong", {}, visible(role.name)),
-          " lose its permissions.",
+          " will lose its permissions.",
         ),
         label: "Delete",
         act: () => remove(path`/v1/roles/${role.name}`),
-        done: after("Deleted"),
+        done: after("Role deleted"),
       },
     );
   }
@@ -256,7 +261,7 @@ function roles(body, actions) {
 // ---- Sessions
 
 function sessions(body) {
-  const local = checkbox("Only this node (the option local)", false, () => shown.reload());
+  const local = checkbox("This node only", false, () => shown.reload());
   const list = table({
     caption: "Sessions",
     key: (one) => one.id,
@@ -267,15 +272,15 @@ function sessions(body) {
         text: (one) => one.user ?? "",
       },
       { title: "Kind", cell: (one) => SESSION_KINDS[one.id.split("-")[0]] ?? "connection" },
-      { title: "Node", cell: (one) => visible(one.id.split("@")[1] ?? "this one") },
+      { title: "Node", cell: (one) => visible(one.id.split("@")[1] ?? "this node") },
       { title: "API token", kind: "mono", cell: (one) => one.apiTokenId ?? "–" },
-      { title: "From", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
+      { title: "Address", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
       {
-        title: "Since",
+        title: "Started",
         cell: (one) => h("time", { title: moment(one.sinceMs) }, relative(one.sinceMs)),
         text: (one) => relative(one.sinceMs),
       },
-      { title: "Ends", cell: (one) => (Number(one.endsAtMs ?? 0) === 0 ? "–" : relative(one.endsAtMs)) },
+      { title: "Expires", cell: (one) => (Number(one.endsAtMs ?? 0) === 0 ? "–" : relative(one.endsAtMs)) },
       { title: "Watches", kind: "number", cell: (one) => one.watches ?? "0" },
       {
         title: "Actions",
@@ -283,12 +288,16 @@ function sessions(body) {
         cell: (one) =>
           menu(`Actions for session ${one.id}`, () => [
             [
-              "End",
-              () => end({ id: one.id }, `the session of ${visible(one.user || "an unauthenticated client")}`),
+              "Terminate",
+              () =>
+                end(
+                  { id: one.id },
+                  `the session opened by ${visible(one.user || "an unauthenticated client")}`,
+                ),
             ],
             one.user && [
-              "End all sessions",
-              () => end({ user: one.user }, `all sessions of ${visible(one.user)}`),
+              "Terminate all sessions for this user",
+              () => end({ user: one.user }, `all sessions opened by ${visible(one.user)}`),
             ],
           ]),
         text: (one) => `${one.id} ${one.user}`,
@@ -297,7 +306,7 @@ function sessions(body) {
   });
   const shown = pagedList({
     what: "sessions",
-    permission: "the permission user_admin on *",
+    permission: "the user_admin permission on *",
     list,
     fetchPage: (token) => page("/v1/sessions", "sessions", { local: local.box.checked })(token),
     emptyNode: () => empty("No sessions"),
@@ -308,22 +317,22 @@ function sessions(body) {
   );
   fill(
     body,
-    h("p", { class: "lead" }, "The connections, streams and logins of all members. ", local.node),
+    h("p", { class: "lead" }, "Active connections, streams and logins across the cluster. ", local.node),
     h("div", { class: "card flush" }, shown.node),
   );
 
   function end(which, what) {
     confirm({
-      title: "End the session?",
+      title: which.user ? "Terminate these sessions?" : "Terminate this session?",
       text: h(
         "p",
         {},
-        `This closes ${what}${local.box.checked ? " on this node" : ""}. A client can log in again until you change its password or revoke its API token. Its leases stay until they expire.`,
+        `This terminates ${what}${local.box.checked ? " on this node" : ""}. A client can log in again until you change its password or revoke its API token. The client's leases remain valid until they expire.`,
       ),
-      label: "End",
+      label: "Terminate",
       act: () => post("/v1/sessions/end", { ...which, local: local.box.checked }),
       done: (answer) => {
-        toast(`${answer.endedCount ?? 0} ended`);
+        toast(`Sessions terminated: ${answer.endedCount ?? 0}`);
         void shown.reload();
       },
     });
@@ -348,14 +357,14 @@ function rights(body, _actions, wanted) {
   );
   const key = requiredInput({ id: "rights-key", required: false, placeholder: "app:flag" });
   const known = h("datalist", { id: "rights-users" });
-  const ask = h("button", { type: "submit", class: "button primary", id: "rights-ask" }, "Show");
+  const ask = h("button", { type: "submit", class: "button primary", id: "rights-ask" }, "Check");
   const answer = h("div", { class: "stack" });
   const form = h(
     "form",
     { class: "toolbar", onsubmit: submit },
     field("User", user),
     field("Permission", permission),
-    field("Key", key, "Empty: list the permissions only"),
+    field("Key", key, "Leave empty to list the user's permissions"),
     ask,
     known,
   );
@@ -371,7 +380,7 @@ function rights(body, _actions, wanted) {
     const [name, asked, on] = [user.value, permission.value, key.value];
     turn += 1;
     const own = turn;
-    fill(answer, loading("Asking"));
+    fill(answer, loading("Checking permissions"));
     try {
       const found = await get(
         query(path`/v1/users/${name}/rights`, on === "" ? {} : { permission: asked, key: on }),
@@ -379,7 +388,7 @@ function rights(body, _actions, wanted) {
       if (own !== turn) return;
       const held = found.rights ?? [];
       const list = table({
-        caption: `Rights of ${visible(name)}`,
+        caption: `Permissions for ${visible(name)}`,
         key: (right) => `${right.permission} ${right.pattern}`,
         columns: [
           {
@@ -387,8 +396,8 @@ function rights(body, _actions, wanted) {
             cell: (right) => h("strong", {}, right.permission),
             text: (right) => right.permission,
           },
-          { title: "On keys", kind: "mono", cell: (right) => visible(right.pattern) },
-          { title: "By role", cell: (right) => (right.roles ?? []).map(visible).join(", ") },
+          { title: "Key pattern", kind: "mono", cell: (right) => visible(right.pattern) },
+          { title: "Granted by role", cell: (right) => (right.roles ?? []).map(visible).join(", ") },
         ],
       });
       list.set(held);
@@ -398,16 +407,18 @@ function rights(body, _actions, wanted) {
           h(
             "p",
             { class: `outcome ${found.allowed ? "good" : "bad"}`, id: "rights-verdict", role: "status" },
-            `${visible(name)} ${found.allowed ? "may" : "may not"} ${asked} `,
+            `${visible(name)} ${found.allowed ? "has" : "does not have"} the ${asked} permission on `,
             h("span", { class: "mono" }, visible(on)),
           ),
-        held.length > 0 ? list.node : empty(`${visible(name)} has no permissions`, "Grant it a role."),
+        held.length > 0
+          ? list.node
+          : empty(`${visible(name)} has no permissions`, "Grant a role to this user."),
         held.some((right) => right.permission === "admin" && right.pattern === "*") &&
-          h("p", { class: "hint" }, "admin on * includes every permission on every key."),
+          h("p", { class: "hint" }, "The admin permission on * includes all other permissions on all keys."),
       );
     } catch (refusal) {
       if (own === turn)
-        fill(answer, failed(refusal, "the permission user_admin on *", "what others may do", show));
+        fill(answer, failed(refusal, "the user_admin permission on *", "other users' permissions", show));
     }
   }
 

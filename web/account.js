@@ -20,7 +20,7 @@ export function account(root, parameters) {
   const lead = h(
     "p",
     { class: "lead break" },
-    `The API tokens of ${visible(session.user)}. Each has all your permissions.`,
+    `API tokens owned by ${visible(session.user)}. Each token has the same permissions as your account.`,
   );
   fill(root, pageHead("My account", actions), lead, h("div", { class: "stack" }, tokens, usage));
   const reloads = [tokenList(tokens, actions, session.user), usageView(usage)];

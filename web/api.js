@@ -77,7 +77,7 @@ export function path(texts, ...parts) {
         status: 400,
         code: "SRV-030",
         title: "Invalid Arguments",
-        detail: `browsers cannot send the name "${part}" as a part of a path; use vaylix-client or vaylixctl`,
+        detail: `browsers cannot send the name "${part}" in a URL path; use vaylix-client or vaylixctl`,
         retry: "never",
       });
     }
@@ -108,7 +108,7 @@ export async function refusalOf(response, reads = false) {
       status: 307,
       code: "SRV-037",
       title: "Follower Write Rejected",
-      detail: "this node is a follower; the request needs the leader",
+      detail: "this node is a follower; the request must be sent to the leader",
       retry: "at_leader",
     });
   }
@@ -123,11 +123,11 @@ export async function refusalOf(response, reads = false) {
   return new Refusal({
     status: response.status,
     code: problem.code ?? `HTTP ${response.status}`,
-    title: isStale ? "Changed Meanwhile" : (problem.title ?? "Refused"),
+    title: isStale ? "Conflicting Change" : (problem.title ?? "Request Rejected"),
     detail: isStale ? problem.detail.replace(/^\w+: /, "") : (problem.detail ?? ""),
     retry: problem.retry ?? "never",
     field: problem.field,
-    advice: isStale ? "Nothing was changed. Look at the current state, then decide again." : undefined,
+    advice: isStale ? "Nothing was changed. Review the current state before you try again." : undefined,
     reads,
   });
 }
@@ -138,7 +138,7 @@ export function noAnswer(error, reads = false) {
     status: 0,
     code: "TRN-013",
     title: "Transport I/O Failure",
-    detail: error.name === "TimeoutError" ? "the node did not answer in time" : "the node cannot be reached",
+    detail: error.name === "TimeoutError" ? "the node did not respond in time" : "the node cannot be reached",
     retry: "outcome_unknown",
     reads,
   });
@@ -161,8 +161,8 @@ const otherCluster = () =>
   new Refusal({
     status: 409,
     code: "SRV-107",
-    title: "Another Cluster",
-    detail: "another cluster now answers at this address",
+    title: "Different Cluster",
+    detail: "a different cluster is now running at this address",
     advice: "Reload the page.",
     retry: "never",
   });

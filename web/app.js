@@ -55,7 +55,10 @@ async function build(own, isFocused) {
   if (module === null) {
     // A browser does not ask again for a module that has failed.
     own.recovered = () => location.reload();
-    const node = empty("This page could not be loaded", "The node is away, or runs another release now.");
+    const node = empty(
+      "This page could not be loaded",
+      "The node is unreachable or is now running a different version.",
+    );
     node.append(button("Reload", own.recovered));
     return fill(shell.main, node);
   }
@@ -114,7 +117,7 @@ async function begin() {
       h("p", { class: "boot-brand" }, brandMark(28), " Vaylix"),
       problem(refusal),
       h("p", { class: "muted" }, "The page retries automatically."),
-      button("Try now", begin),
+      button("Retry now", begin),
     );
     setTimeout(() => session.user === null && app.querySelector(".problem") && begin(), 2000);
   }

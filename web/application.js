@@ -25,23 +25,33 @@ export function showUrl(name, { token, dataPlane, info, grants }) {
   const shown = (id, value) =>
     textInput({ id, class: "mono", value, readonly: true, onfocus: (event) => event.target.select() });
   dialog(
-    grants ? `${visible(name)} is ready` : `New API token of ${visible(name)}`,
+    grants ? `${visible(name)} is ready` : `New API token for ${visible(name)}`,
     ({ show, close, state }) => {
       state.hold = true;
       show(
-        h("p", { class: "banner note" }, "Copy the URL now. The token in it cannot be shown again."),
+        h(
+          "p",
+          { class: "banner note" },
+          "Copy the URL now. The URL contains the token, which will not be shown again.",
+        ),
         h(
           "p",
           { id: "application-grants" },
           grants &&
-            `It may ${grants.map(({ permission, pattern }) => `${permission} ${visible(pattern)}`).join(", ")}. `,
-          `Its token expires ${info.expiresAtMs ? `${moment(info.expiresAtMs)} ${zone()}` : "never"}.`,
+            `Permissions: ${grants.map(({ permission, pattern }) => `${permission} ${visible(pattern)}`).join(", ")}. `,
+          info.expiresAtMs
+            ? `The token expires on ${moment(info.expiresAtMs)} ${zone()}.`
+            : "The token never expires.",
         ),
-        field("URL", shown("application-url", url), "For the clients, as VAYLIX_URL"),
-        field("Token", shown("application-token", token), "For HTTP and for flags, as a bearer token"),
+        field("URL", shown("application-url", url), "Pass this URL to Vaylix clients in VAYLIX_URL."),
+        field(
+          "Token",
+          shown("application-token", token),
+          "Use this bearer token for the HTTP API and for flag evaluation.",
+        ),
         dialogActions(
           button("Close", close),
-          button("Copy the URL", () => copy(url), { kind: "primary", autofocus: true }),
+          button("Copy URL", () => copy(url), { kind: "primary", autofocus: true }),
         ),
       );
     },
@@ -53,12 +63,12 @@ export const lifetimeInput = () => ({
   name: "ttl",
   label: "Token expires after",
   control: textInput({ id: "token-ttl", placeholder: "never" }),
-  hint: "Like 90 days",
+  hint: "For example, 90 days",
 });
 
 /** The `ttlMs` for the text of that input. */
 export function lifetimeOf(text) {
-  if (/^\s*\d+\s*$/.test(text)) throw invalid(`"${text}" has no unit`, "Write a duration like 90 days.");
+  if (/^\s*\d+\s*$/.test(text)) throw invalid(`"${text}" has no unit`, "Enter a duration such as 90 days.");
   return String(spanOf(text));
 }
 
@@ -72,7 +82,7 @@ export function newApplication(done) {
   formDialog({
     title: "New application",
     intro:
-      "It gets a user, a role and a token of its own. Name folders, or patterns with *, separated by commas.",
+      "Create a dedicated user, role and API token for an application. For each type of access, enter a comma-separated list of folders or wildcard (*) patterns.",
     label: "Create",
     inputs: [
       {
@@ -80,9 +90,14 @@ export function newApplication(done) {
         label: "Name",
         control: textInput({ id: "application-name", required: true, autofocus: true }),
       },
-      prefixes("read", "May read", "config/shop/"),
-      prefixes("write", "May read and write", "locks/shop/"),
-      prefixes("evaluate", "May evaluate flags", "flags/shop/", "Without seeing their rules"),
+      prefixes("read", "Read access", "config/shop/"),
+      prefixes("write", "Read and write access", "locks/shop/"),
+      prefixes(
+        "evaluate",
+        "Flag evaluation",
+        "flags/shop/",
+        "Lets the application evaluate these flags without seeing their rules.",
+      ),
       lifetimeInput(),
     ],
     async act({ name, read, write, evaluate, ttl }) {
@@ -91,7 +106,8 @@ export function newApplication(done) {
         ...grantsOf("write", write),
         ...grantsOf("evaluate", evaluate),
       ];
-      if (grants.length === 0) throw invalid("the application has no prefix", "Name at least one prefix.");
+      if (grants.length === 0)
+        throw invalid("the application would have no permissions", "Enter at least one folder or pattern.");
       return { ...(await post("/v1/applications", { name, grants, ttlMs: lifetimeOf(ttl) })), grants };
     },
     done(answer, { name }) {

@@ -15,16 +15,16 @@ const firstSecond = ({ fromMs }) => Math.ceil(fromMs / 1000) * 1000;
 const rangeText = (range) => `${moment(firstSecond(range))} to ${moment(range.toMs)}`;
 
 function restoreFolder({ restorable = [] }) {
-  const prunes = checkbox("Delete the keys that were created since", true);
+  const prunes = checkbox("Delete keys created after the selected time", true);
   const time = h("input", { type: "datetime-local", step: "1", id: "archive-time", required: true });
   formDialog({
-    title: "Restore a folder to a time",
-    label: "Show the plan",
+    title: "Restore a folder to a point in time",
+    label: "Review plan",
     intro: [
       h(
         "p",
         {},
-        "The cluster keeps running, and other folders stay as they are. Nothing changes before you agree to the plan.",
+        "The cluster keeps running, and other folders are not affected. Nothing changes until you confirm the plan.",
       ),
       prunes.node,
     ],
@@ -42,24 +42,24 @@ function restoreFolder({ restorable = [] }) {
       },
       {
         name: "time",
-        label: "Time, by your browser's clock",
+        label: "Time (in your browser's time zone)",
         control: time,
-        hint: restorable.length > 0 && `The archive has ${restorable.map(rangeText).join(", and ")}.`,
+        hint: restorable.length > 0 && `The archive covers ${restorable.map(rangeText).join(", and ")}.`,
       },
     ],
     act(typed) {
       const timeMs = new Date(typed.time).getTime();
-      if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("this time is not in the past");
+      if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("the time must be in the past");
       if (restorable.length > 0 && timeMs < firstSecond(restorable[0]))
-        throw invalid(`the archive begins at ${moment(firstSecond(restorable[0]))}`);
+        throw invalid(`the earliest restorable time is ${moment(firstSecond(restorable[0]))}`);
       return { prefix: asFolder(typed.prefix), timeMs: String(timeMs), prune: prunes.box.checked };
     },
     done: (request) =>
       planDialog({
         title: `Restore ${visible(request.prefix)} to ${moment(request.timeMs)} ${zone(request.timeMs)}?`,
         label: "Restore",
-        note: "Keys with a lease stay.",
-        skips: "whose expiry of that time has passed",
+        note: "Leased keys are not affected.",
+        skips: "already expired",
         request,
         send: async (whole) => unescapeKeys((await post("/v1/archive/restore", whole)).plan),
         done() {},
@@ -86,9 +86,10 @@ function windowTile({ restorable, state, lagMs }) {
 /** A section that follows the archive until `signal` ends it. */
 export function archiveCard(signal) {
   const body = h("div", { class: "stack" });
-  const startDrill = () => post("/v1/archive/drills").then(() => toast("A drill begins"), toastProblem);
-  const drill = button("Run a drill", () => busy(drill, startDrill), { id: "archive-drill" });
-  const restore = button("Restore a folder to a time", () => restoreFolder(archive.current()), {
+  const startDrill = () =>
+    post("/v1/archive/drills").then(() => toast("Restore drill started"), toastProblem);
+  const drill = button("Run a restore drill", () => busy(drill, startDrill), { id: "archive-drill" });
+  const restore = button("Restore a folder to a point in time", () => restoreFolder(archive.current()), {
     id: "archive-restore",
   });
   const actions = h(
@@ -113,7 +114,7 @@ export function archiveCard(signal) {
         h(
           "p",
           { class: "muted" },
-          "This cluster has no archive. With the setting --archive, you can restore any second of the last days.",
+          "Continuous archiving is not configured for this cluster. Set --archive to enable point-in-time recovery.",
         ),
       );
     redraw(
@@ -123,9 +124,9 @@ export function archiveCard(signal) {
         h(
           "p",
           { class: "banner warn" },
-          `The last drill was skipped: ${visible(status.lastDrill.reason)}. Last passed: ${moment(status.drillPassedAtMs)}.`,
+          `The last restore drill was skipped: ${visible(status.lastDrill.reason)}. Last successful drill: ${moment(status.drillPassedAtMs)}.`,
         ),
-      h("dl", { class: "tiles" }, windowTile(status), archive.tiles("Age of the oldest write that it lacks")),
+      h("dl", { class: "tiles" }, windowTile(status), archive.tiles("Age of the oldest unarchived write")),
       status.location &&
         h(
           "p",

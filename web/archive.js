@@ -34,23 +34,23 @@ export function archiveState(signal, loaded = () => {}) {
   const state = () => archive.state.replace("ARCHIVE_STATE_", "");
   const lagTrouble = () =>
     ["FAILING", "CONFLICT"].includes(state())
-      ? `The archive fails: ${visible(archive.error)}`
+      ? `Archiving is failing: ${visible(archive.error)}`
       : Number(archive.lagMs ?? 0) > LAG_MS_MAX && `The archive is ${span(archive.lagMs)} behind`;
   function drillTrouble() {
     if (archive.lastDrill?.outcome === "DRILL_OUTCOME_FAILED")
-      return `The last drill failed: ${visible(archive.lastDrill.reason)}`;
+      return `The last restore drill failed: ${visible(archive.lastDrill.reason)}`;
     const passedAt = Number(archive.drillPassedAtMs ?? 0);
     return (
       archive.drillIntervalMs &&
       passedAt > 0 &&
       Date.now() - passedAt > 2 * archive.drillIntervalMs &&
-      `No drill has passed for ${span(Date.now() - passedAt)}`
+      `No restore drill has passed in the last ${span(Date.now() - passedAt)}`
     );
   }
 
-  const lossTrouble = () => archive.lostFromMs && "The archive has lost its oldest times";
+  const lossTrouble = () => archive.lostFromMs && "The oldest part of the archive has been lost";
   const retentionTrouble = () =>
-    archive.retentionError && `The archive keeps old objects: ${visible(archive.retentionError)}`;
+    archive.retentionError && `Old archive objects are not being deleted: ${visible(archive.retentionError)}`;
 
   /** `lagHint` replaces the line below the lag. */
   function tiles(lagHint) {
@@ -60,7 +60,7 @@ export function archiveState(signal, loaded = () => {}) {
       DRILL_OUTCOME_FAILED: "Failed",
       DRILL_OUTCOME_SKIPPED: "Skipped",
     }[drill?.outcome];
-    const reach = restorable ? `Reaches back ${span(Date.now() - Number(restorable.at(-1).fromMs))}` : "";
+    const reach = restorable ? `Covers the last ${span(Date.now() - Number(restorable.at(-1).fromMs))}` : "";
     const ended = drill
       ? `${ago(drill.endedAtMs)}${outcome === "Passed" ? `, ${many(drill.keyCount, "key")}` : ""}`
       : "";
@@ -74,9 +74,9 @@ export function archiveState(signal, loaded = () => {}) {
       ),
       tile(
         "tile-drill",
-        "Last drill",
+        "Last restore drill",
         outcome ?? (state() === "STANDBY" ? "–" : "None"),
-        drillProgress ? "A drill is running" : ended,
+        drillProgress ? "Drill in progress" : ended,
         drillTrouble() ? "warn" : "",
       ),
     ];

@@ -31,7 +31,7 @@ const RETRY_MS = 2000;
 /** Requests for one page of the list. Each member reads at most 20,000 events for each. */
 const REQUESTS_MAX = 5;
 
-const NEEDS = "the permission inspect on *";
+const NEEDS = "the inspect permission on *";
 const KINDS = { ok: "good", error: "bad", not_found: "plain" };
 
 /** Beginnings of the types of events, for suggestions; docs/reference/audit-events.md explains them. */
@@ -108,9 +108,9 @@ export function audit(root, parameters) {
   const scope = h(
     "p",
     { class: "lead", id: "audit-scope" },
-    "The leader logs changes, and each node logs its own logins and reads.",
+    "Changes are logged by the leader. Logins and reads are logged by the node that handles them.",
   );
-  const bounds = h("div", { class: "bounds" }, field("From", since), field("Until", until));
+  const bounds = h("div", { class: "bounds" }, field("From", since), field("To", until));
   const gaps = h("div", {});
   const refresh = button("Refresh", () => begin(), { id: "audit-refresh" });
   const chain = h("div", { class: "chain" });
@@ -123,7 +123,7 @@ export function audit(root, parameters) {
   let typing = 0;
 
   const list = table({
-    caption: "Events of the audit log",
+    caption: "Audit events",
     key: (event) => `${event.node} ${event.sequence}`,
     columns: [
       {
@@ -161,7 +161,7 @@ export function audit(root, parameters) {
     "form",
     { class: "toolbar", role: "search", oninput: typed, onsubmit: (event) => event.preventDefault() },
     field("Key", key),
-    field("By or about user", user),
+    field("User (actor or target)", user),
     field("Event type", type),
     types,
     field("Status", status),
@@ -173,7 +173,7 @@ export function audit(root, parameters) {
     pageHead(
       "Audit",
       choices(
-        "What is shown",
+        "Event source",
         [
           ["past", "All nodes"],
           ["live", "Live on this node"],
@@ -197,8 +197,8 @@ export function audit(root, parameters) {
     const isOn = settings.some((one) => one.name === "--audit-commands" && one.value === "true");
     scope.append(
       isOn
-        ? " Changes of keys are logged (--audit-commands is on)."
-        : " Changes of keys by applications are not logged, except under audited prefixes (--audit-commands is off).",
+        ? " Key changes are logged (--audit-commands is on)."
+        : " Key changes made by applications are not logged, except under audited prefixes (--audit-commands is off).",
     );
   }
   explain().catch(() => {
@@ -243,7 +243,7 @@ export function audit(root, parameters) {
     const { signal } = controller;
     fill(state, loading("Waiting for events"));
     const opened = () =>
-      fill(state, events.length === 0 ? h("p", { class: "muted" }, "Each new event appears here.") : null);
+      fill(state, events.length === 0 ? h("p", { class: "muted" }, "New events will appear here.") : null);
     let pending = false;
     const event = (name, data) => {
       if (name !== "audit" || data.event === undefined) return;
@@ -270,7 +270,7 @@ export function audit(root, parameters) {
             fill(state, failed(refusal, NEEDS, "the audit log", begin));
             return;
           }
-          fill(state, h("p", { class: "muted" }, "The node does not answer; trying again."));
+          fill(state, h("p", { class: "muted" }, "The node is not responding. Retrying …"));
         }
         await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
       }
@@ -306,15 +306,17 @@ export function audit(root, parameters) {
       fill(
         gaps,
         silent &&
-          h("p", { class: "banner warn", id: "audit-missing" }, `This list lacks the events of ${silent}.`),
+          h("p", { class: "banner warn", id: "audit-missing" }, `Events from ${silent} could not be loaded.`),
       );
       draw();
       fill(
         state,
         events.length === 0
           ? empty(
-              page.nextToken ? "Nothing in this part" : "No event matches",
-              page.nextToken ? "Load older events to go on." : "Change the filter or the times.",
+              page.nextToken ? "No matching events so far" : "No matching events",
+              page.nextToken
+                ? "Load older events to continue searching."
+                : "Adjust the filters or the time range.",
             )
           : null,
       );
@@ -327,7 +329,7 @@ export function audit(root, parameters) {
               h(
                 "p",
                 { class: "muted" },
-                "No older events in the current files. vaylixctl audit list also shows those kept of deleted files.",
+                "No older events in the current log files. Run vaylixctl audit list to include events retained from deleted log files.",
               ),
       );
     } catch (refusal) {
@@ -340,7 +342,7 @@ export function audit(root, parameters) {
   }
 
   async function verify() {
-    fill(chain, loading("Verifying the chain"));
+    fill(chain, loading("Verifying the hash chain"));
     try {
       const found = await post("/v1/audit/verify");
       fill(
@@ -348,12 +350,12 @@ export function audit(root, parameters) {
         h(
           "p",
           { class: "outcome good", id: "audit-verdict", role: "status" },
-          "The chain holds, from the first event to the last.",
+          "The audit log's hash chain is intact from the first event to the last.",
         ),
         facts([
           [
             "Events",
-            `${whole(found.eventCount)}, numbers ${whole(found.firstSequence)} to ${whole(found.lastSequence)}`,
+            `${whole(found.eventCount)}, sequence numbers ${whole(found.firstSequence)} to ${whole(found.lastSequence)}`,
           ],
           ["Files", whole(found.fileCount)],
           ["Last hash", h("span", { class: "mono break" }, found.lastHash ?? "")],
@@ -361,7 +363,7 @@ export function audit(root, parameters) {
         h(
           "p",
           { class: "hint" },
-          "Keep a copy of the last number and hash elsewhere: they prove later that no event before them was changed.",
+          "Store the last sequence number and hash outside this node, so that you can later prove that no earlier event has been modified.",
         ),
       );
     } catch (refusal) {

@@ -31,7 +31,7 @@ function ask(name, scope, plan) {
       h(
         "p",
         { class: "banner bad" },
-        "All keys of the cluster are replaced in one step. Writes since the backup are lost.",
+        "Restoring atomically replaces all keys in the cluster. Any writes made since the backup will be lost.",
       ),
       (plan.prefixes?.warnings ?? []).map((warning) =>
         h("p", { class: "banner warn restore-warning" }, visible(warning)),
@@ -40,22 +40,22 @@ function ask(name, scope, plan) {
         h(
           "p",
           { class: "banner warn" },
-          "Passwords and API tokens that you have changed or revoked since the backup become valid again.",
+          "Passwords and API tokens that you have changed or revoked since the backup will become valid again.",
         ),
       facts([
-        ["Taken", h("span", { id: "restore-taken" }, plan.createdAtMs ? taken : "not known")],
-        ["Keys restored", h("span", { id: "restore-count" }, whole(plan.entryCount))],
-        ["Keys deleted", h("span", { id: "restore-deleted" }, whole(plan.deletedKeyCount))],
-        plan.leasedKeyCount && ["Locks", `${many(plan.leasedKeyCount, "key")} with a lease will be deleted`],
+        ["Created", h("span", { id: "restore-taken" }, plan.createdAtMs ? taken : "unknown")],
+        ["Keys to restore", h("span", { id: "restore-count" }, whole(plan.entryCount))],
+        ["Keys to delete", h("span", { id: "restore-deleted" }, whole(plan.deletedKeyCount))],
+        plan.leasedKeyCount && ["Locks", `${many(plan.leasedKeyCount, "leased key")} will be deleted`],
         ...changeFacts([...(plan.accessChanges ?? []), ...(plan.prefixes?.changes ?? [])]),
       ]),
       may("admin") &&
         plan.prefixes?.inBackup &&
         !scope.withUsers &&
-        option("withPrefixes", "Restore the settings of prefixes too"),
+        option("withPrefixes", "Also restore prefix settings"),
       may("admin") &&
         plan.access &&
-        option("withUsers", "Replace users, roles and API tokens too; you keep your password"),
+        option("withUsers", "Also replace users, roles and API tokens (your own password will not change)"),
     ],
     label: "Replace all keys",
     typed: name,

@@ -31,8 +31,8 @@ const LOAD_EVERY_MS = 10_000;
 /** What a backup holds. */
 function summary(backup) {
   return facts([
-    ["Taken", moment(backup.createdAtMs)],
-    ["Entries", `${whole(backup.entryCount)}, ${whole(backup.liveCount)} of them not expired`],
+    ["Created", moment(backup.createdAtMs)],
+    ["Entries", `${whole(backup.entryCount)} (${whole(backup.liveCount)} unexpired)`],
     ["Size", bytes(backup.sizeBytes)],
     ["Format", `version ${whole(backup.version)}`],
     ["SHA-256", h("span", { class: "mono break" }, backup.sha256 ?? "")],
@@ -76,14 +76,14 @@ export function backups(root) {
       { title: "Name", kind: "mono", cell: (row) => visible(row.name) },
       { title: "Size", kind: "number", cell: (row) => bytes(row.sizeBytes) },
       {
-        title: "Taken",
+        title: "Created",
         cell: (row) =>
           row.createdAtMs
             ? [moment(row.createdAtMs), " ", h("span", { class: "muted" }, `(${ago(row.createdAtMs)})`)]
-            : "not known",
+            : "unknown",
         text: (row) => `${row.createdAtMs} ${ago(row.createdAtMs)}`,
       },
-      { title: "Manifest", cell: (row) => (row.hasManifest ? "yes" : "no: cannot be verified") },
+      { title: "Manifest", cell: (row) => (row.hasManifest ? "yes" : "missing (cannot be verified)") },
       {
         title: "Actions",
         kind: "actions",
@@ -100,14 +100,13 @@ export function backups(root) {
   });
   const shown = pagedList({
     what: "backups",
-    permission: "the permission backup on *",
+    permission: "the backup permission on *",
     list,
     fetchPage: async (token) => {
       const page = await get(query("/v1/backups", { details: true, pageSize: 100, pageToken: token }));
       return { rows: page.backups ?? [], nextToken: page.nextToken };
     },
-    emptyNode: () =>
-      empty("No backups in this node's directory", "Create one, or upload one from elsewhere."),
+    emptyNode: () => empty("No backups on this node", "Create a backup or upload an existing one."),
   });
 
   const over = new AbortController();
@@ -132,7 +131,7 @@ export function backups(root) {
       h(
         "p",
         { class: "lead" },
-        "These files are on this node, and are not encrypted. Keep copies elsewhere, and restrict access to them.",
+        "Backup files are stored unencrypted on this node. Keep copies elsewhere, and restrict access to them.",
       ),
       h("div", { class: "card flush" }, shown.node),
     ),
@@ -141,9 +140,12 @@ export function backups(root) {
   function create() {
     // In UTC, as the Z at its end says.
     const stamp = `${new Date().toISOString().slice(0, 19).replaceAll(":", "").replace("T", "-")}Z`;
-    const prefixes = checkbox("With the settings of prefixes: history, secrets, flag sets, quotas", true);
+    const prefixes = checkbox("Include prefix settings (history, secrets, flag sets and quotas)", true);
     prefixes.box.id = "backup-prefixes";
-    const users = checkbox("With users, roles and API tokens; the file has their hashes", false);
+    const users = checkbox(
+      "Include users, roles and API tokens (the file will contain credential hashes)",
+      false,
+    );
     users.box.id = "backup-users";
     formDialog({
       title: "Create a backup",
@@ -151,7 +153,7 @@ export function backups(root) {
         h(
           "p",
           {},
-          "It has the keys at one revision, except locks and other keys with a lease. It replaces a backup of the same name when it is complete.",
+          "A backup contains all keys at a single revision, except locks and other leased keys. Once complete, the new backup replaces any existing backup with the same name.",
         ),
         h("p", {}, prefixes.node),
         may("admin") && h("p", {}, users.node),
@@ -184,13 +186,13 @@ export function backups(root) {
   function verify(row) {
     atWork(
       `Verify ${visible(row.name)}`,
-      "Reading the backup to its end",
+      "Verifying the backup",
       () => post(path`/v1/backups/${row.name}/verify`),
       (answer) => [
         h(
           "p",
           { class: "outcome good", id: "outcome", role: "status" },
-          "The backup is whole and matches its manifest.",
+          "The backup is intact and matches its manifest.",
         ),
         summary(answer.backup ?? {}),
       ],
@@ -204,12 +206,12 @@ export function backups(root) {
         "p",
         {},
         h("span", { class: "mono" }, visible(row.name)),
-        " and its manifest are deleted from this node.",
+        " and its manifest will be deleted from this node.",
       ),
       label: "Delete",
       act: () => remove(path`/v1/backups/${row.name}`),
       done: () => {
-        toast("Deleted");
+        toast("Backup deleted");
         void shown.reload();
       },
     });
@@ -232,15 +234,15 @@ export function backups(root) {
         event.preventDefault();
         try {
           if (!(await hasBackup(name.value))) return await transfer();
-          const loss = `The node has a backup ${name.value}. The upload replaces it for good.`;
-          fill(trouble, doubt("This backup exists", loss, "Replace it", transfer));
+          const loss = `This node already has a backup named ${name.value}. Uploading will permanently overwrite that backup.`;
+          fill(trouble, doubt("This backup already exists", loss, "Overwrite", transfer));
         } catch (refusal) {
           fill(trouble, problem(refusal));
         }
       };
       const transfer = async () => {
         const bar = h("progress", { max: "1", value: 0, "aria-label": "Upload" });
-        const told = h("p", { class: "muted", role: "status" }, "Sending");
+        const told = h("p", { class: "muted", role: "status" }, "Uploading");
         const controller = new AbortController();
         state.hold = true;
         state.closed = () => controller.abort();
@@ -250,7 +252,7 @@ export function backups(root) {
           const progress = (part) => {
             bar.value = part;
             // In steps of ten: each one is read out.
-            setText(told, part < 1 ? `Sending: ${Math.floor(part * 10) * 10} %` : "Verifying the upload");
+            setText(told, part < 1 ? `Uploading: ${Math.floor(part * 10) * 10} %` : "Verifying the upload");
           };
           const answer = await upload(
             path`/v1/backups/${name.value}/content`,
@@ -262,7 +264,7 @@ export function backups(root) {
             h(
               "p",
               { class: "outcome good", id: "outcome", role: "status" },
-              "Upload complete; the backup has arrived whole.",
+              "The backup was uploaded and verified.",
             ),
             summary(answer.backup ?? {}),
             dialogActions(button("Close", close, { kind: "primary" })),
@@ -287,10 +289,10 @@ export function backups(root) {
           h(
             "p",
             {},
-            "The backup appears in the list after it has been verified. To restore it, upload it to the leader.",
+            "The backup appears in the list after it has been verified. If you plan to restore the backup, upload it to the leader.",
           ),
           field("File", file),
-          field("Name on the node", name),
+          field("Save as", name),
           trouble,
           dialogActions(button("Cancel", close), go),
         ),

@@ -31,8 +31,8 @@ import { may, session } from "./session.js";
 function planTable(plan) {
   const rows = [
     ["Voters", "voterCount"],
-    ["Majority", "quorumSize"],
-    ["Can lose", "failureTolerance"],
+    ["Quorum", "quorumSize"],
+    ["Failure tolerance", "failureTolerance"],
   ];
   const stages = [
     ["Before", plan.before],
@@ -78,14 +78,14 @@ function following(name) {
   const line = h("p", { class: "muted", role: "status" });
   const draw = () => {
     const member = (live.status?.members ?? []).find((one) => one.name === name);
-    if (member === undefined) setText(line, "It is not a member yet.");
-    else if (member.voter) setText(line, "It is a voter.");
+    if (member === undefined) setText(line, "The node is not a member yet.");
+    else if (member.voter) setText(line, "The node is now a voter.");
     else
       setText(
         line,
         member.lagEntries === undefined
-          ? "It is catching up."
-          : `It is catching up: ${many(member.lagEntries, "entry")} behind.`,
+          ? "The node is catching up."
+          : `The node is catching up: ${many(member.lagEntries, "entry")} behind.`,
       );
   };
   const unsubscribe = subscribe(draw);
@@ -133,7 +133,7 @@ function addMember() {
       placeholder: "host:9173",
     });
     const trouble = h("div", {});
-    const plan = h("button", { type: "submit", class: "button primary", id: "member-plan" }, "Show the plan");
+    const plan = h("button", { type: "submit", class: "button primary", id: "member-plan" }, "Review plan");
     const first = () =>
       box.show(
         h(
@@ -142,10 +142,10 @@ function addMember() {
           h(
             "p",
             {},
-            "The node must be running as a follower, with the cluster secret and the peers of this cluster.",
+            "The new node must already be running as a follower, configured with this cluster's secret and peer list.",
           ),
           field("Name", name, "Node name (--node-id)"),
-          field("Address", address, "Data plane address, as the other nodes reach it"),
+          field("Address", address, "The data plane address that other nodes use to reach the new node"),
           trouble,
           dialogActions(button("Cancel", box.close), plan),
         ),
@@ -162,13 +162,13 @@ function addMember() {
               "p",
               {},
               h("strong", {}, visible(wanted.name)),
-              ` at ${visible(wanted.address)} becomes a voter when it has caught up.`,
+              ` at ${visible(wanted.address)} will become a voter once it has caught up.`,
             ),
             planTable(answer.plan ?? {}),
             dialogActions(
               button("Back", first, { kind: (answer.plan?.warnings ?? []).length > 0 ? "primary" : "" }),
               button(
-                (answer.plan?.warnings ?? []).length > 0 ? "Add anyway" : "Add it",
+                (answer.plan?.warnings ?? []).length > 0 ? "Add anyway" : "Add member",
                 () =>
                   carryOut(box, {
                     under: `Adding ${visible(wanted.name)}`,
@@ -178,7 +178,7 @@ function addMember() {
                         expectedConfigVersion: answer.plan?.configVersion,
                       }),
                     follow: wanted.name,
-                    done: () => `${visible(wanted.name)} is a member.`,
+                    done: () => `${visible(wanted.name)} is now a member.`,
                   }),
                 { kind: (answer.plan?.warnings ?? []).length > 0 ? "" : "primary", id: "member-add" },
               ),
@@ -228,9 +228,9 @@ function removeMember(member) {
       h(
         "p",
         {},
-        `${name} is removed from the cluster and stops serving clients. `,
-        member.leader ? "It is the leader and steps down first. " : "",
-        "Its data stays on disk.",
+        `${name} will be removed from the cluster and will stop serving clients. `,
+        member.leader ? "The node is currently the leader and will step down first. " : "",
+        "The node's data will remain on disk.",
       ),
     label: `Remove ${name}`,
     danger: true,
@@ -255,12 +255,12 @@ function transfer(member) {
         "p",
         {},
         h("strong", {}, visible(answer.leader || to) || "The most up-to-date voter"),
-        " becomes the leader. Writes pause for about ten milliseconds.",
+        " will become the leader. Writes pause for about ten milliseconds.",
       ),
     label: "Make leader",
-    under: "Changing the leader",
+    under: "Transferring leadership",
     act: () => post("/v1/cluster/leader", { to, expectedConfigVersion: live.status?.configVersion }),
-    done: (answer) => `${visible(answer.leader || to)} is the leader now.`,
+    done: (answer) => `${visible(answer.leader || to)} is now the leader.`,
   });
 }
 
@@ -274,12 +274,20 @@ function drain(draining) {
       ? h(
           "ul",
           {},
-          h("li", {}, "Readiness probes fail, so load balancers send it no new clients."),
-          h("li", {}, "If it is the leader, it steps down; it does not become leader again."),
-          h("li", {}, "Existing connections stay open; it keeps replicating and voting."),
-          h("li", {}, "Draining ends when you stop it here, or when the node restarts."),
+          h(
+            "li",
+            {},
+            "The node will fail its readiness probes, so load balancers will stop sending it new clients.",
+          ),
+          h(
+            "li",
+            {},
+            "If the node is the leader, it will step down. A drained node does not become the leader.",
+          ),
+          h("li", {}, "Existing connections stay open, and the node continues to replicate and vote."),
+          h("li", {}, "The node remains drained until you select Stop draining or restart it."),
         )
-      : h("p", {}, "Readiness probes succeed again, and it can become leader."),
+      : h("p", {}, "The node will pass its readiness probes again and can be elected leader."),
     label: draining ? "Drain" : "Stop draining",
     danger: draining,
     act,
@@ -294,8 +302,8 @@ function maintenance(enabled) {
       "p",
       {},
       enabled
-        ? "All nodes reject writes (SRV-033) until it is turned off. Reads, backups and cluster administration continue. It persists across restarts."
-        : "All nodes accept writes again.",
+        ? "All nodes will reject writes (SRV-033) until maintenance mode is turned off. Reads, backups and cluster administration remain available. Maintenance mode persists across restarts."
+        : "All nodes will accept writes again.",
     ),
     label: enabled ? "Turn on" : "Turn off",
     danger: enabled,
@@ -310,7 +318,7 @@ function snapshot() {
       h(
         "p",
         {},
-        "The leader writes its state to disk in the background, so that its restart replays less of the log.",
+        "The leader writes its state to disk in the background, so that it has fewer log entries to replay after a restart.",
       ),
       dialogActions(
         button("Cancel", box.close),
@@ -320,7 +328,7 @@ function snapshot() {
             carryOut(box, {
               under: "Taking a snapshot",
               act: () => post("/v1/snapshots"),
-              done: () => "The snapshot is on disk.",
+              done: () => "The snapshot was written to disk.",
             }),
           { kind: "primary", id: "snapshot-go", autofocus: true },
         ),
@@ -343,7 +351,7 @@ export function cluster(root) {
   const add = button("Add a member", addMember, { kind: "primary", id: "member-new" });
   fill(root, pageHead("Members", add), body);
   const members = table({
-    caption: "Members of the cluster",
+    caption: "Cluster members",
     key: (member) => member.nodeId,
     columns: [
       {
@@ -387,7 +395,7 @@ export function cluster(root) {
   const whole_ = h("div", {});
   const content = [
     h("div", { class: "card flush" }, members.node),
-    h("div", { class: "columns" }, card("The cluster", whole_), card("This node", node)),
+    h("div", { class: "columns" }, card("Cluster", whole_), card("This node", node)),
   ];
   let showing = "";
   let drawn = "";
@@ -399,11 +407,11 @@ export function cluster(root) {
   function draw() {
     add.hidden = !may("admin") || !live.status?.clustered;
     if (live.state === "forbidden")
-      return show("forbidden", forbidden(live.refusal, "the permission inspect on *", "the cluster"));
+      return show("forbidden", forbidden(live.refusal, "the inspect permission on *", "the cluster"));
     const { status } = live;
     if (status === null) {
       return live.state === "away"
-        ? show("away", empty("The node does not answer", "The page retries automatically."))
+        ? show("away", empty("The node is not responding", "The page retries automatically."))
         : show("loading", loading("Waiting for the node"));
     }
     show("content", content);
@@ -433,7 +441,7 @@ export function cluster(root) {
       whole_,
       facts([
         ["Leader", leaderOf(status) ? visible(leaderOf(status).name) : badge("none", "bad")],
-        ["Can lose", `${tolerance(status)} of ${many(status.voterCount, "voter")}`],
+        ["Failure tolerance", `${tolerance(status)} of ${many(status.voterCount, "voter")}`],
         ["Membership", `version ${whole(status.configVersion)}`],
         [
           "Feature level",
@@ -444,7 +452,7 @@ export function cluster(root) {
         ["Maintenance mode", status.maintenanceMode ? badge("on", "warn") : "off"],
       ]),
       actions(
-        status.clustered && button("Change the leader", () => transfer(null), { id: "transfer" }),
+        status.clustered && button("Transfer leadership", () => transfer(null), { id: "transfer" }),
         button("Take a snapshot", snapshot, { id: "snapshot" }),
         button(
           status.maintenanceMode ? "Turn maintenance mode off" : "Turn maintenance mode on",
@@ -458,10 +466,14 @@ export function cluster(root) {
       facts([
         ["Name", visible(session.nodeName)],
         [
-          "Clients",
-          status.draining ? badge("drained", "warn") : status.ready ? "served" : badge("not served", "bad"),
+          "Status",
+          status.draining
+            ? badge("drained", "warn")
+            : status.ready
+              ? "serving clients"
+              : badge("not ready", "bad"),
         ],
-        ["Snapshot", relative(status.snapshot?.takenAtMs)],
+        ["Last snapshot", relative(status.snapshot?.takenAtMs)],
       ]),
       actions(
         button(status.draining ? "Stop draining" : "Drain", () => drain(!status.draining), { id: "drain" }),

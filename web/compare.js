@@ -44,8 +44,10 @@ async function copyKeys(prefix, copies, done) {
   };
   const expiring = copies.filter(({ expiresAtMs }) => Number(expiresAtMs) > 0).map(({ key }) => visible(key));
   const notices = [
-    exposed.length > 0 && `These keys become secrets first, so that the copies stay masked: ${names}.`,
-    expiring.length > 0 && `These copies expire with their originals: ${expiring.join(", ")}.`,
+    exposed.length > 0 &&
+      `These keys will first be marked as secrets so that the copies stay masked: ${names}.`,
+    expiring.length > 0 &&
+      `These copies will expire at the same time as their originals: ${expiring.join(", ")}.`,
   ];
   planDialog({
     title,
@@ -92,7 +94,8 @@ export function compareView(root, prefix, other) {
   );
 
   function draw(here, there, reveal) {
-    if (there.size === 0) return fill(result, empty(`${visible(other)} has no keys`, "Check the name."));
+    if (there.size === 0)
+      return fill(result, empty(`${visible(other)} has no keys`, "Check the folder name."));
     const isMasked = (entry) => entry?.secret && !reveal;
     const names = [...new Set([...here.keys(), ...there.keys()])].sort();
     const masked = names.filter((name) => isMasked(here.get(name)) || isMasked(there.get(name)));
@@ -141,7 +144,7 @@ export function compareView(root, prefix, other) {
     const uncompared = masked.filter((name) => !differs(name)).length;
     const counts = [
       many(differing.length, "difference"),
-      `${many(names.length - differing.length - uncompared, "key")} equal`,
+      `${many(names.length - differing.length - uncompared, "identical key")}`,
       uncompared > 0 && `${many(uncompared, "secret")} not compared`,
     ];
     fill(
@@ -162,11 +165,15 @@ export function compareView(root, prefix, other) {
         h(
           "p",
           { class: "hint" },
-          `− is in ${visible(prefix)}, + is in ${visible(other)}. Tick the keys to copy here; Swap copies the other way.`,
+          `Lines marked − are from ${visible(prefix)}, and lines marked + are from ${visible(other)}. Select the keys to copy into this folder, or use Swap to reverse the direction.`,
         ),
       h("ul", {}, differing.slice(0, LISTED_MAX).map(row)),
       differing.length > LISTED_MAX &&
-        h("p", { class: "hint" }, `Only the first ${LISTED_MAX} are listed. vaylixctl key diff lists all.`),
+        h(
+          "p",
+          { class: "hint" },
+          `Only the first ${LISTED_MAX} differences are shown. Run vaylixctl key diff for the full list.`,
+        ),
     );
   }
 
@@ -176,7 +183,7 @@ export function compareView(root, prefix, other) {
     if (other === "")
       return fill(
         result,
-        empty("Compare two folders", "Name another prefix to see which keys and values differ."),
+        empty("Compare two folders", "Enter another prefix to see which keys and values differ."),
       );
     fill(result, loading("Comparing"));
     const read = async (from) =>

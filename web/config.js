@@ -22,7 +22,7 @@ const COLUMNS = [
     text: (one) => one.value ?? "",
   },
   {
-    title: "From",
+    title: "Source",
     cell: (one) => [
       badge(source(one), KINDS[source(one)] ?? "plain"),
       one.origin && h("div", { class: "hint mono" }, visible(one.origin)),
@@ -63,7 +63,7 @@ export function config(root) {
     h(
       "p",
       { class: "lead" },
-      "The settings that this node was started with. Change them at their source and restart the node.",
+      "This node was started with the following settings. To change a setting, update its flag, environment variable or settings file, then restart the node.",
     ),
     h("div", { class: "toolbar" }, field("Search", search), set.node, count),
     state,
@@ -86,7 +86,7 @@ export function config(root) {
       one.node.hidden = own.length === 0;
     }
     setText(count, `${whole(rows.length)} of ${whole(settings.length)}`);
-    fill(state, rows.length === 0 ? empty("No setting matches", "Change the search.") : null);
+    fill(state, rows.length === 0 ? empty("No matching settings", "Try a different search term.") : null);
   }
 
   async function load() {
@@ -98,7 +98,7 @@ export function config(root) {
       settings = null;
       tables.clear();
       fill(groups);
-      fill(state, failed(refusal, "the permission admin on *", "the settings", load));
+      fill(state, failed(refusal, "the admin permission on *", "the settings", load));
     }
   }
 

@@ -89,7 +89,7 @@ export function difference(before, after) {
       skipped += 1;
     }
   }
-  if (shown.length === 0) return h("p", { class: "hint" }, "The value is the same.");
+  if (shown.length === 0) return h("p", { class: "hint" }, "The value is unchanged.");
   if (skipped > 0) gap(many(skipped, "unchanged line"));
   const isShort =
     rows.map(([tag]) => tag).join() === "del,ins" &&
@@ -118,7 +118,7 @@ export function changeDifference({ before, after, secret, erased }) {
     "p",
     { class: "hint" },
     erased
-      ? "The values are erased: by an administrator, or because the change was too large for the history."
+      ? "These values are unavailable because an administrator erased them or the change was too large to keep in the history."
       : secret
         ? "•••••• Secret"
         : "The values are too large to show here.",

@@ -5,7 +5,7 @@
 
 import { path, post, put } from "./api.js";
 import { h } from "./dom.js";
-import { fallback, isOn, isSwitch, isTargeted, othersText } from "./flag-words.js";
+import { fallback, isOn, isSwitch, isTargeted, othersText, quoted } from "./flag-words.js";
 import { jsonTokens, visible } from "./format.js";
 import { messageInput } from "./key-edit.js";
 import { invalid, readKey } from "./key-store.js";
@@ -36,7 +36,7 @@ export function edited({ changed }, answer) {
   const takeBack = () => undo({ undoRevision: answer.flag.modifiedRevision, key: answer.flag.key }, changed);
   const nodes = answer.unconfirmedNodes?.map(visible).join(", ");
   const doubt = nodes ? `. These nodes may still serve the old value: ${nodes}` : "";
-  toast((answer.changed ? "Changed" : "Nothing to change") + doubt, answer.changed && takeBack);
+  toast((answer.changed ? "Flag updated" : "Nothing to change") + doubt, answer.changed && takeBack);
   changed();
 }
 
@@ -64,7 +64,7 @@ export const variantInput = (flag, chosen, label = "Variant") => ({
 function enable({ flag, changed }) {
   return formDialog({
     title: `Enable ${visible(flag.name)}?`,
-    intro: "Applications stop using their own default. The flag decides again, with its rules.",
+    intro: "Applications will use the flag and its rules again instead of their own default value.",
     label: "Enable",
     inputs: [messageInput()],
     async act({ message }) {
@@ -97,28 +97,33 @@ export function flip(target) {
   if (!flag.enabled) return focusCancel(enable(target));
   const state = isOn(flag) ? "off" : "on";
   const variant = state === "on" ? flag.onVariant : flag.offVariant;
-  const all = `All users get ${visible(variant)}.`;
+  const all = `The flag will serve ${quoted(variant)} to all users.`;
   if (flag.disabledWhenResumed && state === "on")
-    return ask("resume", state, { intro: "The flag is disabled again: applications use their own default." });
+    return ask("resume", state, {
+      intro: "The flag will return to its disabled state, so applications will use their own default value.",
+    });
   if (state === "on" && isSwitch(flag) && !isTargeted(flag) && fallback(flag) !== variant)
     return ask("switch", state, { intro: all, fields: () => ({ variant }) });
   if (state === "on") {
     const intro = flag.hasRulesWhenResumed
-      ? `Its rules decide again. All other users get ${othersText(flag)}.`
-      : `Users get ${othersText(flag)} again.`;
+      ? `The flag's rules will apply again. Served when no rule matches: ${othersText(flag)}.`
+      : `The flag will resume serving: ${othersText(flag)}.`;
     return ask("resume", state, { intro });
   }
-  const kept = "The flag is paused, and keeps its rules and its rollout for when you turn it on again.";
+  const kept =
+    "Turning a flag off pauses it. The rules and rollout are preserved and apply again when you turn the flag back on.";
   if (isSwitch(flag)) return ask("pause", state, { intro: `${all} ${kept}`, fields: () => ({ variant }) });
   const usual = flag.offVariant ?? fallback(flag);
-  ask("pause", state, { intro: kept, inputs: [variantInput(flag, usual, "All users get")] });
+  ask("pause", state, { intro: kept, inputs: [variantInput(flag, usual, "Variant to serve to all users")] });
 }
 
 export function serveOne(target) {
   const { flag } = target;
   editDialog(target, "switch", {
-    title: `Give all users one variant of ${visible(flag.name)}`,
-    intro: isTargeted(flag) ? "This removes its rules and its rollout. Undo brings them back." : undefined,
+    title: `Serve one variant of ${visible(flag.name)} to all users`,
+    intro: isTargeted(flag)
+      ? "The flag's rules and rollout will be removed. You can undo this change."
+      : undefined,
     label: "Save",
     inputs: [variantInput(flag, flag.defaultVariant)],
   });
@@ -134,7 +139,7 @@ const percentOf = (flag, variant) =>
 function percentInput(name, label, value, attributes) {
   const range = { min: "0", max: "100", value };
   const number = h("input", { type: "number", step: "0.001", required: true, ...range, ...attributes });
-  const slider = h("input", { type: "range", "aria-label": `${label}, roughly`, ...range });
+  const slider = h("input", { type: "range", "aria-label": `${label} (slider)`, ...range });
   number.addEventListener("input", () => Object.assign(slider, { value: number.value }));
   slider.addEventListener("input", () => Object.assign(number, { value: slider.value }));
   return { name, label, control: number, node: h("div", { class: "percent" }, slider, number) };
@@ -151,11 +156,11 @@ export function rollOut(target) {
     const attributes = { id: "flag-percent", autofocus: true };
     return editDialog(target, "rollout", {
       ...form,
-      intro: `Rules come first. When the percentage rises, every user keeps ${visible(variant)}.${paused}`,
+      intro: `Rules take precedence over the rollout. When you increase the percentage, users who already receive ${quoted(variant)} continue to receive it.${paused}`,
       inputs: [
         percentInput(
           "percent",
-          `Percentage of users with ${visible(variant)}`,
+          `Percentage of users who receive ${quoted(variant)}`,
           percentOf(flag, variant),
           attributes,
         ),
@@ -165,12 +170,17 @@ export function rollOut(target) {
   }
   editDialog(target, "rollout", {
     ...form,
-    intro: `Rules come first. The percentages must add up to 100. A change can move users between any two variants.${paused}`,
+    intro: `Rules take precedence over the rollout. The percentages must add up to 100. Changing the percentages can move users between any two variants.${paused}`,
     inputs: flag.variants.map((variant, at) =>
-      percentInput(`share-${at}`, `Percentage with ${visible(variant)}`, percentOf(flag, variant), {
-        id: `flag-share-${at}`,
-        autofocus: at === 0,
-      }),
+      percentInput(
+        `share-${at}`,
+        `Percentage of users who receive ${quoted(variant)}`,
+        percentOf(flag, variant),
+        {
+          id: `flag-share-${at}`,
+          autofocus: at === 0,
+        },
+      ),
     ),
     fields: (values) => ({
       shares: flag.variants.map((variant, at) => ({ variant, percent: Number(values[`share-${at}`]) })),
@@ -182,12 +192,12 @@ const descriptionInput = (value, attributes) => ({
   name: "description",
   label: "Description (optional)",
   control: textInput({ id: "flag-description", value, spellcheck: "true", ...attributes }),
-  hint: "For your team. Applications do not get it.",
+  hint: "The description is for your team and is not sent to applications.",
 });
 
 export const describe = (target) =>
   editDialog(target, "describe", {
-    title: `Describe ${visible(target.flag.name)}`,
+    title: `Edit the description of ${visible(target.flag.name)}`,
     label: "Save",
     inputs: [descriptionInput(target.flag.description ?? "", { autofocus: true })],
   });
@@ -195,11 +205,15 @@ export const describe = (target) =>
 export function deleteFlag(target) {
   confirm({
     title: `Delete ${visible(target.flag.name)}?`,
-    text: h("p", {}, "Applications use their own default at once. Undo brings the flag back."),
+    text: h(
+      "p",
+      {},
+      "Applications will immediately fall back to their own default value. You can undo the deletion.",
+    ),
     label: "Delete",
     act: () => editFlag(target, "delete"),
     done({ revision, key }) {
-      toast("Deleted", () => undo({ undoRevision: revision, key }, target.changed));
+      toast("Flag deleted", () => undo({ undoRevision: revision, key }, target.changed));
       target.changed();
     },
   });
@@ -210,8 +224,8 @@ function variantsOf(kind, text) {
   if (kind === "switch") return [];
   const names = linesOf(text);
   const wrong = kind === "number" && names.find((name) => !NUMBER.test(name));
-  if (wrong) throw invalid(`"${wrong}" is no number`, "Write numbers like 10 or 0.5, one on each line.");
-  if (names.length < 2) throw invalid("a flag needs two variants or more", "Write one on each line.");
+  if (wrong) throw invalid(`"${wrong}" is not a number`, "Enter one number per line, such as 10 or 0.5.");
+  if (names.length < 2) throw invalid("a flag requires at least two variants", "Enter one variant per line.");
   return names.map((name) => ({ name, valueJson: kind === "number" ? name : JSON.stringify(name) }));
 }
 
@@ -222,9 +236,9 @@ export function newFlag(set, done) {
     variants.closest(".field").hidden = kind.value === "switch";
   };
   const kinds = [
-    ["switch", "On or off; it begins off"],
-    ["text", "One of several texts"],
-    ["number", "One of several numbers"],
+    ["switch", "Boolean (initially off)"],
+    ["text", "String"],
+    ["number", "Number"],
   ];
   const kind = select(kinds, "switch", { id: "flag-kind", onchange: showVariants });
   formDialog({
@@ -235,15 +249,15 @@ export function newFlag(set, done) {
         name: "name",
         label: "Name",
         control: textInput({ id: "flag-name", required: true, autofocus: true }),
-        hint: "Applications ask for the flag by this name.",
+        hint: "Applications use this name to evaluate the flag.",
       },
       descriptionInput(""),
-      { name: "kind", label: "Value", control: kind },
+      { name: "kind", label: "Type", control: kind },
       {
         name: "lines",
         label: "Variants",
         control: variants,
-        hint: "One on each line. All users begin with the first.",
+        hint: "Enter one variant per line. Initially, the first variant is served to all users.",
       },
       messageInput(),
     ],

@@ -6,7 +6,15 @@ import { fill, h } from "./dom.js";
 import { deleteFlag, describe, editDialog, flip, rollOut, serveOne } from "./flag-dialogs.js";
 import { preview } from "./flag-preview.js";
 import { hasForm, ruleDialog } from "./flag-rule.js";
-import { changeWords, conditionParts, isOn, isTargeted, othersText, rolloutBar } from "./flag-words.js";
+import {
+  changeWords,
+  conditionParts,
+  isOn,
+  isTargeted,
+  othersText,
+  quoted,
+  rolloutBar,
+} from "./flag-words.js";
 import { visible } from "./format.js";
 import { historyView } from "./history.js";
 import { hash } from "./key-store.js";
@@ -38,15 +46,23 @@ function changeView(change) {
 
 function stateBanner(flag) {
   if (flag.problem)
-    return h("p", { class: "banner bad" }, `Applications do not get this flag: ${visible(flag.problem)}`);
+    return h(
+      "p",
+      { class: "banner bad" },
+      `This flag is not being served to applications: ${visible(flag.problem)}`,
+    );
   if (!flag.enabled)
-    return h("p", { class: "banner warn" }, "The flag is disabled. Applications use their own default.");
+    return h(
+      "p",
+      { class: "banner warn" },
+      "The flag is disabled. Applications use their own default value.",
+    );
   return (
     flag.pausedVariant &&
     h(
       "p",
       { class: "banner warn" },
-      `Paused: all users get ${visible(flag.pausedVariant)}. The rules apply again when you turn the flag on.`,
+      `Paused: serving ${quoted(flag.pausedVariant)} to all users. The rules apply again when you turn the flag on.`,
     )
   );
 }
@@ -59,12 +75,18 @@ function ruleRow(target, rules, at, mayEdit) {
   const ask = (route, title, intro, label, fields) =>
     focusCancel(editDialog(target, route, { title, intro, label, fields: () => fields }));
   const move = (to) =>
-    ask("add-rule", `Make this rule number ${to}?`, "The first rule that holds decides.", "Move", {
-      condition: rule.condition,
-      variant: rule.variant,
-      replaces: position,
-      position: to,
-    });
+    ask(
+      "add-rule",
+      `Move this rule to position ${to}?`,
+      "Rules are evaluated in order, and the first match wins.",
+      "Move",
+      {
+        condition: rule.condition,
+        variant: rule.variant,
+        replaces: position,
+        position: to,
+      },
+    );
   const actions = () => [
     isForm && ["Edit", () => ruleDialog(target, rule, position)],
     isForm && at > 0 && ["Move up", () => move(position - 1)],
@@ -75,7 +97,7 @@ function ruleRow(target, rules, at, mayEdit) {
         ask(
           "remove-rule",
           `Remove rule ${position}?`,
-          "The rules below it then decide for its users.",
+          "Users who matched this rule will be evaluated against the remaining rules.",
           "Remove",
           { position },
         ),
@@ -121,7 +143,7 @@ function rulesCard(target, { rules = [] }, mayEdit) {
       button("Roll out", () => rollOut(target), { id: "flag-roll-out" }),
   );
   return card(
-    flag.pausedVariant ? "Who gets what after the pause" : "Who gets what",
+    flag.pausedVariant ? "Targeting (applies when resumed)" : "Targeting",
     h(
       "ol",
       { class: "rules" },
@@ -148,7 +170,7 @@ export function flagPage(root, set, name) {
   const back = h(
     "a",
     { href: query("#/flags", { set: set.name }), id: "flag-back" },
-    `Flags of ${visible(set.name)}`,
+    `Flags in ${visible(set.name)}`,
   );
   fill(
     root,
@@ -175,8 +197,8 @@ export function flagPage(root, set, name) {
     const mayWrite = mayOn("write", key);
     const mayChange = mayWrite && !flag.problem;
     const entries = () => [
-      mayChange && ["Edit the description", () => describe(target)],
-      mayChange && ["Give all users one variant", () => serveOne(target)],
+      mayChange && ["Edit description", () => describe(target)],
+      mayChange && ["Serve one variant to all users", () => serveOne(target)],
       ["Open as JSON", hash({ prefix: set.prefix, key })],
       mayWrite && ["Delete", () => deleteFlag(target)],
     ];
@@ -216,7 +238,10 @@ export function flagPage(root, set, name) {
       fill(
         body,
         refusal.status === 404
-          ? empty("There is no such flag", "If it was deleted, Undo in its history brings it back.")
+          ? empty(
+              "This flag does not exist",
+              "If the flag was deleted, you can restore it with Undo in the history below.",
+            )
           : failed(refusal, "read access to this flag", "this flag", load),
       );
     }

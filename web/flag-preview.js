@@ -8,9 +8,9 @@ import { invalid } from "./key-store.js";
 import { button, dialog, dialogActions, field, mono, problem, textInput } from "./parts.js";
 
 const REASONS = {
-  STATIC: "All users get this.",
-  TARGETING_MATCH: "A rule or the rollout decides this.",
-  DEFAULT: "No rule applies.",
+  STATIC: "This variant is served to all users.",
+  TARGETING_MATCH: "This variant was selected by a rule or the rollout.",
+  DEFAULT: "No rule matched.",
   DISABLED: "The flag is disabled.",
 };
 
@@ -54,7 +54,7 @@ export function preview(set, { flag, rules = [] }) {
       .filter(({ control }) => control.value !== "")
       .map(({ name, kind, control }) => [name.split("."), jsonOf(kind, control.value.trim())]);
     const text = further.value.trim() || "{}";
-    if (!/^\{.*\}$/s.test(text)) throw invalid("the further properties are no JSON object");
+    if (!/^\{.*\}$/s.test(text)) throw invalid("additional properties must be a JSON object");
     return `{${[...members(typed), text.slice(1, -1).trim()].filter(Boolean)}}`;
   }
 
@@ -78,7 +78,8 @@ export function preview(set, { flag, rules = [] }) {
         { onsubmit: evaluate, oninput: () => fill(result) },
         field("User", user, "The targeting key that the application sends"),
         properties.map(({ name, control }) => field(visible(name), control)),
-        hasCustomRules && field("Further properties", further, "JSON, for the custom rules"),
+        hasCustomRules &&
+          field("Additional properties", further, "A JSON object with the properties used by custom rules"),
         result,
         dialogActions(
           button("Close", close),

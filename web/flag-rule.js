@@ -7,9 +7,9 @@ import { invalid } from "./key-store.js";
 import { select, textInput } from "./parts.js";
 
 const KINDS = [
-  ["text", "Text"],
+  ["text", "String"],
   ["number", "Number"],
-  ["boolean", "True or false"],
+  ["boolean", "Boolean"],
 ];
 
 export const kindOf = (json) => (json.startsWith('"') ? "text" : NUMBER.test(json) ? "number" : "boolean");
@@ -18,7 +18,7 @@ export const kindOf = (json) => (json.startsWith('"') ? "text" : NUMBER.test(jso
 export function jsonOf(kind, text) {
   if (kind === "text") return JSON.stringify(text);
   if (kindOf(text) === kind && (kind === "number" || ["true", "false"].includes(text))) return text;
-  throw invalid(`"${text}" is ${kind === "number" ? "no number" : "neither true nor false"}`);
+  throw invalid(`"${text}" is ${kind === "number" ? "not a number" : "neither true nor false"}`);
 }
 
 /** Whether the form can show a rule and save it unchanged. */
@@ -52,14 +52,14 @@ export function ruleDialog(target, rule, position) {
     const isList = operator.value === "one_of";
     kind.closest(".field").hidden = !isTyped();
     values.rows = isList ? 4 : 1;
-    values.labels[0].textContent = isList ? "Values, one on each line" : "Value";
+    values.labels[0].textContent = isList ? "Values (one per line)" : "Value";
   }
 
   function fields(typed) {
     const [name, comparison] = typed.operator.split(" ");
     const lines = linesOf(typed.values);
     if (name !== "one_of" && lines.length !== 1)
-      throw invalid("this comparison takes one value", 'Choose "is one of" for several.');
+      throw invalid("this comparison accepts only one value", 'Choose "is one of" to match multiple values.');
     const json = lines.map((line) => jsonOf(isTyped() ? typed.kind : "text", line));
     const condition = { property: typed.property.trim(), operator: name, comparison, valuesJson: json };
     return { condition, variant: typed.variant, position, replaces: position };
@@ -71,7 +71,7 @@ export function ruleDialog(target, rule, position) {
     inputs: [
       {
         name: "property",
-        label: "If the property",
+        label: "Property",
         control: textInput({
           id: "rule-property",
           value: property,
@@ -79,18 +79,18 @@ export function ruleDialog(target, rule, position) {
           required: true,
           autofocus: true,
         }),
-        hint: "As the application sends it. The id of the user is targetingKey.",
+        hint: "Enter the property name exactly as the application sends it. Use targetingKey for the user ID.",
       },
       { name: "operator", label: "Comparison", control: operator },
       { name: "values", label: "Value", control: values },
-      { name: "kind", label: "The application sends it as", control: kind },
-      variantInput(flag, rule?.variant ?? flag.onVariant, "Then serve"),
+      { name: "kind", label: "Value type", control: kind },
+      variantInput(flag, rule?.variant ?? flag.onVariant, "Variant to serve"),
     ],
     check: (typed) =>
       typed.operator === "one_of" &&
       typed.values.includes(",") && [
         "A value contains a comma. Nothing was saved.",
-        "Write each value on a line of its own.",
+        "Enter one value per line.",
       ],
     fields,
   });

@@ -10,17 +10,20 @@ export const OPERATORS = [
   ["one_of", "is one of"],
   ["starts_with", "starts with"],
   ["ends_with", "ends with"],
-  ["version >=", "is a version from"],
-  ["version >", "is a version above"],
-  ["version <=", "is a version up to"],
-  ["version <", "is a version below"],
-  ["version =", "is the version"],
-  ["version !=", "is not the version"],
-  ["version ^", "has the major version of"],
-  ["version ~", "has the minor version of"],
+  ["version >=", "is at least version"],
+  ["version >", "is newer than version"],
+  ["version <=", "is at most version"],
+  ["version <", "is older than version"],
+  ["version =", "is version"],
+  ["version !=", "is not version"],
+  ["version ^", "has the same major version as"],
+  ["version ~", "has the same minor version as"],
 ];
 
 export const operatorOf = ({ operator, comparison }) => (comparison ? `${operator} ${comparison}` : operator);
+
+/** The name of a variant inside a sentence, where "on" and "off" would otherwise read as ordinary words. */
+export const quoted = (variant) => `“${visible(variant)}”`;
 
 /** A value of a condition as a user types it. */
 export const valueText = (json) => (json.startsWith('"') ? JSON.parse(json) : json);
@@ -76,7 +79,7 @@ export const rolloutBar = (flag) =>
 export function serving(flag) {
   if (flag.problem) return [badge("Not served", "bad"), " ", visible(flag.problem)];
   if (!flag.enabled)
-    return [badge("Disabled"), h("span", { class: "muted" }, " Applications use their own default")];
+    return [badge("Disabled"), h("span", { class: "muted" }, " Applications use their own default value")];
   if (flag.pausedVariant) return [badge("Paused", "warn"), ` ${visible(flag.pausedVariant)} for all users`];
   const others = othersText(flag);
   return h(
@@ -111,7 +114,7 @@ function ruleText(logic, result) {
     (name === "one_of") === Array.isArray(rest.at(-1)) &&
     values.every((value) => ["string", "number", "boolean"].includes(typeof value));
   const variant = typeof result === "object" ? "a computed variant" : visible(result);
-  return `if ${isPlain ? conditionParts(condition).join(" ") : "a custom condition holds"}, serve ${variant}`;
+  return `if ${isPlain ? conditionParts(condition).join(" ") : "a custom condition matches"}, serve ${variant}`;
 }
 
 /** The parts of a flag in flagd's format. Throws if it is none. */
@@ -167,7 +170,7 @@ function differences(before, after) {
   return [
     before.state !== after.state && (after.state === "ENABLED" ? "Enabled" : "Disabled"),
     before.paused !== after.paused &&
-      (after.paused ? `Paused: all users get ${visible(after.paused)}` : "Resumed"),
+      (after.paused ? `Paused: serving ${quoted(after.paused)} to all users` : "Resumed"),
     removed.map((rule) => `Rule removed: ${rule}`),
     added.map((rule) => `Rule added: ${rule}`),
     added.length + removed.length === 0 && before.rules.join() !== after.rules.join() && "Rules reordered",
@@ -187,7 +190,7 @@ export function changeWords({ before, after, erased }) {
   try {
     const now = partsOf(after.text);
     if (before === undefined)
-      return [`Flag created: ${now.rules.length > 0 ? "with rules" : `all users get ${now.others}`}`];
+      return [now.rules.length > 0 ? "Flag created with rules" : `Flag created (serves: ${now.others})`];
     return differences(partsOf(before.text), now).flat().filter(Boolean);
   } catch (_notAFlag) {
     return [];

@@ -72,7 +72,7 @@ function flagList(body, actions, set) {
       mayWrite && flag.enabled && flag.variants.length > 1 && ["Roll out", () => rollOut(targetOf(flag))],
       mayWrite &&
         flag.last && [
-          "Undo the last change",
+          "Undo last change",
           () => undo({ undoRevision: flag.modifiedRevision, key: flag.key }, shown.reload),
         ],
       mayWrite && ["Delete", () => deleteFlag(targetOf(flag))],
@@ -83,7 +83,7 @@ function flagList(body, actions, set) {
     last && [when(last.changedAtMs), last.changedBy && `, ${visible(last.changedBy)}`];
   const revised = (flag) => `${flag.modifiedRevision} ${flag.problem}`;
   const list = table({
-    caption: `Flags of ${visible(set.name)}`,
+    caption: `Flags in ${visible(set.name)}`,
     key: (flag) => flag.name,
     columns: [
       {
@@ -96,7 +96,7 @@ function flagList(body, actions, set) {
         text: (flag) => flag.description ?? "",
       },
       { title: "On", cell: (flag) => !flag.problem && flagSwitch(targetOf(flag)), text: revised },
-      { title: "Users get", kind: "break", cell: serving, text: revised },
+      { title: "Serves", kind: "break", cell: serving, text: revised },
       {
         title: "Changed",
         kind: "muted",
@@ -126,10 +126,10 @@ function flagList(body, actions, set) {
   }
   const shown = pagedList({
     what: "flags",
-    permission: "read access to this set",
+    permission: "read access to this flag set",
     list,
     fetchPage,
-    emptyNode: () => empty(filter.value === "" ? "No flags yet" : "No flag matches"),
+    emptyNode: () => empty(filter.value === "" ? "No flags yet" : "No matching flags"),
   });
 
   const create = () => newFlag(set, (name) => location.assign(pageOf(set, name)));
@@ -168,13 +168,13 @@ function newSet(done) {
         name: "flags",
         label: "Name",
         control: textInput({ id: "set-name", placeholder: "shop", required: true, autofocus: true }),
-        hint: "Applications select the set by this name",
+        hint: "Applications use this name to select the flag set.",
       },
       {
         name: "prefix",
         label: "Prefix",
         control: textInput({ id: "set-prefix", placeholder: "flags/shop/", required: true }),
-        hint: "Each key below it is a flag, with history",
+        hint: "Each key under this prefix is a flag, and its change history is recorded.",
       },
     ],
     async check(values) {
@@ -183,14 +183,14 @@ function newSet(done) {
       const rules = rulesOf(prefix);
       if (rules?.prefix === prefix && rules.flags)
         throw invalid(
-          `${visible(prefix)} is the set ${visible(rules.flags)} already`,
+          `${visible(prefix)} is already used by the flag set ${visible(rules.flags)}`,
           "Choose another prefix.",
         );
       const { keys = [] } = await get(query("/v1/keys", { prefix, pageSize: 1 }));
       return (
         keys.length > 0 && [
-          `${visible(prefix)} has keys already`,
-          "In a set, each key must be a flag. The node would refuse all other writes there.",
+          `${visible(prefix)} already contains keys`,
+          "Every key in a flag set must be a valid flag. Writes of any other value under this prefix will be rejected.",
         ]
       );
     },
@@ -214,7 +214,7 @@ export function flags(root, parameters) {
   function frame(...nodes) {
     const actions = h("span", { class: "actions" });
     const body = h("div");
-    const create = may("admin") && button("New set", () => newSet(opened), { id: "set-new" });
+    const create = may("admin") && button("New flag set", () => newSet(opened), { id: "set-new" });
     fill(root, pageHead("Flags", create, actions), nodes, body);
     return { actions, body };
   }
@@ -227,8 +227,14 @@ export function flags(root, parameters) {
     const { actions, body } = frame(sets.length > 0 && tabs("Flag sets", links, `set-${sets.indexOf(set)}`));
     if (set) return flagList(body, actions, set);
     const about =
-      "A flag set is a folder whose keys are feature flags for OpenFeature. An administrator creates it.";
-    fill(body, empty(sets.length > 0 ? "You can see no flag set of this name" : "No flag sets", about));
+      "A flag set is a folder whose keys are OpenFeature flags. Only administrators can create flag sets.";
+    fill(
+      body,
+      empty(
+        sets.length > 0 ? "This flag set does not exist, or you do not have access to it" : "No flag sets",
+        about,
+      ),
+    );
     return null;
   }
 

@@ -19,7 +19,7 @@ async function exportedText({ key, value }) {
 }
 
 export function exportFolder(prefix) {
-  const secrets = checkbox("Include secrets; the audit log records this", false);
+  const secrets = checkbox("Include secrets (access is recorded in the audit log)", false);
   const name = `${prefix.replace(/[^\w.-]+/g, "-").replace(/^[-.]+|-$/g, "") || "keys"}.json`;
   formDialog({
     title: "Export",
@@ -28,11 +28,11 @@ export function exportFolder(prefix) {
       h(
         "p",
         {},
-        "A JSON file with the values below ",
+        "Download the keys under ",
         mono(prefix || "the root"),
-        ", at one revision, for ",
+        ", read at a single revision, as a JSON file for use with ",
         h("code", {}, "vaylixctl key apply"),
-        ". It has no leased keys, no expiries and no pauses of flags.",
+        ". The export omits leased keys, expiry times and the paused state of flags.",
       ),
       secrets.node,
     ],
@@ -44,8 +44,8 @@ export function exportFolder(prefix) {
       const member = ({ key, text }) => {
         if (text === null)
           throw invalid(
-            `the value of ${key} is no text`,
-            "JSON cannot hold it. Export to a directory with vaylixctl key export.",
+            `the value of ${key} is not valid UTF-8`,
+            "Binary values cannot be exported as JSON. Use vaylixctl key export to export to a directory instead.",
           );
         return `\n  ${JSON.stringify(key.slice(prefix.length))}: ${JSON.stringify(text)}`;
       };
@@ -55,7 +55,7 @@ export function exportFolder(prefix) {
       );
       link.click();
       URL.revokeObjectURL(link.href);
-      return `${many(entries.length, "key")} exported${all.length > entries.length ? `; ${many(all.length - entries.length, "secret")} left out` : ""}`;
+      return `${many(entries.length, "key")} exported${all.length > entries.length ? `; ${many(all.length - entries.length, "secret")} omitted` : ""}`;
     },
     done: (text) => toast(text),
   });
@@ -64,9 +64,9 @@ export function exportFolder(prefix) {
 export const deleteFolder = (prefix, done) =>
   planDialog({
     title: `Delete ${visible(prefix)}?`,
-    label: "Delete the folder",
+    label: "Delete folder",
     typed: visible(prefix),
-    note: "Keys with a lease stay.",
+    note: "Leased keys are not affected.",
     request: { prefix, entries: [], prune: true },
     done,
   });
@@ -98,7 +98,7 @@ export async function configureFolder(prefix, done) {
     };
   }
   formDialog({
-    title: `Settings of ${visible(prefix)}`,
+    title: `Settings for ${visible(prefix)}`,
     label: "Save",
     intro: [
       rules &&
@@ -106,7 +106,7 @@ export async function configureFolder(prefix, done) {
         h(
           "p",
           {},
-          "These replace the settings of ",
+          "These settings override those inherited from ",
           mono(rules.prefix),
           ", whose secret patterns still apply.",
         ),
@@ -120,7 +120,7 @@ export async function configureFolder(prefix, done) {
       },
       {
         name: "secrets",
-        label: "Secret keys",
+        label: "Secret key patterns",
         control: h("textarea", {
           id: "folder-secrets",
           class: "mono",
@@ -128,7 +128,7 @@ export async function configureFolder(prefix, done) {
           value: (own.secrets ?? []).join("\n"),
           placeholder: "*password",
         }),
-        hint: "One pattern a line. Their values are masked until a user reveals them.",
+        hint: "Enter one pattern per line. The values of matching keys are masked until a user reveals them.",
       },
     ],
     async check(values) {
@@ -137,13 +137,14 @@ export async function configureFolder(prefix, done) {
       const listed = request.addSecrets.find((pattern) => /[,;]/.test(pattern));
       const doubts = [
         droppedCount
-          ? `This drops ${many(droppedCount, "recorded change")} for good.`
+          ? `${many(droppedCount, "recorded change")} will be permanently deleted.`
           : Number(request.historyMs) < Number(own.historyMs) &&
-            `The history drops each change after ${span(request.historyMs)}.`,
-        request.removeSecrets.length > 0 && `${request.removeSecrets.join(" ")} no longer masks any value.`,
-        listed && `"${listed}" is one pattern: give each its own line.`,
+            `Changes will be removed from the history after ${span(request.historyMs)}.`,
+        request.removeSecrets.length > 0 &&
+          `These patterns will no longer mask values: ${request.removeSecrets.join(" ")}.`,
+        listed && `"${listed}" will be treated as a single pattern. Enter each pattern on its own line.`,
       ].filter(Boolean);
-      return doubts.length > 0 && ["Nothing was changed yet", doubts.join(" ")];
+      return doubts.length > 0 && ["Review before saving", doubts.join(" ")];
     },
     async act(values) {
       await post("/v1/prefixes", requestOf(values));

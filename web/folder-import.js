@@ -10,17 +10,19 @@ import { planDialog } from "./plan.js";
 const FILE_BYTES_MAX = 16 << 20;
 /** Of nested objects. */
 const DEPTH_MAX = 64;
-const OTHER_FORMATS = "The console imports JSON. vaylixctl key apply also reads YAML, TOML and .env files.";
+const OTHER_FORMATS =
+  "The console can only import JSON. Use vaylixctl key apply for YAML, TOML and .env files.";
 
 /** The text of a file in UTF-8, or in UTF-16 with a byte order mark. */
 async function readText(file) {
-  if (file.size > FILE_BYTES_MAX) throw invalid("the file has more than 16 MiB", "Import it in parts.");
+  if (file.size > FILE_BYTES_MAX)
+    throw invalid("the file is larger than 16 MiB", "Split the file and import each part separately.");
   const data = new Uint8Array(await file.arrayBuffer());
   const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[data.subarray(0, 2).join()] ?? "utf-8";
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(data);
   } catch (_malformed) {
-    throw invalid("the file is not UTF-8", "Save it as UTF-8, and choose it again.");
+    throw invalid("the file is not UTF-8", "Save the file as UTF-8 and select it again.");
   }
 }
 
@@ -36,14 +38,18 @@ function check(text) {
   } catch (error) {
     // The browser's message may quote a secret.
     const [line] = /line \d+/.exec(error.message) ?? [];
-    throw invalid(`this is not valid JSON${line ? `, at ${line}` : ""}`, OTHER_FORMATS);
+    throw invalid(`invalid JSON${line ? ` at ${line}` : ""}`, OTHER_FORMATS);
   }
   const flags = Object.values(document?.flags ?? {});
   const format =
     flags.length > 0 && flags.every((flag) => flag?.variants && flag.state)
       ? "flagd"
       : Array.isArray(document?.entries) && "created_at_ms" in document && "backup";
-  if (format) throw invalid(`this is a ${format} file`, `Use vaylixctl key apply FILE --format ${format}.`);
+  if (format)
+    throw invalid(
+      `the console cannot import a ${format} file`,
+      `Use vaylixctl key apply FILE --format ${format}.`,
+    );
 }
 
 /** The names in a JSON object, joined by the separator, with their values as text. Numbers keep their digits. */
@@ -54,7 +60,8 @@ function flatten(written, separator) {
     .replace(LAST_COMMA, (_all, string) => string ?? " ");
   check(text);
   const tokens = jsonTokens(text);
-  if (tokens[0] !== "{") throw invalid("the document is no JSON object", 'Write it like {"db/pool": "10"}.');
+  if (tokens[0] !== "{")
+    throw invalid("the document must be a JSON object", 'For example: {"db/pool": "10"}.');
   const values = new Map();
   let at = 0;
 
@@ -72,7 +79,7 @@ function flatten(written, separator) {
 
   /** Consumes an object, from its opening brace on. */
   function members(folder, depth) {
-    if (depth > DEPTH_MAX) throw invalid(`the document has more than ${DEPTH_MAX} levels`);
+    if (depth > DEPTH_MAX) throw invalid(`the document is nested more than ${DEPTH_MAX} levels deep`);
     while (tokens[at] !== "}" && tokens[at + 1] !== "}") {
       const name = folder + JSON.parse(tokens[at + 1]);
       at += 3;
@@ -84,7 +91,7 @@ function flatten(written, separator) {
       const value = json === "null" ? "" : json.startsWith('"') ? JSON.parse(json) : json;
       if (values.has(name)) throw invalid(`the document sets "${name}" twice`);
       if (!name.isWellFormed() || !value.isWellFormed())
-        throw invalid(`"${name}" has half of a surrogate pair`);
+        throw invalid(`"${name}" contains an unpaired Unicode surrogate`);
       values.set(name, value);
     }
     at += 1;
@@ -108,17 +115,17 @@ export function importFolder(prefix, done) {
     spellcheck: "false",
     placeholder: '{"db/pool": "10"}',
   });
-  const prunes = checkbox("Delete the keys that the document lacks, except secrets", false);
+  const prunes = checkbox("Delete keys that are not in the document (except secrets)", false);
   prunes.box.id = "import-prune";
   formDialog({
     title: "Import",
     kind: "wide",
-    label: "Show the plan",
+    label: "Review plan",
     intro: [
       h(
         "p",
         {},
-        "Each name in a JSON object becomes a key below ",
+        "Each property of the JSON object becomes a key under ",
         mono(prefix || "the root"),
         ". Nested objects become folders.",
       ),
@@ -126,11 +133,12 @@ export function importFolder(prefix, done) {
     ],
     inputs: [
       { name: "file", label: "File", control: file },
-      { name: "text", label: "Or paste the text", control: area },
+      { name: "text", label: "Or paste JSON", control: area },
     ],
     async act({ text }) {
       const [chosen] = file.files;
-      if (Boolean(chosen) === (text.trim() !== "")) throw invalid("choose either a file or text");
+      if (Boolean(chosen) === (text.trim() !== ""))
+        throw invalid("either select a file or paste JSON, but not both");
       const values = flatten(chosen ? await readText(chosen) : text, prefix.endsWith(":") ? ":" : "/");
       if (values.size === 0) throw invalid("the document has no keys");
       return [...values].map(([name, value]) => ({ key: prefix + name, text: value }));

@@ -36,7 +36,7 @@ async function leave() {
     // It was over before.
     if (refusal.signedOut) return;
     toast(
-      `The node has not logged you out. The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`,
+      `The node did not confirm the logout. The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`,
     );
   }
 }
@@ -103,18 +103,18 @@ function notices(page) {
   const { status } = live;
   const link = (address, name) => {
     const href = address && consoleAt(address, location.hash);
-    return href && h("a", { href }, `Open the console of ${visible(name)}`);
+    return href && h("a", { href }, `Open the console on ${visible(name)}`);
   };
   if (live.state === "away") {
     const { unreachable = true, sentence } = live.refusal ?? {};
     const text = unreachable
-      ? "This node does not answer."
-      : `This node sends no status. ${visible(sentence)}`;
+      ? "This node is not responding."
+      : `This node is not reporting its status. ${visible(sentence)}`;
     return [
       [
         "bad",
         "away",
-        `${text} The page retries automatically and shows old data.`,
+        `${text} The page is trying to reconnect, and the data shown may be out of date.`,
         link(live.otherConsole?.address, live.otherConsole?.name),
       ],
     ];
@@ -123,12 +123,12 @@ function notices(page) {
   if (isLeaderless(status)) {
     const silent = silentText(status)
       ? `${silentText(status)} Check these nodes and the network.`
-      : "This node hears from no majority.";
+      : "This node cannot reach a quorum.";
     const reason = status.reason === "awaiting_leader" ? "" : `: ${reasonText(status.reason)}`;
     found.push([
       "bad",
       "no-quorum",
-      `No leader${reason}. ${silent} Changes are impossible until a majority of the voters is back; acknowledged writes are not lost.`,
+      `No leader${reason}. ${silent} Writes are unavailable until quorum is restored. Acknowledged writes are not lost.`,
     ]);
   } else if (!status.ready) {
     found.push(["bad", "not-ready", `${withheld(status)}: ${reasonText(status.reason)}.`]);
@@ -139,11 +139,11 @@ function notices(page) {
     found.push([
       "warn",
       "draining",
-      "This node is drained: load balancers send it no clients, and it does not become leader.",
+      "This node is drained: load balancers do not send it new clients, and it will not become the leader.",
     ]);
   // The files are on this node, and only the leader restores.
   if (page === "backups" && status.clustered && status.role !== "ROLE_LEADER" && leaderOf(status)) {
-    const text = `Only the leader, ${visible(status.leader.name)}, restores a whole backup. To restore one of this node, download it and upload it there, or make this node the leader.`;
+    const text = `Only the leader, ${visible(status.leader.name)}, can restore a full backup. To restore a backup stored on this node, download it and upload it to the leader, or make this node the leader.`;
     found.push(["note", "restore-at-leader", text, link(live.leaderAdminAddress, status.leader.name)]);
   }
   return found;
@@ -210,7 +210,7 @@ export function frame(pages) {
     class: "banners",
     id: "banners",
     role: "region",
-    "aria-label": "State of the node",
+    "aria-label": "Node status",
   });
   const main = h("main", { id: "main", tabindex: "-1" });
   const skip = (event) => {
@@ -223,7 +223,7 @@ export function frame(pages) {
     h(
       "header",
       { class: "top" },
-      h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to the content"),
+      h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to content"),
       opener,
       h(
         "div",
@@ -261,7 +261,7 @@ export function frame(pages) {
     );
     for (const [, name, notice] of found) if (!before.has(name)) announce(notice);
     const now = new Set(found.map(([, name]) => name));
-    if (before.has("away") && !now.has("away")) announce("The node answers again.");
+    if (before.has("away") && !now.has("away")) announce("The node is responding again.");
     before = now;
   }
 

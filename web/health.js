@@ -17,13 +17,13 @@ const REASONS = {
   awaiting_leader: "no leader is known",
   election_in_progress: "a leader is being elected",
   replication_stale: "no contact with the leader for too long",
-  removed: "removed from the cluster: stop it",
+  removed: "the node was removed from the cluster and should be stopped",
   state_diverged: "state diverged; repairing from the leader",
-  disk_failing: "the disk fails",
-  awaiting_vote: "it has no vote yet",
+  disk_failing: "the disk is failing",
+  awaiting_vote: "the node is not a voter yet",
   audit_failing: "the audit log cannot be written",
   disk_full: "the disk is full",
-  data_directory_gone: "the data directory is gone",
+  data_directory_gone: "the data directory is missing",
   certificate_expired: "the certificate has expired",
 };
 
@@ -44,13 +44,13 @@ export const memberRows = (status) =>
 
 /** The consequence of a node that is not ready. */
 export const withheld = (status) =>
-  /^disk_/.test(status.reason) ? "This node rejects writes" : "This node serves no clients";
+  /^disk_/.test(status.reason) ? "This node is rejecting writes" : "This node is not serving clients";
 
 const isBehind = (member) => Number(member.lagEntries ?? 0) > LAG_ENTRIES_MAX;
 
 /** The state of a member, as far as this node knows: its text and its kind. */
 export function memberState(member, status) {
-  const unknown = ["Not known", "plain"];
+  const unknown = ["Unknown", "plain"];
   if (isStale()) return unknown;
   if (member.own) return status.ready ? ["Healthy", "good"] : ["Not ready", "bad"];
   if (Number(member.silenceMs ?? 0) > SILENCE_MS_MAX)
@@ -63,7 +63,7 @@ export function memberState(member, status) {
 
 /** The role of a member: its text and its kind. */
 export function memberRole(member, status) {
-  if (member.leader) return isLeaderless(status) ? ["Last leader", "plain"] : ["Leader", "accent"];
+  if (member.leader) return isLeaderless(status) ? ["Last known leader", "plain"] : ["Leader", "accent"];
   return [member.voter ? "Follower" : "Learner", "plain"];
 }
 
@@ -94,13 +94,13 @@ const unreachable = (status) => membersIn("bad", status).filter((member) => !mem
 /** Which members do not answer, for a sentence of its own; empty without one. */
 export function silentText(status) {
   const silent = unreachable(status);
-  return silent.length === 0 ? "" : `${named(silent)} ${silent.length === 1 ? "does" : "do"} not answer.`;
+  return silent.length === 0 ? "" : `${named(silent)} ${silent.length === 1 ? "is" : "are"} not responding.`;
 }
 
 const certificateTrouble = (days) =>
   days < 0
-    ? "The certificate of this node has expired"
-    : days < CERTIFICATE_DAYS_MIN && `The certificate of this node has ${many(days, "day")} left`;
+    ? "This node's certificate has expired"
+    : days < CERTIFICATE_DAYS_MIN && `This node's certificate expires in ${many(days, "day")}`;
 
 /** Problems that do not stop the node, the worst first. */
 function troubles(status) {
@@ -110,8 +110,8 @@ function troubles(status) {
   const free = Number(live.figures?.diskFreeBytes ?? 0) / Number(live.figures?.diskTotalBytes ?? 0);
   return [
     silentText(status).slice(0, -1),
-    findings > 0 && `The last verification of the disk has ${many(findings, "finding")}`,
-    free < FREE_PART_MIN && "The disk of this node is almost full",
+    findings > 0 && `The last storage verification found ${many(findings, "problem")}`,
+    free < FREE_PART_MIN && "This node's disk is almost full",
     certificate && certificateTrouble(Number(certificate.daysRemaining ?? 0)),
     behind.length > 0 && `${named(behind)} ${behind.length === 1 ? "is" : "are"} catching up`,
     status.maintenanceMode && "Maintenance mode is on",
@@ -121,17 +121,22 @@ function troubles(status) {
 
 /** The summary: its kind, a few words, and the details. `more` are further problems. */
 export function verdict(status, more) {
-  if (isStale()) return ["plain", "Not known", "This node does not answer. What follows is old."];
+  if (isStale())
+    return ["plain", "Unknown", "This node is not responding. The data below may be out of date."];
   if (!status.ready)
-    return ["bad", isLeaderless(status) ? "No leader" : withheld(status), silentText(status) || "See above."];
+    return [
+      "bad",
+      isLeaderless(status) ? "No leader" : withheld(status),
+      silentText(status) || "See the notice above for details.",
+    ];
   const [worst, ...others] = [...troubles(status), ...more];
   const spare = Number(status.failureTolerance ?? 0);
   const rest = !status.clustered
-    ? "Single node: there is no failover."
+    ? "This is a single node, so failover is not available."
     : knowsAll(status)
-      ? `${worst ? "" : `All ${many(status.members.length, "member")} answer. `}${spare === 0 ? "One more failure stops writes." : `The cluster can lose ${many(spare, "node")}.`}`
-      : `The leader, ${visible(status.leader?.name)}, knows the state of the other members.`;
-  const well = knowsAll(status) ? "All is well" : "This node is well";
+      ? `${worst ? "" : "All members are responding. "}${spare === 0 ? "One more node failure will cause quorum loss and block writes." : `The cluster can tolerate ${many(spare, "node failure")}.`}`
+      : `The status of the other members is available on the leader, ${visible(status.leader?.name)}.`;
+  const well = knowsAll(status) ? "The cluster is healthy" : "This node is healthy";
   return [worst ? "warn" : "good", worst ?? well, [...others.map((other) => `${other}.`), rest].join(" ")];
 }
 
@@ -139,7 +144,7 @@ export function verdict(status, more) {
 export function pill() {
   const { state, status } = live;
   if (state === "away") return [`Disconnected for ${span(Date.now() - live.awaySince)}`, "bad"];
-  if (isStale()) return [`Silent for ${span(Date.now() - live.heardAt)}`, "bad"];
+  if (isStale()) return [`No response for ${span(Date.now() - live.heardAt)}`, "bad"];
   if (state === "resting") return ["Paused", "plain"];
   if (state === "forbidden") return live.isReady ? ["Ready", "good"] : ["Not ready", "bad"];
   if (state === "connecting" || status === null) return ["Connecting …", "plain"];

@@ -30,14 +30,14 @@ const rollBack = (prefix, target, when, done) =>
     title: `Roll back ${visible(prefix) || "all keys"} to ${when}?`,
     label: "Roll back",
     request: { prefix, ...target },
-    note: "Keys without history stay.",
+    note: "Keys without history are not affected.",
     done,
   });
 
 export function rollBackToTime(prefix, done) {
   formDialog({
-    title: "Roll back to a time",
-    label: "Show the plan",
+    title: "Roll back to a point in time",
+    label: "Review plan",
     inputs: [
       {
         name: "time",
@@ -62,22 +62,23 @@ export function rollBackToTime(prefix, done) {
 /** Says that there is no history, and offers it to an administrator. */
 function unrecorded(prefix, done) {
   const node = empty(
-    "No history here",
-    "With history, the cluster keeps who changed each key, when and how, and can take changes back.",
+    "History is not enabled",
+    "When history is enabled, the cluster records the author, time and content of each change, and you can undo changes.",
   );
   const turnOn = () =>
     confirm({
-      title: "Turn history on?",
-      text: h("p", {}, "From now on, changes below ", mono(prefix), " are recorded."),
-      label: "Turn on",
+      title: "Enable history?",
+      text: h("p", {}, "From now on, changes under ", mono(prefix), " will be recorded."),
+      label: "Enable",
       danger: false,
       act: () => post("/v1/prefixes", { prefix, history: true }).then(loadPrefixes),
       done,
     });
-  const other = prefix === "" ? "History is turned on for a folder." : "An administrator can turn it on.";
+  const other =
+    prefix === "" ? "History is enabled per folder." : "An administrator can enable history for this folder.";
   node.append(
     may("admin") && prefix !== ""
-      ? button(`Turn it on for ${visible(prefix)}`, turnOn, { id: "history-on" })
+      ? button(`Enable history for ${visible(prefix)}`, turnOn, { id: "history-on" })
       : h("p", {}, other),
   );
   return node;
@@ -133,7 +134,7 @@ export function historyView(root, scope, changed, describe = changeDifference) {
       h(
         "div",
         { class: "history-head" },
-        h("strong", { class: "break" }, visible(first.user) || "The cluster"),
+        h("strong", { class: "break" }, visible(first.user) || "System"),
         key !== undefined && causeBadge(first.cause),
         h("span", { class: "muted" }, when(first.timeMs), ` · revision ${first.revision}`),
         mayChange && menu(`Actions for revision ${first.revision}`, () => actions(first, later)),
@@ -141,7 +142,7 @@ export function historyView(root, scope, changed, describe = changeDifference) {
       first.message && h("p", { class: "message break" }, visible(first.message)),
       key === undefined ? changeList(group, (name) => nameIn(prefix, name)) : describe(first),
       group.some((one) => one.followsGap) &&
-        h("p", { class: "hint" }, "Earlier changes of a key were dropped: it has had too many."),
+        h("p", { class: "hint" }, "Older changes were discarded because a key exceeded its history limit."),
     );
   }
 
@@ -197,9 +198,9 @@ export function historyView(root, scope, changed, describe = changeDifference) {
       changes = (pageToken === "" ? [] : changes).concat(page.changes ?? []);
       draw();
       const hasOlder = changes.some((one) => BigInt(one.revision) < BigInt(page.earliestRevision ?? 0));
-      const caveat = hasOlder ? " Up to then, changes or their values are missing from this list." : "";
+      const caveat = hasOlder ? " Earlier changes may be missing or listed without their values." : "";
       const since = page.earliestTimeMs
-        ? `The history reaches back to ${moment(page.earliestTimeMs)} ${zone()}.${caveat}`
+        ? `The history goes back to ${moment(page.earliestTimeMs)} ${zone()}.${caveat}`
         : "";
       fill(
         state,

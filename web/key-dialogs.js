@@ -17,15 +17,15 @@ import {
 } from "./key-store.js";
 import { confirm, field, focusCancel, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
 
-const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
+const EXPIRY_HINT = "For example, 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00. Leave empty for no expiry.";
 
 /** The milliseconds of a duration in a field; empty is none. */
 export function spanOf(text) {
   const ms = text.trim() === "" ? 0 : parseSpan(text);
   if (ms > 0 || text.trim() === "") return ms;
   throw invalid(
-    `"${text}" is not a duration, nor a time in the future`,
-    "Write a duration like 90 s, 15 minutes or 1 d 12 h, or a time like 2030-12-31 18:00.",
+    `"${text}" is not a duration or a time in the future`,
+    "Enter a duration such as 90 s, 15 minutes or 1 d 12 h, or a time such as 2030-12-31 18:00.",
   );
 }
 
@@ -34,7 +34,7 @@ function exists(key) {
   return new Refusal({
     status: 409,
     code: "SRV-030",
-    title: "This key exists",
+    title: "This key already exists",
     advice: "Nothing was written. Choose another name, or edit the existing key.",
     link,
   });
@@ -72,7 +72,7 @@ export function newKey(name, text = "") {
       );
     },
     done(_answer, { key }) {
-      toast("Created");
+      toast("Key created");
       open(key);
     },
   });
@@ -86,10 +86,10 @@ export function rename(from, entry) {
     check: ({ key }) =>
       entry.secret &&
       !staysSecret(from, key) && [
-        "Under this name the value is no secret. Nothing was changed.",
-        "Lists and the history would show it, also after an undo.",
+        "The value would no longer be masked as a secret under the new name. Nothing was changed.",
+        "The value would be visible in key lists and in the history, even if you undo the rename.",
       ],
-    intro: "Clients that read the old name find no key afterwards.",
+    intro: "Clients will no longer find the key under its old name.",
     inputs: [keyInput("New name", from)],
     async act({ key }) {
       const conditions = [
@@ -108,8 +108,8 @@ export function rename(from, entry) {
         : new Refusal({
             status: 409,
             code: "SRV-030",
-            title: "Changed Meanwhile",
-            advice: "Nothing was changed. Look at the key, then decide again.",
+            title: "Conflicting Change",
+            advice: "Nothing was changed. Review the key before you try again.",
           });
     },
     done: (_answer, { key }) => open(key),
@@ -118,8 +118,8 @@ export function rename(from, entry) {
 
 export function setExpiry(key, now, done) {
   formDialog({
-    title: "Expiry",
-    intro: `Of ${visible(key)}. Now: ${now}.`,
+    title: "Set expiry",
+    intro: `Current expiry for ${visible(key)}: ${now}.`,
     label: "Set",
     inputs: [
       {
@@ -140,12 +140,12 @@ export async function drop(key, entry, done) {
   const [message] = entry.lease ? [] : messageInputs(key);
   message?.control.removeAttribute("autofocus");
   const outcome = entry.lease
-    ? ` belongs to lease ${entry.lease}. Deleting it breaks the lock: its holder loses it, and the next client that waits gets it.`
-    : ` will be deleted. ${hasHistory(key) ? "Its history can bring it back." : "No history is known for it, so this cannot be undone."}`;
+    ? ` belongs to lease ${entry.lease}. Deleting the key breaks the lock, which passes from its current holder to the next waiting client.`
+    : ` will be deleted. ${hasHistory(key) ? "You can restore the key from its history." : "No history is available for this key, so the deletion cannot be undone."}`;
   confirm({
     title: entry.lease ? "Break this lock?" : "Delete this key?",
     text: [h("p", {}, mono(key), outcome), message && field(message.label, message.control)],
-    label: entry.lease ? "Break the lock" : "Delete",
+    label: entry.lease ? "Break lock" : "Delete",
     act: () =>
       ifUnchanged(key, entry, (condition) =>
         remove(keyUrl("keys", key, { ...condition, message: message?.control.value })),

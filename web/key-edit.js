@@ -51,13 +51,18 @@ function layoutOf(data) {
     (text.includes("\r") && text !== crlf.replaceAll("\n", "\r\n")) ||
     crlf.includes("\r")
   ) {
-    return { text: toHex(data), save: fromHex, hint: "Bytes, as pairs of hexadecimal digits.", isHex: true };
+    return {
+      text: toHex(data),
+      save: fromHex,
+      hint: "Enter bytes as pairs of hexadecimal digits.",
+      isHex: true,
+    };
   }
   if (text !== crlf)
     return {
       text: crlf,
       save: (typed) => encode(typed.replaceAll("\n", "\r\n")),
-      hint: "Its CR LF line endings are kept.",
+      hint: "CRLF line endings are preserved.",
     };
   const line = text.trimEnd();
   const indented = line.includes("\n") ? null : prettyJson(line);
@@ -70,7 +75,7 @@ function layoutOf(data) {
   return {
     text: indented,
     save: (typed) => (typed === indented ? data : encode(jsonError(typed) ? typed : joined(typed))),
-    hint: "It is saved on one line, as it was.",
+    hint: "The JSON will be saved on a single line, like the original.",
   };
 }
 
@@ -94,8 +99,8 @@ export function jsonDoubt(text, before) {
   return (
     error && [
       before
-        ? "The value was valid JSON and is no longer. Nothing was saved."
-        : "This is not valid JSON. Nothing was saved.",
+        ? "The previous value was valid JSON, but the new value is not. Nothing was saved."
+        : "The value is not valid JSON. Nothing was saved.",
       error,
     ]
   );
@@ -106,7 +111,7 @@ export const messageInput = () => ({
   name: "message",
   label: "Message (optional)",
   control: textInput({ id: "message", maxlength: "300", autofocus: true }),
-  hint: "The history keeps it with your name.",
+  hint: "The message is saved in the history along with your username.",
 });
 
 /** The same in a list, which is empty if the key has no history. */
@@ -149,8 +154,8 @@ export function review({ key, based, value, keepTtl, saved, conflict }) {
 /** The refusal of a text that would show a secret in lists. */
 const unmasking = () =>
   invalid(
-    "this key is masked for a name inside its value, and the new value has no such name",
-    "Nothing was saved. Keep that name, or have an administrator make the key itself a secret.",
+    "the new value would be unmasked because none of its field names matches a secret pattern",
+    "Nothing was saved. Keep the secret field in the value, or ask an administrator to mark the key itself as a secret.",
   );
 
 /** Replaces a secret without showing the old value or the new one. */
@@ -164,15 +169,13 @@ export function replaceSecret(key, entry, saved) {
     spellcheck: "false",
     autocomplete: "off",
   });
-  const shows = checkbox("Show what I type", false, () =>
-    area.classList.toggle("masked", !shows.box.checked),
-  );
+  const shows = checkbox("Show value", false, () => area.classList.toggle("masked", !shows.box.checked));
   const messages = messageInputs(key);
   messages[0]?.control.removeAttribute("autofocus");
   formDialog({
-    title: "Replace the secret",
+    title: "Replace secret",
     label: "Replace",
-    intro: h("p", {}, mono(key), " gets a new value. The old one is not shown."),
+    intro: h("p", {}, mono(key), " will be set to the value you enter. The current value is not shown."),
     inputs: [
       { name: "text", label: "New value", control: area, node: h("div", {}, area, shows.node) },
       ...messages,
@@ -189,7 +192,7 @@ export function replaceSecret(key, entry, saved) {
       await ifUnchanged(key, entry, (condition) => put(path`/v1/keys/${key}`, { ...wanted, ...condition }));
     },
     done() {
-      toast("Replaced");
+      toast("Secret replaced");
       saved();
     },
   });
@@ -207,7 +210,7 @@ export function editForm(key, { expires, ended, conflict }) {
   const { layout, based } = draft;
   const { node, area } = editor(draft.text, key, { id: "key-text" });
   area.addEventListener("input", () => Object.assign(draft, { text: area.value, isTyped: true }));
-  const keep = checkbox("Keep the expiry", true);
+  const keep = checkbox("Keep the current expiry", true);
   const trouble = h("div", {});
   const end = () => {
     drafts.delete(key);
@@ -220,7 +223,7 @@ export function editForm(key, { expires, ended, conflict }) {
       indented === null &&
         problem(
           invalid(
-            jsonError(area.value) ?? "it is no object or array",
+            jsonError(area.value) ?? "the value is not a JSON object or array",
             "Only JSON documents can be formatted.",
           ),
         ),
@@ -232,9 +235,10 @@ export function editForm(key, { expires, ended, conflict }) {
   }
   function send(isSure) {
     const value = layout.save(area.value);
-    if (value === null) return fill(trouble, problem(invalid("these are not pairs of hexadecimal digits")));
+    if (value === null)
+      return fill(trouble, problem(invalid("the value must consist of pairs of hexadecimal digits")));
     if (Number(based.version) !== 0 && toBase64(value) === (based.value ?? "") && keep.box.checked) {
-      toast("Nothing to save: the value is the same");
+      toast("Nothing to save: the value is unchanged");
       return end();
     }
     const found = isSure || layout.isHex ? null : jsonDoubt(area.value, asText(fromBase64(based.value)));
@@ -256,7 +260,7 @@ export function editForm(key, { expires, ended, conflict }) {
   return h(
     "form",
     { onsubmit },
-    field("Value", area, `${layout.hint ?? ""} Ctrl+Enter shows the difference.`, node),
+    field("Value", area, `${layout.hint ?? ""} Press Ctrl+Enter to review your changes.`, node),
     expires && keep.node,
     trouble,
     dialogActions(
@@ -285,8 +289,8 @@ export function conflictView(key, theirs, decided, reveal) {
   };
   const since =
     theirs && theirs.createdRevision === draft.based.createdRevision
-      ? `it is at version ${whole(theirs.version)} now`
-      : `the key has been ${theirs ? "written anew" : "deleted"} since`;
+      ? `the key is now at version ${whole(theirs.version)}`
+      : `the key has since been ${theirs ? "recreated" : "deleted"}`;
   const again = () => {
     Object.assign(draft, { based: theirs ?? { version: "0" }, isTyped: true });
     decided();
@@ -302,19 +306,19 @@ export function conflictView(key, theirs, decided, reveal) {
       "p",
       { class: "banner warn", role: "alert" },
       h("strong", {}, "Another client has changed this key. "),
-      `You edited version ${whole(draft.based.version)}; ${since}. Your change was not written.`,
+      `You edited version ${whole(draft.based.version)}, but ${since}. Your change was not saved.`,
     ),
     h(
       "div",
       { class: "sides" },
-      side("Yours", "conflict-mine", "del"),
-      side(theirs === null ? "Current: deleted" : "Current", "conflict-theirs", "ins"),
+      side("Your version", "conflict-mine", "del"),
+      side(theirs === null ? "Current version (deleted)" : "Current version", "conflict-theirs", "ins"),
     ),
     dialogActions(
-      button("Discard mine", discard, { id: "conflict-discard" }),
+      button("Discard my changes", discard, { id: "conflict-discard" }),
       theirs?.isMasked
         ? button("Reveal the current value", reveal, { id: "conflict-reveal" })
-        : button(theirs === null ? "Edit mine, to create the key again" : "Edit mine on top of it", again, {
+        : button(theirs === null ? "Keep editing to recreate the key" : "Keep editing my version", again, {
             kind: "primary",
             id: "conflict-again",
           }),

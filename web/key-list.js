@@ -162,22 +162,22 @@ export function keyList(root, place, tree, { changed, loaded }) {
     }
     const node =
       prefix === ""
-        ? empty("No keys yet", "Create the first one with New key.")
-        : empty("This folder is empty", "A folder exists as long as it has keys.");
+        ? empty("No keys yet", "Select New key to create your first key.")
+        : empty("This folder is empty", "A folder exists only while it contains keys.");
     const takeBack = () => undo({ undoRevision: deletion.revision, prefix }, changed);
-    if (deletion) node.append(button("Undo the deletion", takeBack, { id: "folder-undo" }));
+    if (deletion) node.append(button("Undo deletion", takeBack, { id: "folder-undo" }));
     return node;
   }
 
   function nothing() {
-    if (page.nextToken) return empty("Nothing on this page", "Next searches on.");
+    if (page.nextToken) return empty("No matches on this page", "Select Next to continue searching.");
     if (glob === "") return emptyFolder();
-    if (scope === "values") return empty("No value contains this text", "The search leaves out secrets.");
+    if (scope === "values") return empty("No value contains this text", "Secret values are not searched.");
     const hint = isPattern(glob)
-      ? "A pattern must match the whole name, in the same case: *log* finds log anywhere. "
-      : "Search for another part of the name. ";
+      ? "Patterns are case-sensitive and must match the whole key name. For example, *log* matches any name that contains “log”. "
+      : "Try a different part of the key name. ";
     return empty(
-      prefix === "" ? "No key matches" : "No key matches in this folder",
+      prefix === "" ? "No matching keys" : "No matching keys in this folder",
       hint,
       prefix !== "" && mayScan("") && h("a", { href: hash({ glob }) }, "Search all keys"),
     );
@@ -212,8 +212,8 @@ export function keyList(root, place, tree, { changed, loaded }) {
       !hasFolders || Number(folder.count) === page.keys.length
         ? listed
         : page.keys.length === 0
-          ? `${many(folder.count, "key")} in all`
-          : `${listed}; ${whole(folder.count)} in all`,
+          ? `${many(folder.count, "key")} in total`
+          : `${listed}; ${whole(folder.count)} in total`,
     );
     pager.hidden = rows.length === 0 && !isPaged;
     const focused = document.activeElement;
@@ -283,7 +283,9 @@ export function keyList(root, place, tree, { changed, loaded }) {
         h(
           "p",
           { class: "hint" },
-          places.length === 0 ? "You have no permission to read keys." : ["You may read", places],
+          places.length === 0
+            ? "You do not have permission to read keys."
+            : ["You have read access to", places],
         );
       fill(state, failed(refusal, "read access to these keys", "these keys", changed), hint);
     }

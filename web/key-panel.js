@@ -77,8 +77,8 @@ function valueView(key, data, view, isWhole = false) {
       h(
         "p",
         { class: "more hint" },
-        `The first ${whole(limit)} of ${many(length, unit)}. `,
-        button("Show all of it", showAll, { kind: "quiet", id: "key-all" }),
+        `Showing the first ${whole(limit)} of ${many(length, unit)}. `,
+        button("Show all", showAll, { kind: "quiet", id: "key-all" }),
       ),
     );
   return node;
@@ -120,7 +120,7 @@ export function keyPanel(root, key, place, changed) {
           type: "button",
           class: "icon-button",
           id: "key-close",
-          "aria-label": "Close the key",
+          "aria-label": "Close key details",
           onclick: close,
         },
         icon("close"),
@@ -150,20 +150,20 @@ export function keyPanel(root, key, place, changed) {
     const deleted = () => {
       drafts.delete(key);
       const isRecorded = hasHistory(key) && !entry.lease;
-      toast("Deleted", isRecorded && undoDeletion);
+      toast("Key deleted", isRecorded && undoDeletion);
       if (isRecorded) return after();
       changed();
       close();
     };
     return [
-      ["Copy the name", () => copy(keyFields(key).key)],
-      may("inspect") && ["Show in the audit log", query("#/audit", { key: keyFields(key).key })],
+      ["Copy name", () => copy(keyFields(key).key)],
+      may("inspect") && ["Show in audit log", query("#/audit", { key: keyFields(key).key })],
       isPlain &&
         entry.text !== undefined &&
         !entry.secret &&
         !entry.text.includes("\r") && ["Duplicate", () => newKey(key, entry.text)],
       isPlain && ["Rename", () => rename(key, entry)],
-      isPlain && ["Set the expiry", () => setExpiry(key, lifetime(), after), { id: "key-expiry" }],
+      isPlain && ["Set expiry", () => setExpiry(key, lifetime(), after), { id: "key-expiry" }],
       mayChange && ["Delete", () => drop(key, entry, deleted), { id: "key-delete" }],
     ];
   }
@@ -235,11 +235,10 @@ export function keyPanel(root, key, place, changed) {
   }
 
   function showMissing() {
-    const node = empty("This key does not exist", "It may have been deleted, or it has expired.");
+    const node = empty("This key does not exist", "The key may have expired or been deleted.");
     show(node);
     if (!hasHistory(key) || !mayOn("write", key)) return;
-    const offer = (last) =>
-      last && node.append(button("Undo the deletion", undoDeletion, { id: "key-undo" }));
+    const offer = (last) => last && node.append(button("Undo deletion", undoDeletion, { id: "key-undo" }));
     // Without an answer the history tab offers the same.
     lastChange({ key }).then(offer, () => {});
   }
@@ -248,7 +247,7 @@ export function keyPanel(root, key, place, changed) {
     const ask = (last) =>
       last && !last.after
         ? undo({ undoRevision: last.revision, key }, after)
-        : toast("The key was written again");
+        : toast("The key has already been recreated");
     lastChange({ key }).then(ask, toastProblem);
   }
 
@@ -288,8 +287,8 @@ export function keyPanel(root, key, place, changed) {
         h(
           "p",
           { class: "banner note", id: "key-lock" },
-          `This key is a lock, or another leased key: it ends when its client stops renewing lease ${entry.lease}. `,
-          may("inspect") && h("a", { href: "#/locks" }, "Show its holder"),
+          `This key is a lock or other leased key, and will be deleted when its client stops renewing lease ${entry.lease}. `,
+          may("inspect") && h("a", { href: "#/locks" }, "Show holder"),
         ),
       h(
         "div",
@@ -328,15 +327,19 @@ export function keyPanel(root, key, place, changed) {
       ),
       shown,
       isMasked() && h("p", { class: "hint" }, "The audit log records who reveals a secret."),
-      !mayWrite && h("p", { class: "hint", id: "key-read-only" }, "You may read this key, not change it."),
+      !mayWrite && h("p", { class: "hint", id: "key-read-only" }, "You have read-only access to this key."),
       !isText &&
         h(
           "p",
           { class: "hint", id: "key-binary" },
-          "This key is not UTF-8: \\xNN stands for a byte. Clients of etcd's API write it.",
+          "This key name is not valid UTF-8, so raw bytes are shown as \\xNN. Use an etcd client to write to this key.",
         ),
       data.length > VALUE_BYTES_MAX &&
-        h("p", { class: "hint" }, `A value above ${whole(VALUE_BYTES_MAX)} bytes is not edited here.`),
+        h(
+          "p",
+          { class: "hint" },
+          `Values larger than ${whole(VALUE_BYTES_MAX)} bytes cannot be edited in the console.`,
+        ),
       facts([
         author.hasChildNodes() && ["Changed", author],
         [
@@ -381,11 +384,15 @@ export function keyPanel(root, key, place, changed) {
       found === null
         ? "was deleted or has expired"
         : found.createdRevision === entry?.createdRevision
-          ? `was changed: it is at version ${whole(found.version)} now`
-          : "was changed: it was written anew";
+          ? `has changed and is now at version ${whole(found.version)}`
+          : "has been recreated";
     redraw(
       news,
-      h("p", { class: "banner warn", id: "key-changed" }, `This key ${what}. Saving shows both sides.`),
+      h(
+        "p",
+        { class: "banner warn", id: "key-changed" },
+        `This key ${what}. When you save, you can compare your version with the current one.`,
+      ),
     );
   }
 

@@ -144,7 +144,7 @@ async function checkText(prefix) {
     if (found)
       throw invalid(
         `the key ${visible(found.key)} is not UTF-8`,
-        "Exports and comparisons have only names of text. Choose a smaller folder, or make a backup.",
+        "Exports and comparisons support only UTF-8 key names. Choose a folder without this key, or create a backup instead.",
       );
     pageToken = page.nextToken;
   } while (pageToken);
@@ -164,11 +164,17 @@ export async function readFolder(prefix, reveal) {
     }
     if (entries.length > FOLDER_KEYS_MAX || length > FOLDER_LENGTH_MAX)
       outcome = invalid(
-        `${prefix} has more than 10,000 keys or 24 MiB`,
+        `${prefix} exceeds the console's limit of 10,000 keys or 24 MiB`,
         "Choose a smaller folder, or use vaylixctl key export or key diff.",
       );
     else if (name === "end")
-      outcome = new Refusal({ status: 503, title: "Refused", retry: "backoff", reads: true, ...data });
+      outcome = new Refusal({
+        status: 503,
+        title: "Request Rejected",
+        retry: "backoff",
+        reads: true,
+        ...data,
+      });
     else if (name === "resync") entries.length = 0;
     else if (name === "synced") outcome = entries;
     if (outcome !== undefined) over.abort();
@@ -188,7 +194,7 @@ export async function readFolder(prefix, reveal) {
       status: 0,
       code: "TRN-013",
       title: "Transport I/O Failure",
-      detail: "the answer is incomplete",
+      detail: "the response is incomplete",
       reads: true,
     })
   );

@@ -78,13 +78,13 @@ export function keys(root, parameters) {
     const isFolder = place.glob === "" && mayScan(prefix);
     const mayChange = prefix !== "" && isFolder && mayOn("write", prefix);
     return [
-      prefix === "" ? ["Copy the link", () => copy(location.href)] : ["Copy the prefix", () => copy(prefix)],
+      prefix === "" ? ["Copy link", () => copy(location.href)] : ["Copy prefix", () => copy(prefix)],
       isFolder && ["Export", () => exportFolder(prefix)],
       isFolder && mayOn("write", prefix) && ["Import", () => importFolder(prefix, reload)],
       prefix !== "" &&
         may("admin") && ["History and secrets", () => configureFolder(prefix, () => reload(true))],
-      mayChange && ["Roll back to a time", () => rollBackToTime(prefix, reload)],
-      mayChange && ["Delete the folder", () => deleteFolder(prefix, reload)],
+      mayChange && ["Roll back to a point in time", () => rollBackToTime(prefix, reload)],
+      mayChange && ["Delete folder", () => deleteFolder(prefix, reload)],
     ];
   }
 
@@ -127,7 +127,7 @@ export function keys(root, parameters) {
       glob === ""
         ? [
             ["folder-tab-keys", "Keys", at()],
-            ["folder-tab-all", "All below", at({ scope: "all" })],
+            ["folder-tab-all", "With subfolders", at({ scope: "all" })],
             ["folder-tab-history", "History", at({ view: "history" })],
             prefix !== "" && ["folder-tab-compare", "Compare", at({ view: "compare" })],
           ]
@@ -136,7 +136,7 @@ export function keys(root, parameters) {
             ["folder-tab-values", "In values", at({ glob, scope: "values" })],
             prefix !== "" && mayScan("") && ["search-all", "In all folders", hash({ glob, scope })],
           ];
-    fill(views, tabs("Views of the folder", links));
+    fill(views, tabs("Folder views", links));
     markCurrent(views.querySelectorAll("a"), `folder-tab-${(view.name === "keys" && scope) || view.name}`);
     // A view that is still loading writes into the element that it was given.
     const body = h("div", { class: view.name === "keys" ? "key-list" : "pane-body" });

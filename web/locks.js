@@ -19,7 +19,7 @@ export function locks(root) {
   const left = (lease) => {
     if (lease?.leftMs === undefined) return "unknown";
     const ms = Number(lease.leftMs) - (Date.now() - loadedAt);
-    return ms > 0 ? span(ms) : "ends";
+    return ms > 0 ? span(ms) : "expiring";
   };
   const page = (url, list, more) => async (token) => {
     const answer = await get(query(url, { ...more, pageSize: 100, pageToken: token }));
@@ -28,7 +28,7 @@ export function locks(root) {
     const rows = (answer[list] ?? []).toSorted((one, other) => Boolean(other.waiting) - Boolean(one.waiting));
     return { rows, nextToken: answer.nextToken };
   };
-  const permission = "the permission inspect on *";
+  const permission = "the inspect permission on *";
   const holders = table({
     caption: "Locks and leased keys",
     key: (lock) => lock.key ?? "",
@@ -57,17 +57,17 @@ export function locks(root) {
         cell: (lock) =>
           lock.secret || lock.valueDenied
             ? "••••••"
-            : visible((asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80)),
+            : visible((asText(fromBase64(lock.value)) ?? "(binary)").slice(0, 80)),
       },
       { title: "Time left", kind: "nowrap", cell: (lock) => left(lock.lease) },
       {
         title: "Waiting",
         cell: (lock) => {
-          if (lock.isWaiter) return "This key waits";
+          if (lock.isWaiter) return "Waiting for the lock";
           return lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–";
         },
       },
-      { title: "Token", kind: "number", cell: (lock) => lock.token ?? "" },
+      { title: "Fencing token", kind: "number", cell: (lock) => lock.token ?? "" },
       {
         title: "Actions",
         kind: "actions",
@@ -94,7 +94,7 @@ export function locks(root) {
         title: "Actions",
         kind: "actions",
         cell: (lease) =>
-          may("admin") && menu(`Actions for lease ${lease.id}`, () => [["End", () => endLease(lease)]]),
+          may("admin") && menu(`Actions for lease ${lease.id}`, () => [["Revoke", () => endLease(lease)]]),
         text: (lease) => `${lease.id} ${lease.keyCount}`,
       },
     ],
@@ -106,7 +106,7 @@ export function locks(root) {
       list: holders,
       fetchPage: page("/v1/locks", "locks", { binaryKeys: true }),
       emptyNode: () =>
-        empty("No locks", "A key that ends with a lease appears here, with the clients that wait for it."),
+        empty("No locks", "Locks and other leased keys appear here, along with any waiting clients."),
     }),
     pagedList({
       what: "leases",
@@ -119,11 +119,13 @@ export function locks(root) {
   const reload = () => lists.forEach((list) => void list.reload());
 
   function breakLock(lock) {
-    const queue = lock.waiting ? `Lease ${lock.waiting[0]} gets it next.` : "Nothing waits for it.";
+    const queue = lock.waiting
+      ? `Lease ${lock.waiting[0]} will acquire the lock next.`
+      : "No clients are waiting for the lock.";
     const next = lock.isWaiter ? "The holder keeps the lock." : queue;
-    const role = lock.isWaiter ? "waits for the lock" : "holds it";
+    const role = lock.isWaiter ? "is waiting for the lock" : "holds the lock";
     const lease = lock.lease?.ofEtcd
-      ? " That lease ends too, with all its keys, so that its holder learns of it."
+      ? " To notify the client, its lease will also be revoked, which deletes all keys attached to the lease."
       : "";
     confirm({
       title: "Break this lock?",
@@ -131,7 +133,7 @@ export function locks(root) {
         "p",
         {},
         h("span", { class: "mono" }, visible(lock.key ?? "")),
-        ` is deleted, although ${owner(lock.lease)} ${role} with lease ${lock.lease?.id}.${lease} ${next}`,
+        ` will be deleted, even though ${owner(lock.lease)} ${role} with lease ${lock.lease?.id}.${lease} ${next}`,
       ),
       label: "Break",
       act: () =>
@@ -146,15 +148,15 @@ export function locks(root) {
 
   function endLease(lease) {
     confirm({
-      title: "End this lease?",
+      title: "Revoke this lease?",
       text: h(
         "p",
         {},
-        `Lease ${lease.id} of ${owner(lease)} ends, and ${many(lease.keyCount, "key")} with it.`,
+        `Lease ${lease.id}, owned by ${owner(lease)}, will be revoked, and ${many(lease.keyCount, "attached key")} will be deleted.`,
       ),
-      label: "End",
+      label: "Revoke",
       act: () => remove(path`/v1/leases/${lease.id}`),
-      done: () => (toast("Lease ended"), reload()),
+      done: () => (toast("Lease revoked"), reload()),
     });
   }
 

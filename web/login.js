@@ -55,17 +55,21 @@ export function loginPage(root) {
           h("h1", {}, "Vaylix"),
           cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name)),
         ),
-        h("p", { class: "muted" }, `Console of the node at ${location.host}`),
+        h("p", { class: "muted" }, `Log in to the node at ${location.host}`),
         session.ended &&
           h(
             "p",
             { class: "banner note", role: "status" },
             h("span", { class: "code" }, session.ended.code),
-            " Your session has ended. Log in to continue.",
+            " Your session has expired. Log in to continue.",
           ),
         insecure &&
-          h("p", { class: "banner warn" }, "No TLS: the password is sent over the network unencrypted."),
-        field("User", user),
+          h(
+            "p",
+            { class: "banner warn" },
+            "This connection does not use TLS, so your password will be sent unencrypted.",
+          ),
+        field("Username", user),
         field("Password", password),
         trouble,
         enter,

@@ -98,7 +98,7 @@ function tiles(status, reports, known) {
   const counted = reports.find((report) => report.nodeId === status.leader?.nodeId) ?? reports[0];
   const spare = Number(status.failureTolerance ?? 0);
   const [canLose, kind] = isLeaderless(status)
-    ? ["No majority", "bad"]
+    ? ["No quorum", "bad"]
     : [
         `Can lose ${tolerance(status)} ${spare === 1 ? "node" : "nodes"}`,
         spare === 0 && status.clustered ? "warn" : "",
@@ -129,12 +129,12 @@ function tiles(status, reports, known) {
         )
       : tile("tile-memory", "Memory", "–", ""),
     backedUp?.lastBackupAtMs
-      ? tile("tile-backup", "Last backup taken", ago(backedUp.lastBackupAtMs), on(backedUp))
+      ? tile("tile-backup", "Last backup", ago(backedUp.lastBackupAtMs), on(backedUp))
       : tile(
           "tile-backup",
-          "Last backup taken",
+          "Last backup",
           backedUp ? "None" : "–",
-          backedUp && missing > 0 ? `Not known for ${many(missing, "member")}` : "",
+          backedUp && missing > 0 ? `Unknown for ${many(missing, "member")}` : "",
         ),
   ];
 }
@@ -146,7 +146,7 @@ function leaderFacts(status) {
   return facts([
     ["Leader", h("span", { id: "leader" }, leader ? visible(leader.name) : "none")],
     ["Term", h("span", { id: "term" }, whole(status.term))],
-    ["Majority", `${whole(status.quorumSize)} of ${many(status.voterCount, "voter")}`],
+    ["Quorum", `${whole(status.quorumSize)} of ${many(status.voterCount, "voter")}`],
     [
       `Changes (${zone()})`,
       h("ol", { class: "changes" }, live.leaders.slice(-LEADERS_SHOWN).reverse().map(change)),
@@ -158,7 +158,7 @@ function nodeFacts(status) {
   const { storageKey: key = {}, wal = {}, snapshot = {}, certificate, lastVerification: verified } = status;
   const [days, findings] = [Number(certificate?.daysRemaining ?? 0), Number(verified?.findingCount ?? 0)];
   return facts([
-    ["Release", `${status.version ?? "?"} (${(status.gitSha ?? "").slice(0, 12) || "unknown commit"})`],
+    ["Version", `${status.version ?? "?"} (${(status.gitSha ?? "").slice(0, 12) || "unknown commit"})`],
     [
       "Log",
       `${bytes(wal.sizeBytes)} in ${many(wal.segmentCount, "segment")}, sync policy ${wal.syncPolicy ?? "?"}`,
@@ -166,20 +166,20 @@ function nodeFacts(status) {
     [
       "Snapshot",
       snapshot.takenAtMs
-        ? `${bytes(snapshot.sizeBytes)}, ${relative(snapshot.takenAtMs)}; ${bytes(snapshot.logBytesSince)} of log since`
-        : "none since the start",
+        ? `${bytes(snapshot.sizeBytes)}, ${relative(snapshot.takenAtMs)}; ${bytes(snapshot.logBytesSince)} of log written since`
+        : "none since startup",
     ],
     snapshot.failedCount && ["Failed snapshots", whole(snapshot.failedCount)],
-    ["Storage key", `${span(Number(key.ageSeconds ?? 0) * 1000)} old${key.wrapped ? ", wrapped" : ""}`],
+    ["Encryption key", `${span(Number(key.ageSeconds ?? 0) * 1000)} old${key.wrapped ? ", wrapped" : ""}`],
     certificate && [
       "Certificate",
       `${visible(certificate.subject)}, ${days < 0 ? "expired" : `${many(days, "day")} left`}`,
     ],
     [
-      "Disk verified",
+      "Storage verified",
       verified
-        ? `${relative(verified.endedAtMs)}, ${findings === 0 ? "nothing found" : many(findings, "finding")}`
-        : "not since the start",
+        ? `${relative(verified.endedAtMs)}, ${findings === 0 ? "no problems found" : many(findings, "problem")}`
+        : "not since startup",
     ],
   ]);
 }
@@ -192,7 +192,7 @@ function headline(status, troubles) {
     h("strong", { id: "glance", class: `state ${kind}` }, words),
     " ",
     h("span", {}, more),
-    leader ? [" ", h("a", { href: leader }, "Open its console")] : null,
+    leader ? [" ", h("a", { href: leader }, "Open the leader's console")] : null,
   ];
 }
 
@@ -233,12 +233,12 @@ export function overview(root) {
     const { status } = live;
     body.hidden = status === null || live.state === "forbidden";
     if (live.state === "forbidden")
-      return redraw(state, forbidden(live.refusal, "the permission inspect on *", "the cluster"));
+      return redraw(state, forbidden(live.refusal, "the inspect permission on *", "the cluster"));
     if (status === null)
       return redraw(
         state,
         live.state === "away"
-          ? empty("The node does not answer", "The page retries automatically.")
+          ? empty("The node is not responding", "The page retries automatically.")
           : loading("Waiting for the node"),
       );
     fill(state);
@@ -264,7 +264,7 @@ export function overview(root) {
     const marks = live.leaders
       .slice(1)
       .filter((one) => one.leaderName)
-      .map((one) => ({ at: Number(one.atMs), text: `${visible(one.leaderName)} leads` }));
+      .map((one) => ({ at: Number(one.atMs), text: `${visible(one.leaderName)} elected` }));
     requests.set(requestPoints(members), marks);
     latency.set(latencyPoints(members), marks);
     redraw(leaders, leaderFacts(status));

@@ -35,7 +35,7 @@ export function problem(refusal, again) {
   return h(
     "div",
     { class: "problem", role: "alert", "data-code": refusal.code ?? "page" },
-    h("p", { class: "problem-title" }, visible(refusal.sentence ?? "The page has failed.")),
+    h("p", { class: "problem-title" }, visible(refusal.sentence ?? "An unexpected error occurred.")),
     h("p", {}, refusal.advice ?? "This is a bug in the console. Reload the page."),
     refusal.link && h("p", {}, h("a", { href: refusal.link.href }, refusal.link.text)),
     again && h("button", { type: "button", class: "button", onclick: again }, "Try again"),
@@ -59,7 +59,7 @@ export function forbidden(refusal, permission, what) {
   return h(
     "div",
     { class: "empty", "data-code": refusal.code },
-    h("p", { class: "empty-title" }, `You may not see ${what}`),
+    h("p", { class: "empty-title" }, `You do not have permission to view ${what}`),
     h("p", {}, `You need ${permission}. `, refusal.advice),
     details(refusal),
   );
@@ -158,7 +158,9 @@ export async function copy(text) {
     await navigator.clipboard.writeText(text);
     toast("Copied");
   } catch (_refused) {
-    toast("The browser refuses to copy: it needs TLS, and the permission. Select the text instead.");
+    toast(
+      "Copying to the clipboard requires HTTPS and your browser's permission. Select and copy the text manually.",
+    );
   }
 }
 
@@ -408,7 +410,7 @@ export function dialog(title, build, kind = "") {
   );
   const before = document.activeElement;
   const close = () => {
-    if (state.isSent) toast("The request was sent already. It may still take effect.");
+    if (state.isSent) toast("The request has already been sent and may still take effect.");
     node.close();
   };
   closer.addEventListener("click", close);

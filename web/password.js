@@ -11,25 +11,25 @@ import { revokeToken, validTokens } from "./tokens.js";
 
 function ask(user, tokens, done) {
   const isOwn = user === session.user;
-  const revokes = checkbox(`Revoke ${tokens.length === 1 ? "it" : "them"} too`, false);
+  const revokes = checkbox(`Also revoke ${tokens.length === 1 ? "this token" : "these tokens"}`, false);
   revokes.box.id = "password-revoke";
   formDialog({
-    title: isOwn ? "Change my password" : `Password of ${visible(user)}`,
+    title: isOwn ? "Change my password" : `Set the password for ${visible(user)}`,
     intro: [
       h(
         "p",
         {},
-        `Logins with the old password end in ${isOwn ? "other " : ""}browsers, over HTTP and in etcd's API. Clients of etcd lose their leases. Open connections of Vaylix's own clients stay, until an administrator ends them under Sessions.`,
+        `Changing the password terminates all ${isOwn ? "other " : ""}browser, HTTP and etcd API sessions that used the old password. Affected etcd clients lose their leases. Existing Vaylix client connections stay open until an administrator terminates them on the Sessions tab.`,
       ),
       tokens.length > 0 &&
         h(
           "p",
           { class: "banner warn" },
-          `${many(tokens.length, "API token")} ${tokens.length === 1 ? "stays" : "stay"} valid. `,
+          `${many(tokens.length, "API token")} will remain valid. `,
           revokes.node,
         ),
     ],
-    label: "Set the password",
+    label: "Set password",
     inputs: [
       isOwn && {
         name: "current",
@@ -43,10 +43,14 @@ function ask(user, tokens, done) {
         hint: PASSWORD_HINT,
       },
       // A slip would lock the user out.
-      isOwn && { name: "again", label: "The same again", control: passwordInput({ id: "password-again" }) },
+      isOwn && {
+        name: "again",
+        label: "Confirm new password",
+        control: passwordInput({ id: "password-again" }),
+      },
     ].filter(Boolean),
     async act({ current, password, again }) {
-      if (isOwn && again !== password) throw invalid("the two passwords differ");
+      if (isOwn && again !== password) throw invalid("the passwords do not match");
       // An open tab does not prove who sits in front of it.
       if (isOwn) {
         await confirmCluster();
@@ -63,7 +67,7 @@ function ask(user, tokens, done) {
       return revoked.length;
     },
     done(count) {
-      toast(`The password is set${count > 0 ? `, and ${many(count, "API token")} revoked` : ""}`);
+      toast(`Password changed${count > 0 ? ` and ${many(count, "API token")} revoked` : ""}`);
       done();
     },
   });

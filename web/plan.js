@@ -57,7 +57,7 @@ async function laterChange({ undoRevision, key, prefix }, plan) {
   const planned = (change) => plan.changes?.find((one) => one.key === change.key);
   const last = changes.find((change) => BigInt(change.revision) > BigInt(undoRevision) && planned(change));
   if (last === undefined)
-    return "Some of these keys were changed again. The undo takes back the later changes too.";
+    return "Some of these keys have changed since this revision. Undoing the revision also reverts those later changes.";
   const values = [last.before, last.after, planned(last).after].map(brief);
   return [
     h("strong", {}, `${visible(last.key)} was ${last.after ? "changed again" : "deleted"}`),
@@ -65,8 +65,8 @@ async function laterChange({ undoRevision, key, prefix }, plan) {
     values[0] && values[1] && `, from ${values[0]} to ${values[1]}`,
     `. Undoing revision ${undoRevision} `,
     values[2]
-      ? `sets it to ${values[2]}, and takes back the later changes.`
-      : "takes back the later changes too.",
+      ? `sets the key to ${values[2]} and also reverts the later changes.`
+      : "also reverts the later changes.",
   ];
 }
 
@@ -86,7 +86,7 @@ async function applyKeys(request) {
   const replaced = plan.changes?.find(({ secret, before, after }) => secret && before && after);
   if (request.validateOnly && request.entries && !plan.plannerVersion && replaced)
     throw invalid(
-      `the leader runs an earlier release, which may write a placeholder over ${visible(replaced.key)}`,
+      `the leader is running an older version that may overwrite ${visible(replaced.key)} with a placeholder`,
       "Upgrade the leader, or edit that key first.",
     );
   return plan;
@@ -106,15 +106,16 @@ export function planDialog({
   done,
   prepare,
   send = applyKeys,
-  skips = "without old values",
+  skips = "previous value unavailable",
 }) {
   const ask = (plan, force, warning) => {
     const counts = ["created", "updated", "deleted"]
       .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
       .filter(([count]) => count > 0);
     const names = (plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ");
-    const skipped = `The plan skips ${many(plan.skippedCount, "key")} with a lease, paused, or ${skips}: ${names}`;
-    const kept = plan.keptSecrets && `These secrets stay: ${plan.keptSecrets.map(visible).join(", ")}`;
+    const skipped = `The plan skips ${many(plan.skippedCount, "key")} (leased, paused, or ${skips}): ${names}`;
+    const kept =
+      plan.keptSecrets && `These secrets are left unchanged: ${plan.keptSecrets.map(visible).join(", ")}`;
     if (counts.length === 0) {
       const warned = plan.warning && `Warning: ${visible(plan.warning)}`;
       return toast(
@@ -142,13 +143,13 @@ export function planDialog({
             { id: "plan-counts" },
             counts.map(([count, cause]) => `${many(count, "key")} to ${cause.slice(0, -1)}`).join(", "),
           ),
-          `, in one step. ${note ?? ""}`,
+          `. All changes are applied atomically. ${note ?? ""}`,
         ),
         plan.unrecordedCount &&
           h(
             "p",
             { class: "banner warn" },
-            `You cannot undo ${isRecorded ? `${whole(plan.unrecordedCount)} of these changes` : "this"}: no history records it.`,
+            `You cannot undo ${isRecorded ? `${whole(plan.unrecordedCount)} of these changes` : "this operation"} because the history will not retain the previous values.`,
           ),
         plan.warning && h("p", { class: "banner warn" }, `Warning: ${visible(plan.warning)}.`),
         plan.skippedCount && h("p", { class: "banner warn" }, skipped),
@@ -175,7 +176,7 @@ export function planDialog({
   };
   dialog(title, ({ show, close, state }) => {
     async function makePlan(force, hasLaterChanges) {
-      show(loading("Making the plan"));
+      show(loading("Preparing the plan"));
       try {
         const plan = await send({ ...request, force, validateOnly: true });
         const warning = hasLaterChanges && (await laterChange(request, plan));
@@ -191,9 +192,13 @@ export function planDialog({
           dialogActions(
             button("Close", close),
             maySkip &&
-              button("Skip keys without old values", () => makePlan(true, Boolean(request.undoRevision)), {
-                id: "plan-force",
-              }),
+              button(
+                "Skip keys whose previous value is unavailable",
+                () => makePlan(true, Boolean(request.undoRevision)),
+                {
+                  id: "plan-force",
+                },
+              ),
           ),
         );
       }

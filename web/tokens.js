@@ -38,7 +38,7 @@ export const revokeToken = (token) => remove(path`/v1/tokens/${token.id}`);
 export function newToken(user, done) {
   formDialog({
     title: user ? `New API token for ${visible(user)}` : "New API token",
-    intro: "It has all permissions of its user.",
+    intro: "An API token has the same permissions as its user.",
     label: "Create",
     inputs: [
       !user && {
@@ -50,7 +50,7 @@ export function newToken(user, done) {
         name: "name",
         label: "Name (optional)",
         control: textInput({ id: "token-name", autofocus: true }),
-        hint: "What it is for",
+        hint: "Describe what the token is used for.",
       },
       lifetimeInput(),
     ].filter(Boolean),
@@ -65,7 +65,7 @@ export function newToken(user, done) {
 
 function lastUse({ lastUsedAtMs, lastUseKnown }) {
   if (lastUsedAtMs) return [when(lastUsedAtMs), !lastUseKnown && " or later"];
-  return h("span", { class: "muted" }, lastUseKnown ? "never" : "not known");
+  return h("span", { class: "muted" }, lastUseKnown ? "never" : "unknown");
 }
 
 function expiry({ expiresAtMs, expired }) {
@@ -93,9 +93,9 @@ export function tokenList(body, actions, user) {
         text: () => "",
       },
       { title: "Name", kind: "break", cell: (token) => visible(token.name ?? "") },
-      { title: "Id", kind: "mono", cell: (token) => token.id },
+      { title: "ID", kind: "mono", cell: (token) => token.id },
       { title: "Created", cell: created, text: asText(created) },
-      { title: "Last use", cell: lastUse, text: asText(lastUse) },
+      { title: "Last used", cell: lastUse, text: asText(lastUse) },
       { title: "Expires", cell: expiry, text: asText(expiry) },
       {
         title: "Actions",
@@ -107,7 +107,7 @@ export function tokenList(body, actions, user) {
   });
   const shown = pagedList({
     what: "API tokens",
-    permission: "the permission user_admin on *",
+    permission: "the user_admin permission on *",
     list,
     async fetchPage(pageToken) {
       const {
@@ -119,7 +119,11 @@ export function tokenList(body, actions, user) {
       fill(
         notice,
         silent &&
-          h("p", { class: "banner warn" }, `The last uses lack those on ${silent}, which did not answer.`),
+          h(
+            "p",
+            { class: "banner warn" },
+            `The last-used times may be out of date because ${silent} did not respond.`,
+          ),
       );
       return {
         rows: tokens.toSorted(
@@ -140,14 +144,18 @@ export function tokenList(body, actions, user) {
           { class: "break" },
           h("span", { class: "mono" }, token.id),
           token.name && ` (${visible(token.name)})`,
-          ` of ${visible(token.user)} stops working for good. All nodes close its connections and watches.`,
+          `, owned by ${visible(token.user)}, will be permanently revoked. All connections and watches that use the token will be closed.`,
         ),
-        h("p", {}, "The user's password and other API tokens stay valid. Its leases stay until they expire."),
+        h(
+          "p",
+          {},
+          "The user's password and other API tokens remain valid. Existing leases remain active until they expire.",
+        ),
       ],
       label: "Revoke",
       act: () => revokeToken(token),
       done() {
-        toast("Revoked");
+        toast("Token revoked");
         void shown.reload();
       },
     });

@@ -28,7 +28,8 @@ const UNITS = { b: 1, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30, kb: 1e3, mb: 1e6
 function sizeOf(text) {
   const [, number, unit] = /^\s*(\d+(?:\.\d+)?)\s*([kmg]i?b|b)\s*$/.exec(text.toLowerCase()) ?? [];
   const size = Math.round(number * UNITS[unit]);
-  if (!(size > 0)) throw invalid(`"${text}" is no size`, "Write a size like 500 KiB, 64 MiB or 1 GiB.");
+  if (!(size > 0))
+    throw invalid(`"${text}" is not a valid size`, "Enter a size such as 500 KiB, 64 MiB or 1 GiB.");
   return size;
 }
 
@@ -39,7 +40,7 @@ function quotaCell({ usedBytes = 0, quotaBytes }) {
     class: part > HIGH_PART ? "warn" : null,
     max: "1",
     value: part,
-    "aria-label": "Used part",
+    "aria-label": "Quota used",
   });
   return h("div", { class: "serving" }, bar, `${Math.floor(part * 100)} % of ${bytes(quotaBytes)}`);
 }
@@ -48,9 +49,10 @@ function quotaCell({ usedBytes = 0, quotaBytes }) {
 function setQuota(row, done) {
   let warnedOf = "";
   formDialog({
-    title: row ? `Quota of ${visible(row.prefix)}` : "New quota",
-    intro: "At the quota, the cluster refuses writes that make the prefix larger. Deletions still work.",
-    label: "Set the quota",
+    title: row ? `Quota for ${visible(row.prefix)}` : "New quota",
+    intro:
+      "Once a prefix reaches its quota, the cluster rejects writes that would increase its size. Deletions still work.",
+    label: "Set quota",
     inputs: [
       !row && {
         name: "prefix",
@@ -81,8 +83,8 @@ function setQuota(row, done) {
       ) {
         warnedOf = JSON.stringify(request);
         throw invalid(
-          `the prefix has ${bytes(usage.usedBytes)} already, so its writes would fail at once`,
-          "Nothing was changed. Press the button again to set this quota.",
+          `the prefix already uses ${bytes(usage.usedBytes)}, so writes that add data would fail immediately`,
+          "Nothing was changed. Select Set quota again to apply this quota anyway.",
         );
       }
       await post("/v1/quotas", request);
@@ -93,12 +95,12 @@ function setQuota(row, done) {
 
 const removeQuota = ({ prefix }, done) =>
   confirm({
-    title: "Remove the quota?",
+    title: "Remove this quota?",
     text: h(
       "p",
       {},
       mono(prefix),
-      " can then grow until it meets an outer quota, or the memory limit of the nodes.",
+      " will be able to grow until it reaches a parent prefix's quota or the nodes' memory limit.",
     ),
     label: "Remove",
     act: () => post("/v1/quotas", { prefix, quotaBytes: "0" }),
@@ -108,15 +110,15 @@ const removeQuota = ({ prefix }, done) =>
 /** Shows as much as the user may see. Returns what loads it again. */
 export function usageView(body, actions) {
   const changed = () => {
-    toast("The quota is changed");
+    toast("Quota updated");
     void load();
   };
   let rows = [];
   function entries(prefix) {
     const row = rows.find((one) => one.prefix === prefix);
     return [
-      ["Set the quota", () => setQuota(row, changed)],
-      row.quotaBytes && ["Remove the quota", () => removeQuota(row, changed)],
+      ["Set quota", () => setQuota(row, changed)],
+      row.quotaBytes && ["Remove quota", () => removeQuota(row, changed)],
     ];
   }
   const prefixes = table({
@@ -150,13 +152,13 @@ export function usageView(body, actions) {
       { title: "Leases", kind: "number", cell: (row) => whole(row.leaseCount) },
     ],
   });
-  const state = h("div", {}, loading("Loading the usage"));
-  const none = empty("No prefix that you may read");
+  const state = h("div", {}, loading("Loading usage"));
+  const none = empty("No readable prefixes");
   const cards = h(
     "div",
     { class: "stack", hidden: true },
     card("Usage by prefix", prefixes.node, none),
-    card("Usage by user, on all nodes", users.node),
+    card("Usage by user (all nodes)", users.node),
   );
 
   async function load() {
@@ -175,12 +177,17 @@ export function usageView(body, actions) {
           h(
             "p",
             { class: "banner warn" },
-            `The sums lack the sessions and watches on ${silent}, which did not answer.`,
+            `The totals exclude sessions and watches on ${silent}, which did not respond.`,
           ),
-        usage.truncated && h("p", { class: "banner note" }, "The lists lack the smallest prefixes or users."),
+        usage.truncated &&
+          h(
+            "p",
+            { class: "banner note" },
+            "The lists are truncated, so the prefixes or users with the lowest usage are not shown.",
+          ),
       );
     } catch (refusal) {
-      fill(state, failed(refusal, "a login", "the usage", load));
+      fill(state, failed(refusal, "to log in", "usage data", load));
     }
   }
 

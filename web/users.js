@@ -23,7 +23,7 @@ import { newToken, validTokens } from "./tokens.js";
 /** Warns a user who is about to lock themselves out. */
 const ownWarning = (user) =>
   user.name === session.user &&
-  h("p", { class: "banner bad" }, "This is your own user. You may not be able to take this back.");
+  h("p", { class: "banner bad" }, "This is your own account. You may not be able to undo this change.");
 
 export function users(body, actions) {
   const list = table({
@@ -39,7 +39,7 @@ export function users(body, actions) {
         text: (user) => user.name,
       },
       {
-        title: "Login",
+        title: "Authentication",
         cell: (user) =>
           user.enabled
             ? user.noPassword
@@ -65,11 +65,11 @@ export function users(body, actions) {
         kind: "actions",
         cell: (user) =>
           menu(`Actions for ${visible(user.name)}`, () => [
-            ["Show rights", query("#/access", { tab: "rights", user: user.name })],
+            ["Show permissions", query("#/access", { tab: "rights", user: user.name })],
             ["Grant a role", () => grant(user)],
             ["Tokens", query("#/access", { tab: "tokens", user: user.name })],
             ["New token", () => newToken(user.name)],
-            ["Set the password", () => setPassword(user.name, shown.reload)],
+            ["Set password", () => setPassword(user.name, shown.reload)],
             ["Delete", () => drop(user).catch(toastProblem)],
           ]),
         text: (user) => user.name,
@@ -78,7 +78,7 @@ export function users(body, actions) {
   });
   const shown = pagedList({
     what: "users",
-    permission: "the permission user_admin on *",
+    permission: "the user_admin permission on *",
     list,
     fetchPage: page("/v1/users", "users"),
     emptyNode: () => empty("No users"),
@@ -112,7 +112,7 @@ export function users(body, actions) {
         },
       ],
       act: ({ name, password: secret }) => post("/v1/users", { name, password: secret }),
-      done: after("User created. Give it a role next."),
+      done: after("User created. Next, grant the user a role."),
     });
   }
 
@@ -135,7 +135,7 @@ export function users(body, actions) {
         },
       ],
       act: ({ role }) => put(path`/v1/users/${user.name}/roles/${role}`),
-      done: after("Granted"),
+      done: after("Role granted"),
     });
   }
 
@@ -144,16 +144,16 @@ export function users(body, actions) {
       role,
       { user: user.name },
       {
-        title: "Remove the role?",
+        title: "Remove this role?",
         text: [
           ownWarning(user),
           h(
             "p",
             {},
             h("strong", {}, visible(user.name)),
-            " loses ",
+            " will lose the role ",
             h("strong", {}, visible(role)),
-            ", on open connections too.",
+            ". The change also applies to existing connections.",
           ),
         ],
         label: "Remove role",
@@ -168,10 +168,10 @@ export function users(body, actions) {
     const leases = Number(usage.users?.find((one) => one.user === user.name)?.leaseCount ?? 0);
     // Without inspect, the node does not count the leases of other users.
     const leased = may("inspect")
-      ? leases > 0 && `${many(leases, "lease")}, with all locks and leased keys`
-      : "its leases, with their locks and keys";
+      ? leases > 0 && `${many(leases, "lease")}, including all locks and leased keys`
+      : "the user's leases, including all locks and leased keys";
     const ended = [
-      "its password and its open sessions",
+      "the user's password and open sessions",
       tokens.length > 0 && many(tokens.length, "API token"),
       leased,
     ];
@@ -183,18 +183,18 @@ export function users(body, actions) {
           "p",
           {},
           h("strong", { class: "break" }, visible(user.name)),
-          " can no longer log in. These end at once:",
+          " will no longer be able to log in. The following will be removed immediately:",
         ),
         h(
           "ul",
           { id: "user-ends" },
           ended.filter(Boolean).map((text) => h("li", {}, text)),
         ),
-        h("p", {}, "Its other keys and its roles stay."),
+        h("p", {}, "Keys without a lease are kept, and no roles are deleted."),
       ],
       label: "Delete",
       act: () => remove(path`/v1/users/${user.name}`),
-      done: after("Deleted"),
+      done: after("User deleted"),
     });
   }
 

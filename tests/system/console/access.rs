@@ -40,11 +40,11 @@ fn a_leaked_token_is_revoked(node: &SingleNode) {
     browser.type_into("#token-user", "ann");
     browser.type_into("#token-ttl", "3 days");
     let token = take_token(node);
-    browser.await_texts("td[data-label='Last use']", &["never"]);
+    browser.await_texts("td[data-label='Last used']", &["never"]);
     browser.await_element("td[data-label=Expires] .warn");
     assert!(accepts(node, "ann", &token));
     browser.reload();
-    browser.await_texts("td[data-label='Last use']", &["just now"]);
+    browser.await_texts("td[data-label='Last used']", &["just now"]);
     browser.click(&format!("[aria-label='Revoke {}']", token.split('_').nth(1).unwrap()));
     browser.click(CONFIRM);
     browser.await_text("main", "No API tokens");
@@ -60,8 +60,8 @@ fn a_new_password_says_what_stays(node: &SingleNode) {
     browser.await_text("#user-ends", "1 API token");
     browser.click("dialog .icon-button");
     for revokes in [false, true] {
-        browser.pick(&actions("ann"), "Set the password");
-        browser.await_text("dialog", "1 API token stays valid");
+        browser.pick(&actions("ann"), "Set password");
+        browser.await_text("dialog", "1 API token will remain valid");
         browser.type_into("#password-new", PASSWORD);
         if revokes {
             browser.click("#password-revoke");
@@ -77,10 +77,10 @@ fn a_team_gets_a_quota(node: &SingleNode) {
     node.set("shop/banner", &[b'x'; 2000]);
     node.set("pay/fee", b"1");
     browser.route("#/access?tab=usage");
-    browser.pick(&actions("shop/"), "Set the quota");
+    browser.pick(&actions("shop/"), "Set quota");
     browser.type_into("#quota-size", "1 KiB");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem", "its writes would fail at once");
+    browser.await_text("dialog .problem", "writes that add data would fail immediately");
     browser.type_into("#quota-size", "4 KiB");
     browser.click(SUBMIT);
     browser.await_text("main", "51 % of 4.0 KiB");
@@ -105,10 +105,10 @@ fn a_user_manages_the_own_account(node: &SingleNode) {
     browser.type_into("#password-again", "a slip");
     browser.click("#password-revoke");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem", "The two passwords differ.");
+    browser.await_text("dialog .problem", "The passwords do not match.");
     browser.type_into("#password-again", new);
     browser.click(SUBMIT);
-    browser.await_text("#toast", "The password is set, and 1 API token revoked");
+    browser.await_text("#toast", "Password changed and 1 API token revoked");
     browser.await_text("main", "No API tokens");
     assert!(accepts(node, "ann", new) && !accepts(node, "ann", &token));
 }

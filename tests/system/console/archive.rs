@@ -45,15 +45,15 @@ fn the_archive_is_shown_and_restores_a_folder() {
     let node = SingleNode::logged_in(&store.flags());
     let browser = &node.browser;
     browser.await_text("#tile-drill", "Passed");
-    browser.await_text("#tile-archive + dd", "Reaches back");
+    browser.await_text("#tile-archive + dd", "Covers the last");
     a_folder_returns_to_a_time(&node);
     a_backup_shows_its_time_and_brings_users_back(&node);
     store.break_it();
     node.set("key", b"value");
-    browser.await_text("#archive", "The archive fails");
+    browser.await_text("#archive", "Archiving is failing");
     browser.route("#/overview");
     browser.await_text("#tile-archive", "Failing");
-    browser.await_text(".glance", "The archive fails");
+    browser.await_text(".glance", "Archiving is failing");
 }
 
 fn a_folder_returns_to_a_time(node: &SingleNode) {
@@ -100,7 +100,7 @@ fn a_backup_shows_its_time_and_brings_users_back(node: &SingleNode) {
     let old = r#"{"version":2,"created_at_ms":1710504000000,"source_engine_version":3,"source_sequence":9,"entries":[]}"#;
     node.call("PUT", "/v1/backups/old.json/content", old);
     browser.reload();
-    browser.await_text("td[data-label=Taken]", "2024-03-1");
+    browser.await_text("td[data-label=Created]", "2024-03-1");
     browser.pick(&actions("old.json"), "Restore");
     browser.await_text("#restore-taken", "2024-03-1");
     browser.await_texts("#restore-deleted", &["3"]);

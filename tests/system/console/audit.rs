@@ -49,7 +49,7 @@ fn a_follower_shows_the_events_of_all_nodes_in_words() {
     browser.await_texts(events, &["Deleted shop/pool", "Set shop/pool"]);
     browser.click("td[data-label=Event] a");
     browser.await_text("#key-detail", "This key does not exist");
-    browser.pick("#key-menu", "Show in the audit log");
+    browser.pick("#key-menu", "Show in audit log");
     browser.await_texts(events, &["Deleted shop/pool", "Set shop/pool"]);
     // A list without a member says so.
     let Scene { console, mut cluster, _permit, .. } = scene;
@@ -65,7 +65,7 @@ fn an_unknown_outcome_is_no_refusal() {
     let refused = scene.browser.script(
         "const url = new URL('audit-words.js', document.querySelector('script[type=module]').src);
          return import(url).then(({ eventWords }) => ['SRV-017', 'SRV-035', 'SRV-036'].filter((errorCode) =>
-             eventWords({ eventType: 'apply', status: 'error', errorCode }).includes('Refused: ')));",
+             eventWords({ eventType: 'apply', status: 'error', errorCode }).includes('Rejected: ')));",
         &[],
     );
     assert_eq!(refused, json!(["SRV-017"]));

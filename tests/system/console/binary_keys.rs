@@ -23,7 +23,7 @@ fn such_a_key_is_shown_deleted_and_brought_back_beside_the_text_that_looks_like_
     browser.await_text("#key-value", "binary");
     browser.await_text("#key-detail", "Escaped");
     browser.await_none("#key-edit");
-    assert_eq!(browser.offers("#key-menu"), ["Copy the name", "Show in the audit log", "Delete"]);
+    assert_eq!(browser.offers("#key-menu"), ["Copy name", "Show in audit log", "Delete"]);
 
     browser.pick("#key-menu", "Delete");
     browser.click(SUBMIT);

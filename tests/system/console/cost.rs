@@ -225,7 +225,7 @@ fn a_large_key_space_is_shown_in_small_pages() {
         // The writer ends with this test, also when it fails.
         let over = OnDrop(|| is_over.store(true, Ordering::Relaxed));
         browser.route("#/keys?prefix=items%2F");
-        browser.await_text("#keys-count", "Page 1, 100 keys; 50,000 in all");
+        browser.await_text("#keys-count", "Page 1, 100 keys; 50,000 in total");
         let mut page_times =
             vec![time_click(browser, "#keys-next", "Page 2,"), time_click(browser, "#keys-next", "Page 3,")];
         let before = memory_and_elements(browser);

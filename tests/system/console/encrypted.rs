@@ -56,7 +56,7 @@ fn the_console_works_over_tls() {
     browser.choose_file("#upload-file", &file);
     browser.type_into("#upload-name", "again.json");
     browser.click("#upload-go");
-    browser.await_text("#outcome", "arrived whole");
+    browser.await_text("#outcome", "uploaded and verified");
     browser.click(DONE);
     browser.await_text("#pulse", "Healthy");
     let errors: Vec<_> =

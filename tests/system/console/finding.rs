@@ -42,7 +42,7 @@ fn a_part_of_a_name_is_enough(node: &SingleNode) {
     browser.type_into("#search", "013?");
     browser.await_texts("#keys-count", &["10 keys"]);
     browser.type_into("#search", "other");
-    browser.await_text("main", "No key matches");
+    browser.await_text("main", "No matching keys");
     browser.click("#search-all");
     browser.await_texts(".key-link", &["flags:prod:other"]);
 }
@@ -85,12 +85,12 @@ fn durations_are_understood_as_people_write_them(node: &SingleNode) {
         ("2099-12-31 18:00", "(2099-12-31 "),
         ("1d 2h", "in 1 d 1 h"),
     ] {
-        browser.pick("#key-menu", "Set the expiry");
+        browser.pick("#key-menu", "Set expiry");
         browser.type_into("#expiry-span", typed);
         browser.click(SUBMIT);
         browser.await_text("#key-detail .facts", shown);
     }
-    browser.pick("#key-menu", "Set the expiry");
+    browser.pick("#key-menu", "Set expiry");
     browser.type_into("#expiry-span", "soon");
     browser.click(SUBMIT);
     browser.await_text("dialog .problem", "is not a duration");

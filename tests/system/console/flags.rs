@@ -32,7 +32,7 @@ fn a_flag_is_rolled_out_without_json() {
     }
     browser.await_texts(
         ".flag-changes li",
-        &["Rollout 5 % → 30 %", "Rollout 0 % → 5 %", "Flag created: all users get off"],
+        &["Rollout 5 % → 30 %", "Rollout 0 % → 5 %", "Flag created (serves: off)"],
     );
     rules_are_forms(&node);
     the_switch_keeps_the_rules(&node);
@@ -51,13 +51,13 @@ fn a_flag_of_another_author_is_understood(node: &SingleNode) {
     for id in [1, 9_007_199_254_740_993] {
         node.set("flags/shop/checkout", flag(id).to_string().as_bytes());
     }
-    browser.await_text("main td[data-label='Users get']", "otherwise disabled");
+    browser.await_text("main td[data-label=Serves]", "otherwise disabled");
     browser.click(".key-link");
     browser.await_text("#flag-others", "disabledRoll out");
     browser.await_text(".history > li", r#"if id is one of 9007199254740993, "7", serve enabled"#);
     browser.click("#flag-switch");
     browser.click(SUBMIT);
-    browser.await_text("main .banner", "Paused: all users get disabled");
+    browser.await_text("main .banner", "Paused: serving “disabled” to all users");
     assert_eq!(variant(node, &json!({ "id": "7" })), "disabled");
 }
 
@@ -122,8 +122,8 @@ fn the_switch_keeps_the_rules(node: &SingleNode) {
     browser.click("#flag-switch");
     browser.await_texts(":focus", &["Cancel"]);
     browser.click(SUBMIT);
-    browser.await_text("main .banner", "Paused: all users get off");
-    browser.await_text("main", "Who gets what after the pause");
+    browser.await_text("main .banner", "Paused: serving “off” to all users");
+    browser.await_text("main", "Targeting (applies when resumed)");
     browser.await_element("#flag-switch:focus");
     assert_eq!(variant(node, &staff), "off");
     browser.click("#flag-switch");
@@ -152,10 +152,10 @@ fn other_variants_have_shares_and_a_switch(node: &SingleNode) {
     browser.await_text("#flag-others", "20 % cards, 30.5 % grid, 49.5 % list");
     browser.click("#flag-switch");
     browser.click(SUBMIT);
-    browser.await_text("main .banner", "Paused: all users get list");
+    browser.await_text("main .banner", "Paused: serving “list” to all users");
     browser.pick("#flag-menu", "Delete");
     browser.click(SUBMIT);
-    browser.await_text("main", "There is no such flag");
+    browser.await_text("main", "This flag does not exist");
     browser.click("#toast-undo");
     browser.click(SUBMIT);
     browser.await_text("#flag-others", "20 % cards");
@@ -163,7 +163,7 @@ fn other_variants_have_shares_and_a_switch(node: &SingleNode) {
 
 fn the_list_filters_and_switches(node: &SingleNode) {
     let browser = &node.browser;
-    let serving = "main td[data-label='Users get']";
+    let serving = "main td[data-label=Serves]";
     browser.click("#flag-back");
     browser.await_texts(".key-link", &["checkout", "layout"]);
     browser.type_into("#flag-filter", "ONE PAGE");
@@ -179,7 +179,7 @@ fn the_list_filters_and_switches(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_text(serving, "aused");
     assert_eq!(variant(node, &json!({})), "off");
-    browser.pick(&actions("checkout"), "Undo the last change");
+    browser.pick(&actions("checkout"), "Undo last change");
     browser.click(SUBMIT);
     browser.await_text(serving, "on for all users");
     node.set("flags/shop/checkout", &rolled_out);

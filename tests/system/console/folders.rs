@@ -21,7 +21,7 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     browser.route("#/keys?prefix=shop%2F");
     browser.pick("#folder-menu", "Import");
     for (text, problem) in [
-        ("a: 1", "This is not valid JSON"),
+        ("a: 1", "Invalid JSON"),
         (r#"{"a":{"b":1},"a/b":2}"#, "twice"),
         (r#"{"flags":{"a":{"state":"ENABLED","variants":{}}}}"#, "a flagd file"),
         ("{}", "has no keys"),
@@ -52,7 +52,7 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     browser.pick("#folder-menu", "Import");
     browser.type_into("#import-text", r#"{"password": "${PW}"}"#);
     browser.click(SUBMIT);
-    browser.await_text("#toast", "These secrets stay: shop/password");
+    browser.await_text("#toast", "These secrets are left unchanged: shop/password");
     browser.click("#folder-tab-all");
     browser.await_texts(".key-link", &["db/host", "db/id", "db/x/y", "none", "on", "password", "tags"]);
 }
@@ -66,7 +66,7 @@ fn values_are_searched_without_secrets(node: &SingleNode) {
     let first = node.call("GET", "/v1/keys?valueContains=db1.", "");
     assert!(first.get("keys").is_none() && first["nextToken"].is_string(), "{first}");
     browser.route("#/keys?glob=db1.");
-    browser.await_text("main", "No key matches");
+    browser.await_text("main", "No matching keys");
     browser.click("#folder-tab-values");
     browser.await_texts(".key-link", &["shop/db/host"]);
     browser.await_texts("main mark", &["DB1."]);
@@ -76,7 +76,7 @@ fn a_deleted_folder_comes_back(node: &SingleNode) {
     let browser = &node.browser;
     browser.route("#/keys?prefix=shop%2Fdb%2F");
     for undo in ["#toast-undo", "#folder-undo"] {
-        browser.pick("#folder-menu", "Delete the folder");
+        browser.pick("#folder-menu", "Delete folder");
         browser.type_into("dialog input:not(#message)", "shop/db/");
         browser.click(CONFIRM);
         browser.await_text("main", "This folder is empty");
@@ -99,7 +99,7 @@ fn a_copy_of_a_secret_stays_masked(node: &SingleNode) {
     node.run("expire shop/password 100000");
     copy("staging");
     browser.await_text("dialog", "stay masked: staging/password");
-    browser.await_text("dialog", "expire with their originals: staging/password");
+    browser.await_text("dialog", "expire at the same time as their originals: staging/password");
     browser.click(SUBMIT);
     browser.await_text("#toast", "1 key changed");
     let listed = node.call("GET", "/v1/keys?prefix=staging%2F&values=true", "");

@@ -53,7 +53,7 @@ fn a_change_has_its_author_and_can_be_restored(node: &SingleNode) {
     browser.pick(&revision(2), "Undo");
     browser
         .await_text("#plan-later", "prod/level was changed again just now by vaylix, from debug to trace.");
-    browser.await_text("#plan-later", "sets it to info");
+    browser.await_text("#plan-later", "sets the key to info");
     browser.await_none("dialog .problem");
     browser.await_texts("#plan-changes :is(del, ins)", &["trace", "info"]);
     browser.click("dialog .icon-button");
@@ -105,7 +105,7 @@ fn secrets_stay_masked_until_they_are_revealed(node: &SingleNode) {
     // Turning history off does not drop it unasked.
     browser.click("dialog input[type=checkbox]");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem", "recorded changes for good");
+    browser.await_text("dialog .problem", "recorded changes will be permanently deleted");
     browser.click("dialog input[type=checkbox]");
     browser.type_into("#folder-secrets", "*password");
     browser.click(SUBMIT);
@@ -135,7 +135,7 @@ fn secrets_stay_masked_until_they_are_revealed(node: &SingleNode) {
     browser.pick("#key-menu", "Rename");
     browser.type_into("#new-key", "prod/password-old");
     browser.click(SUBMIT);
-    browser.await_text("#doubt", "is no secret");
+    browser.await_text("#doubt", "would no longer be masked");
     browser.click("dialog .icon-button");
 }
 
@@ -151,7 +151,7 @@ fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
     browser.await_text("#compare-result", "tset/ has no keys");
     browser.type_into("#compare-with", "test");
     browser.click("#compare-go");
-    browser.await_text("#compare-counts", "2 differences, 1 key equal, 1 secret not compared");
+    browser.await_text("#compare-counts", "2 differences, 1 identical key, 1 secret not compared");
     browser.await_texts("#compare-result :is(del, ins)", &["10", "99", "1"]);
     browser.click("#compare-result li:last-child input");
     browser.click("#compare-copy");
@@ -161,12 +161,12 @@ fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
 
     browser.pick("#folder-menu", "Export");
     browser.click(SUBMIT);
-    browser.await_text("#toast", "3 keys exported; 1 secret left out");
+    browser.await_text("#toast", "3 keys exported; 1 secret omitted");
     let file: Value =
         serde_json::from_slice(&std::fs::read(browser.downloaded("prod.json")).unwrap()).unwrap();
     assert_eq!(file, json!({ "level": "info", "limit": "10", "only/here": "1" }));
 
-    browser.pick("#folder-menu", "Delete the folder");
+    browser.pick("#folder-menu", "Delete folder");
     browser.await_text("#plan-counts", "4 keys to delete");
     browser.await_element("dialog .danger:disabled");
     browser.type_into("dialog input:not(#message)", "prod/");
@@ -217,7 +217,7 @@ fn dialogs_tell_the_present_state(node: &SingleNode) {
     browser.pick("#key-menu", "Delete");
     browser.await_text("dialog", "cannot be undone");
     browser.route("#/keys?prefix=prod%2F&glob=li");
-    assert!(!browser.offers("#folder-menu").contains(&"Delete the folder".to_owned()));
+    assert!(!browser.offers("#folder-menu").contains(&"Delete folder".to_owned()));
     browser.route("#/keys?tab=history&key=");
     browser.await_text("#key-detail", "cannot show the history");
 }

@@ -36,7 +36,7 @@ fn a_hidden_page_shows_another_cluster_that_has_taken_its_address() {
     let flags = |name| ["--disable-auth", "--admin-port", &number, "--console-name", name];
     let mut node = SingleNode::start(&flags("staging"));
     node.browser.open(&node.url());
-    node.browser.await_text("#glance", "All is well");
+    node.browser.await_text("#glance", "The cluster is healthy");
     node.browser.minimize();
     node.browser.await_text("#pulse", "Paused");
     node.server.kill().unwrap();
@@ -70,7 +70,7 @@ fn the_page_follows_a_cluster_that_forms_at_its_address() {
     let flags = ["--disable-auth", "--admin-port", &number];
     let mut node = SingleNode::start(&flags);
     node.browser.open(&node.url());
-    node.browser.await_text("#glance", "All is well");
+    node.browser.await_text("#glance", "The cluster is healthy");
     node.server.kill().unwrap();
 
     // Neither cluster has a name, and the new one has no id and no members yet.

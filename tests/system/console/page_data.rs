@@ -164,5 +164,5 @@ fn settings_are_shown_with_their_sources() {
     }
     // One of them decides what is in the audit log, which says so.
     browser.route("#/audit");
-    browser.await_text("#audit-scope", "Changes of keys are logged");
+    browser.await_text("#audit-scope", "Key changes are logged");
 }

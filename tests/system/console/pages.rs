@@ -276,7 +276,7 @@ fn the_page_can_be_operated_by_keyboard() {
     browser.await_text("#keys-count", "Page 1");
     stays_at("#keys-next");
     press_at("#folder-tab-history");
-    browser.await_text("main", "No history here");
+    browser.await_text("main", "History is not enabled");
     stays_at("#folder-tab-history");
     press_at("#nav-access");
     stays_at("#page-title");

@@ -15,7 +15,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     log_in(&scene.browser, ADMIN);
     scene.browser.await_text("#leader", &format!("n{}", scene.leader + 1));
     // The leader knows how the members are, and who follows tells it too.
-    scene.browser.await_text("#glance", "All is well");
+    scene.browser.await_text("#glance", "The cluster is healthy");
     // To notice that the page is still the same one.
     scene.browser.script("window.same = true", &[]);
     scene.cluster.kill(scene.leader).unwrap();
@@ -23,7 +23,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     scene.browser.await_text("#leader", &format!("n{}", leader + 1));
     scene.browser.await_none("[data-notice=no-quorum]");
     scene.browser.await_text("main .changes", &format!("n{}", leader + 1));
-    scene.browser.await_text("#glance", &format!("n{} does not answer", scene.leader + 1));
+    scene.browser.await_text("#glance", &format!("n{} is not responding", scene.leader + 1));
     scene.browser.await_text("main .member.bad", "Unreachable for");
     scene.browser.await_text("#tile-health + .warn", "Can lose 0 nodes");
     scene.browser.await_element("main .chart .mark");
@@ -48,7 +48,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     // The operator learns which nodes to restart.
     let mut silent = [scene.leader + 1, other + 1];
     silent.sort_unstable();
-    let silent = format!("n{} and n{} do not answer", silent[0], silent[1]);
+    let silent = format!("n{} and n{} are not responding", silent[0], silent[1]);
     scene.browser.await_text("[data-notice=no-quorum]", &silent);
     scene.browser.await_text(".glance", &silent);
     scene.browser.await_none("#glance + span + a");
@@ -75,14 +75,14 @@ fn the_page_of_a_killed_node_reconnects_after_its_restart() {
     server.kill().unwrap();
     browser.await_element("[data-notice=away]");
     browser.await_text("#pulse", "Disconnected");
-    browser.await_text("#announcer", "does not answer");
+    browser.await_text("#announcer", "is not responding");
     // What cannot be sent now is refused with what to do, and kept.
     save(browser);
     browser.await_element("dialog .problem[data-code='TRN-013']");
     browser.save_screenshot("away");
     server.restart().unwrap();
     // Its sessions ended with it: one login, and the page is where it was, with what was typed.
-    browser.await_text("main", "Your session has ended");
+    browser.await_text("main", "Your session has expired");
     log_in(browser, ADMIN);
     browser.await_text(".editor pre", "typed");
     save(browser);
@@ -90,7 +90,7 @@ fn the_page_of_a_killed_node_reconnects_after_its_restart() {
     assert_eq!(browser.script("return window.same", &[]), true);
     // A node that is frozen says nothing: that is told too, and is over when it is.
     server.signal("STOP").unwrap();
-    browser.await_text("#pulse", "Silent");
+    browser.await_text("#pulse", "No response");
     server.signal("CONT").unwrap();
     browser.await_text("#pulse", "Healthy");
     // It is away when the page is looked at again, and comes back: that is said to those who do not see it.
@@ -102,7 +102,7 @@ fn the_page_of_a_killed_node_reconnects_after_its_restart() {
     browser.restore();
     browser.await_element("[data-notice=away]");
     block(&[]);
-    browser.await_text("#announcer", "The node answers again.");
+    browser.await_text("#announcer", "The node is responding again.");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn changes_are_saved_at_a_follower() {
     browser.await_none("[data-notice]");
     // Restores alone need the leader, which the page says before it asks for anything.
     browser.route("#/backups");
-    let notice = format!("Only the leader, n{}, restores a whole backup", scene.leader + 1);
+    let notice = format!("Only the leader, n{}, can restore a full backup", scene.leader + 1);
     browser.await_text("[data-notice=restore-at-leader]", &notice);
     browser.await_element("[data-notice=restore-at-leader] a");
     browser.save_screenshot("restore at the leader");
@@ -154,7 +154,7 @@ fn changes_are_saved_at_a_follower() {
     scene.browser.await_text("[data-notice=away] a", &format!("n{}", scene.leader + 1));
     scene.browser.route("#/overview");
     scene.browser.await_none("main .state:is(.good, .bad)");
-    scene.browser.await_text("#glance", "Not known");
+    scene.browser.await_text("#glance", "Unknown");
     scene.browser.click("[data-notice=away] a");
     log_in(&scene.browser, ADMIN);
     scene.browser.await_text("#leader", &format!("n{}", scene.leader + 1));
@@ -172,7 +172,7 @@ fn a_frozen_node_neither_hides_a_sent_change_nor_delays_a_logout() {
     node.server.signal("STOP").unwrap();
     browser.click(CONFIRM);
     browser.click("dialog .icon-button");
-    browser.await_text("body", "It may still take effect");
+    browser.await_text("body", "and may still take effect");
     browser.pick("#user", "Log out");
     browser.await_element("#login-user");
     node.server.signal("CONT").unwrap();

@@ -28,7 +28,9 @@ fn a_dialog_asks_before_it_replaces_or_unmasks() {
     browser.route("#/flags");
     browser.click("#set-new");
     browser.type_into("#set-name", "other");
-    for (prefix, problem) in [("flags/", "is the set shop already"), ("c/", "has keys already")] {
+    for (prefix, problem) in
+        [("flags/", "is already used by the flag set shop"), ("c/", "already contains keys")]
+    {
         browser.type_into("#set-prefix", prefix);
         browser.click(SUBMIT);
         browser.await_text("dialog .problem", problem);
@@ -39,7 +41,7 @@ fn a_dialog_asks_before_it_replaces_or_unmasks() {
     browser.pick("#folder-menu", "History and secrets");
     browser.type_into("#folder-secrets", "*password, *token");
     browser.click(SUBMIT);
-    browser.await_text("#doubt", "*password no longer masks");
+    browser.await_text("#doubt", "no longer mask values: *password.");
     browser.press(Key::Escape);
 
     browser.route("#/keys?prefix=c%2F&key=c%2Fconn");
@@ -59,7 +61,7 @@ fn a_dialog_asks_before_it_replaces_or_unmasks() {
     browser.click("#backup-upload");
     browser.choose_file("#upload-file", &file);
     browser.click("#upload-go");
-    browser.await_text("#doubt", "replaces it");
+    browser.await_text("#doubt", "permanently overwrite");
 }
 
 /// Presses Enter on Delete in a menu, and again as soon as there is a question.
@@ -150,7 +152,7 @@ fn a_new_key_leads_to_the_existing_one(node: &SingleNode) {
     browser.type_into("#new-key", "app:flag");
     browser.type_into("dialog textarea", "off");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem", "This key exists");
+    browser.await_text("dialog .problem", "This key already exists");
     assert!(!browser.text("dialog").contains("expected_version"));
     browser.click("dialog .problem a");
     browser.await_text("#key-detail h2", "app:flag");

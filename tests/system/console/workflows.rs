@@ -26,9 +26,9 @@ fn logging_in_and_out() {
     browser.click("#login-submit");
     // The code can be read, and what to do.
     // The sentence comes first, and the code is under Details.
-    browser.await_texts(".problem > :first-child", &["The name or the password is wrong."]);
+    browser.await_texts(".problem > :first-child", &["Incorrect username or password."]);
     browser.await_text(".problem details:not([open])", "SRV-008");
-    browser.await_text(".problem", "Check the name and the password.");
+    browser.await_text(".problem", "Check your credentials.");
     log_in(browser, ADMIN);
     // The member comes with the first event.
     browser.await_text("main .member", "this node");
@@ -82,7 +82,7 @@ fn locks_and_leases_are_shown_and_ended() {
     browser.save_screenshot("locks-held");
     assert_eq!(browser.text("main h2"), "Locks and leased keys");
     browser.pick(&actions("jobs/report"), "Break");
-    browser.await_text("dialog", &format!("Lease {next} gets it next."));
+    browser.await_text("dialog", &format!("Lease {next} will acquire the lock next."));
     browser.click(CONFIRM);
     browser.await_text("main .card:first-child tbody tr", "node-2");
     assert_eq!(node.get("jobs/report").unwrap(), b"node-2");
@@ -95,7 +95,7 @@ fn locks_and_leases_are_shown_and_ended() {
     browser.pick("#key-menu", "Delete");
     browser.await_text("dialog", "breaks the lock");
     browser.route("#/locks");
-    browser.pick(&actions(&format!("lease {next}")), "End");
+    browser.pick(&actions(&format!("lease {next}")), "Revoke");
     browser.click(CONFIRM);
     browser.await_text("main .card:first-child", "No locks");
     assert_eq!(node.get("jobs/report"), None);
@@ -133,14 +133,14 @@ fn conflicting_edits_are_shown(node: &SingleNode) {
     edit(browser, "1001");
     write_anew(b"2002");
     save(browser);
-    browser.await_text("#key-conflict", "written anew");
+    browser.await_text("#key-conflict", "recreated");
     browser.await_text("#conflict-theirs", "2002");
     browser.click("#conflict-discard");
     browser.pick("#key-menu", "Delete");
     browser.await_element(CONFIRM);
     write_anew(b"3003");
     browser.click(CONFIRM);
-    browser.await_text("dialog .problem", "Changed Meanwhile");
+    browser.await_text("dialog .problem", "Another client has made a conflicting change");
     assert_eq!(node.get("app:limits").unwrap(), b"3003");
     browser.reload();
     browser.await_text("#key-value", "3003");
@@ -162,7 +162,7 @@ fn a_key_is_created_given_a_ttl_and_deleted(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_text("#key-value", "worth");
     assert_eq!(node.get("a/b?c d%e").unwrap(), b"worth");
-    browser.pick("#key-menu", "Set the expiry");
+    browser.pick("#key-menu", "Set expiry");
     browser.type_into("#expiry-span", "2 h");
     browser.click(SUBMIT);
     browser.await_text("#key-detail .facts", "in 1 h ");
@@ -216,7 +216,7 @@ fn typed_text_survives_the_deletion_of_its_key(node: &SingleNode) {
     browser.route("#/overview");
     node.call("DELETE", "/v1/keys/short%3Alived", "");
     browser.route("#/keys?key=short%3Alived");
-    browser.await_text("#key-conflict", "has been deleted since");
+    browser.await_text("#key-conflict", "has since been deleted");
     browser.click("#conflict-again");
     browser.click("#key-review");
     browser.await_text("dialog h2", "Create this key?");
@@ -265,7 +265,7 @@ fn many_keys_are_paged(node: &SingleNode) {
     node.set_all((0..250).map(|number| format!("many:{number:03}")));
     browser.route("#/keys");
     browser.click(".key-rows .folder-link");
-    browser.await_text("#keys-count", "Page 1, 100 keys; 250 in all");
+    browser.await_text("#keys-count", "Page 1, 100 keys; 250 in total");
     browser.click("#keys-next");
     browser.await_text("main tbody .key-link", "100");
     browser.click("#keys-next");
@@ -314,7 +314,7 @@ fn a_key_is_switched_renamed_and_duplicated(node: &SingleNode) {
     browser.pick("#key-menu", "Rename");
     browser.type_into("#new-key", "shop/express");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem", "This key exists");
+    browser.await_text("dialog .problem", "This key already exists");
     browser.type_into("#new-key", "shop/log");
     browser.click(SUBMIT);
     browser.await_text("#key-detail h2", "shop/log");
@@ -354,7 +354,7 @@ fn a_member_is_removed_and_added_as_planned() {
     browser.click("#member-plan");
     browser.await_element("#plan");
     browser.click("#member-add");
-    browser.await_text("#outcome", &format!("{name} is a member"));
+    browser.await_text("#outcome", &format!("{name} is now a member"));
     browser.click(DONE);
     browser.until("three members", "document.querySelectorAll('main tbody tr').length === 3");
     let members = scene.call("GET", "/v1/cluster/members", "");
@@ -377,7 +377,7 @@ fn leadership_is_transferred_and_maintenance_is_turned_on() {
     browser.await_none("[data-notice=maintenance]");
     browser.click("#snapshot");
     browser.click("#snapshot-go");
-    browser.await_text("#outcome", "on disk");
+    browser.await_text("#outcome", "written to disk");
     browser.click(DONE);
     browser.click("#drain");
     browser.click(CONFIRM);
@@ -391,7 +391,7 @@ fn leadership_is_transferred_and_maintenance_is_turned_on() {
     browser.await_texts("main .state", &["Healthy"; 3]);
     browser.pick(&actions(&target), "Make leader");
     browser.click("#plan-go");
-    browser.await_text("#outcome", &format!("{target} is the leader now"));
+    browser.await_text("#outcome", &format!("{target} is now the leader"));
     scene.cluster.await_other_leader(leader, TIMEOUT).unwrap();
 }
 
@@ -408,7 +408,7 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     browser.click("#backup-prefixes");
     browser.click(SUBMIT);
     browser.pick(&actions("daily.json"), "Verify");
-    browser.await_text("#outcome", "whole");
+    browser.await_text("#outcome", "intact");
     browser.click(DONE);
     browser.pick(&actions("daily.json"), "Download");
     let file = browser.downloaded("daily.json");
@@ -419,7 +419,7 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     browser.choose_file("#upload-file", &file);
     browser.type_into("#upload-name", "again.json");
     browser.click("#upload-go");
-    browser.await_text("#outcome", "arrived whole");
+    browser.await_text("#outcome", "uploaded and verified");
     browser.click(DONE);
     let uploaded = std::fs::read(node.server.data_dir().join("backups/again.json")).unwrap();
     assert!(uploaded == there);
@@ -466,8 +466,8 @@ fn missing_permissions_are_shown() {
     browser.await_text("#key-value", "on");
     browser.await_element("#key-read-only");
     browser.await_none("#key-edit");
-    assert_eq!(browser.offers("#key-menu"), ["Copy the name"]);
-    assert_eq!(browser.offers("#folder-menu"), ["Copy the prefix", "Export"]);
+    assert_eq!(browser.offers("#key-menu"), ["Copy name"]);
+    assert_eq!(browser.offers("#folder-menu"), ["Copy prefix", "Export"]);
     browser.await_texts("[role=treeitem]", &["app: 1"]);
     browser.save_screenshot("not permitted");
     for page in [
@@ -564,23 +564,23 @@ fn users_roles_and_permissions_are_managed() {
     browser.click(SUBMIT);
     browser.await_element("[aria-label='Remove the role reports from reporter']");
     browser.await_none("[aria-label='Remove the role admin from reporter']");
-    browser.pick(&actions("reporter"), "Show rights");
+    browser.pick(&actions("reporter"), "Show permissions");
     browser.await_text("main", "report:*");
     browser.type_into("#rights-key", "report:1");
     browser.click("#rights-ask");
-    browser.await_text("#rights-verdict", "reporter may read");
+    browser.await_text("#rights-verdict", "reporter has the read permission");
     browser.type_into("#rights-key", "other");
     browser.click("#rights-ask");
-    browser.await_text("#rights-verdict", "reporter may not read");
+    browser.await_text("#rights-verdict", "reporter does not have the read permission");
     // Sessions are listed, and can be ended.
     browser.click("#tab-sessions");
     browser.await_text("main", "browser or HTTP login");
-    browser.await_text("main td[data-label=From]", "127.0.0.1:");
+    browser.await_text("main td[data-label=Address]", "127.0.0.1:");
     // The audit log has all of it, and its chain holds.
     browser.route("#/audit");
     browser.await_text("main", "rbac_create_user");
     browser.click("#audit-verify");
-    browser.await_text("#audit-verdict", "holds");
+    browser.await_text("#audit-verdict", "is intact");
     // What happens now appears by itself.
     browser.click("main input[value=live] + span");
     node.call("POST", "/v1/roles", r#"{"name":"while-watching"}"#);
@@ -608,7 +608,7 @@ fn an_application_gets_its_url_from_one_dialog(node: &SingleNode) {
     browser.await_text("dialog .problem", "has no unit");
     browser.type_into("dialog [placeholder=never]", "30 days");
     browser.click(SUBMIT);
-    browser.await_text("#application-grants", "write jobs/*. Its token expires 2");
+    browser.await_text("#application-grants", "write jobs/*. The token expires on 2");
     let url = browser.script("return document.querySelector('#application-url').value", &[]);
     let (token, address) =
         url.as_str().unwrap().strip_prefix("vaylix://shop:").unwrap().split_once('@').unwrap();
