@@ -5,6 +5,7 @@
 //! This is the composition root. It contains no logic of its own: each component interprets its settings itself.
 
 mod administrator;
+mod aliases;
 mod archive;
 mod cluster;
 mod console;

@@ -20,22 +20,23 @@ const HEADING: &str = "Feature flags";
 /// The options of the listener.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OpenFeatureOptions {
-    /// Port of a listener for the providers of OpenFeature: flagd's protocols and OFREP (0: any free port); uses
-    /// the server's TLS settings. flagd's providers expect 8013, or 8015 in-process [default: no listener].
+    /// Serve feature flags to OpenFeature providers on this port (0: any free port). The listener supports
+    /// the flagd protocols and OFREP, and uses the server's TLS settings. flagd providers connect to port
+    /// 8013 by default, or to 8015 for in-process evaluation [default: no listener].
     #[arg(long, help_heading = HEADING, value_parser = port)]
     pub(crate) flags_port: Option<u16>,
 
-    /// Address of the listener for feature flags.
+    /// Address that the feature flag listener binds to.
     #[arg(long, default_value = "127.0.0.1", help_heading = HEADING, value_parser = text)]
     pub(crate) flags_bind: String,
 
-    /// Origins of the pages that may evaluate flags from a browser, separated by commas; https://*.example.com
-    /// is every subdomain, and * every page [default: only the listener's own origin].
+    /// Comma-separated origins that may evaluate flags from a browser (CORS). https://*.example.com matches
+    /// every subdomain, and * matches any origin [default: only the listener's own origin].
     #[arg(long, help_heading = HEADING, value_delimiter = ',', value_parser = parse_origin)]
     flags_origins: Vec<String>,
 
-    /// Concurrent connections and streams of the listener for feature flags; one user may have three quarters
-    /// of the streams [default: a quarter of the open files, at most 16384].
+    /// Maximum number of concurrent connections and streams on the feature flag listener. A single user can
+    /// use up to 75% of the streams [default: 1/4 of the open file limit, at most 16384].
     #[arg(long, help_heading = HEADING, value_parser = positive::<usize>(Unit::Count))]
     flags_max_connections: Option<usize>,
 }

@@ -21,6 +21,7 @@ use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
 use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
 
+use crate::aliases;
 use crate::archive::options::{ArchiveCommand, ArchiveOptions};
 use crate::console::Color;
 use crate::effective_settings::{self, EffectiveSetting};
@@ -39,39 +40,30 @@ use crate::value_parser::{
     name = "vaylix",
     version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GIT_REVISION"), ")"),
     about = "Vaylix: a secure, consensus-backed key-value database for operational state",
-    after_help = "Every option can also be given in the environment, for example VAYLIX_PORT for --port, and in the file \
-                  that --config names, as port = 9173. The command line wins over the environment, and that over the file.\n\
-                  An empty variable counts as not set. Sizes and times can have a unit: 64MiB, 30s, 7days.\n\
-                  RUST_LOG chooses what is logged: error, warn, info or debug.\n\
-                  OTEL_EXPORTER_OTLP_ENDPOINT names a collector of OpenTelemetry that gets spans; docs/observability.md\n\
-                  lists the other variables that begin with OTEL_.\n\
-                  VAYLIX_KEK and VAYLIX_ARCHIVE_KEY have no options: they can hold keys, which belong on no command line.\n\
-                  Exit status: 0 stopped cleanly or done, 1 could not start or be done, 2 wrong options, 3 the data must not be served.\n\
-                  Example: vaylix --data-dir /var/lib/vaylix --config /etc/vaylix/vaylix.toml\n\
-                  Manual: docs/README.md in the source tree."
+    after_help = include_str!("after_help.txt").trim_end()
 )]
 #[command(mut_args = with_variable("VAYLIX_"))]
 pub(crate) struct Options {
-    /// Address to listen on, for example 127.0.0.1, ::1 or 0.0.0.0.
+    /// Address that the data plane listens on, such as 127.0.0.1, ::1 or 0.0.0.0.
     #[arg(long, default_value = "127.0.0.1", help_heading = NETWORK, value_parser = text)]
     pub(crate) bind: String,
 
-    /// Port to listen on; 0 picks a free one.
+    /// Port of the data plane (0: any free port).
     #[arg(long, default_value_t = 9173, help_heading = NETWORK, value_parser = port)]
     pub(crate) port: u16,
 
-    /// Sessions served at once; further clients are refused with TRN-014. The default is lower if the process
-    /// may open too few files.
+    /// Maximum number of concurrent client connections. Additional clients are rejected with TRN-014. The
+    /// default is reduced if the open file limit is too low.
     #[arg(long, default_value_t = crate::open_files::SESSIONS_DEFAULT, help_heading = NETWORK,
           value_parser = positive::<usize>(Count))]
     pub(crate) max_connections: usize,
 
-    /// Close a connection that has not finished its hello after this many milliseconds.
+    /// Close a connection that has not completed its handshake within this many milliseconds.
     #[arg(long, default_value_t = 5_000, help_heading = NETWORK,
           value_parser = positive::<u64>(Milliseconds))]
     pub(crate) handshake_timeout_ms: u64,
 
-    /// Close a session that has sent no request for this many seconds [default: never].
+    /// Close a connection that has been idle for this many seconds [default: never].
     #[arg(long, help_heading = NETWORK, value_parser = positive::<u64>(Seconds))]
     pub(crate) idle_timeout_seconds: Option<u64>,
 
@@ -83,20 +75,22 @@ pub(crate) struct Options {
     #[arg(long, default_value = "text", help_heading = NETWORK, value_parser = word::<LogFormat>())]
     pub(crate) log_format: LogFormat,
 
-    /// Never negotiate zstd compression.
+    /// Disable zstd compression on the data plane.
     #[arg(long, help_heading = NETWORK, value_parser = boolean)]
     pub(crate) disable_compression: bool,
 
-    /// Serve TLS only; needs --tls-cert and --tls-key. Bare --ssl means true.
+    /// Require TLS, using the certificate and key in --tls-cert and --tls-key. Without a value, --ssl means
+    /// true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", help_heading = TLS, value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
 
-    /// Serve TLS only, with a certificate that the node issues and renews itself. Its CA follows from the cluster
-    /// secret (32+ bytes); clients find it as ca.pem in the data directory.
+    /// Require TLS, using a certificate that the node issues and renews automatically. The CA is derived from
+    /// the cluster secret, which must be at least 32 bytes long. The CA certificate for clients is written to
+    /// ca.pem in the data directory.
     #[arg(long, help_heading = TLS, value_parser = boolean)]
     pub(crate) tls_auto: bool,
 
-    /// Further name in the certificate of --tls-auto, such as that of a load balancer; may be repeated.
+    /// Additional host name for the --tls-auto certificate, such as a load balancer's. Can be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = TLS, value_parser = certificate_name)]
     pub(crate) tls_name: Vec<String>,
 
@@ -104,39 +98,39 @@ pub(crate) struct Options {
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_cert: Option<PathBuf>,
 
-    /// PEM file with the server's private key (PKCS#8, RSA or EC), not encrypted.
+    /// PEM file with the server's unencrypted private key (PKCS#8, RSA or EC).
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_key: Option<PathBuf>,
 
-    /// PEM file with the certificate authorities that nodes trust for each other [default: --tls-client-ca, else
-    /// those of the system].
+    /// PEM file with the CA certificates used to verify other nodes [default: --tls-client-ca if set,
+    /// otherwise the system CAs].
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_ca: Option<PathBuf>,
 
-    /// PEM file with certificate authorities. Every client must then present a certificate of one of them, and still
-    /// log in.
+    /// PEM file with the CA certificates used to verify clients (mTLS). Every client must present a
+    /// certificate from one of these CAs. Clients must still log in, unless --admin-cert-user applies.
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_client_ca: Option<PathBuf>,
 
-    /// Part of a client certificate that names its user, on the control plane and in etcd's API. Needs
-    /// --tls-client-ca, with a CA that issues certificates to users only [default: none].
+    /// Authenticate control plane and etcd API clients by certificate, taking the user name from this field.
+    /// Requires --tls-client-ca, with a CA that issues certificates only to users [default: none].
     #[arg(long, value_name = "PART", help_heading = CONTROL, value_parser = word::<CertUser>())]
     pub(crate) admin_cert_user: Option<CertUser>,
 
-    /// Address of the control plane (gRPC and HTTP).
+    /// Address that the control plane (gRPC and HTTP) listens on.
     #[arg(long, default_value = "127.0.0.1", help_heading = CONTROL, value_parser = text)]
     pub(crate) admin_bind: String,
 
-    /// Control plane port (0: any free port); uses the server's TLS settings.
+    /// Port of the control plane (0: any free port). The listener uses the server's TLS settings.
     #[arg(long, default_value_t = 9174, help_heading = CONTROL, value_parser = port)]
     pub(crate) admin_port: u16,
 
-    /// Watches and waiting requests that the control plane serves at once, three quarters of them for one
-    /// user [default: a sixteenth of the limit of open files, from 64 to 4096].
+    /// Maximum number of concurrent watches and blocking requests on the control plane. A single user can use
+    /// up to 75% of this limit [default: 1/16 of the open file limit, between 64 and 4096].
     #[arg(long, help_heading = CONTROL, value_parser = positive::<usize>(Count))]
     pub(crate) admin_max_streams: Option<usize>,
 
-    /// Disable the control plane (--metrics-bind stays active).
+    /// Disable the control plane. The --metrics-bind listener is not affected.
     #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) disable_admin: bool,
 
@@ -144,49 +138,49 @@ pub(crate) struct Options {
     #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) disable_console: bool,
 
-    /// Name of the cluster in the console, also on its login page [default: none].
+    /// Cluster name to display in the console, including on the login page [default: none].
     #[arg(long, value_name = "NAME", help_heading = CONTROL, value_parser = text)]
     pub(crate) console_name: Option<String>,
 
-    /// Color of the cluster in the console.
+    /// Accent color that identifies the cluster in the console.
     #[arg(long, value_name = "COLOR", default_value = "teal", help_heading = CONTROL, value_parser = word::<Color>())]
     pub(crate) console_color: Color,
 
-    /// Advertised `host:port` of this node's control plane [default: --admin-port on the node's advertised host, unless
-    /// --admin-bind is a loopback address].
+    /// Control plane address (`host:port`) that this node advertises [default: --admin-port on the node's
+    /// advertised host, unless --admin-bind is a loopback address].
     #[arg(long, help_heading = CONTROL, value_parser = text)]
     pub(crate) admin_advertise_addr: Option<String>,
 
-    /// `host:port` of an extra listener for probes and /metrics without authentication: restrict access to it (port 0:
-    /// any free port) [default: none].
+    /// Address (`host:port`) of a separate listener for health probes and /metrics (port 0: any free port).
+    /// This listener has no authentication, so restrict access to it [default: none].
     #[arg(long, help_heading = CONTROL, value_parser = listener)]
     pub(crate) metrics_bind: Option<String>,
 
-    /// Disable TLS on --metrics-bind.
+    /// Disable TLS on the --metrics-bind listener.
     #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) metrics_without_tls: bool,
 
-    /// Port of a listener for etcd's v3 API (0: any free port); uses the server's TLS settings. Give it to
-    /// all nodes. With it, --max-key-bytes is 65535 by default, --max-value-bytes 1536KiB, and
-    /// --watch-history-bytes 256MiB [default: no listener].
+    /// Serve the etcd v3 API on this port (0: any free port), using the server's TLS settings. Set this
+    /// option on every node. Enabling the etcd API raises three defaults: --max-key-bytes to 65535,
+    /// --max-value-bytes to 1536KiB, and --watch-history-bytes to 256MiB [default: no listener].
     #[arg(long, help_heading = ETCD, value_parser = port)]
     pub(crate) etcd_port: Option<u16>,
 
-    /// Address of the listener for etcd's API.
+    /// Address that the etcd API listens on.
     #[arg(long, default_value = "127.0.0.1", help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_bind: String,
 
-    /// Advertised `host:port` of this node's listener for etcd's API [default: --etcd-port on the node's
-    /// advertised host if it listens there, and otherwise the address that the client has used].
+    /// Address (`host:port`) that this node advertises to etcd clients [default: --etcd-port on the node's
+    /// advertised host if it listens there, otherwise the address that the client connected to].
     #[arg(long, help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_advertise_addr: Option<String>,
 
-    /// Most comparisons, and most steps in each branch, of a Txn.
+    /// Maximum number of comparisons in an etcd transaction, and of operations in each of its branches.
     #[arg(long, default_value_t = BRANCH_LEN_DEFAULT, help_heading = ETCD,
           value_parser = between::<usize>(Count, 1, BRANCH_LEN_MAX as u64))]
     pub(crate) etcd_max_txn_ops: usize,
 
-    /// How long a token of etcd's Authenticate holds after its last use.
+    /// Number of seconds that an etcd authentication token stays valid after its last use.
     #[arg(long, default_value_t = TOKEN_TTL_DEFAULT.as_secs(), help_heading = ETCD,
           value_parser = positive::<u64>(Seconds))]
     pub(crate) etcd_token_ttl_seconds: u64,
@@ -198,20 +192,21 @@ pub(crate) struct Options {
     #[arg(long, default_value = "./default.vaylix", help_heading = STORAGE, value_parser = path())]
     pub(crate) data_dir: PathBuf,
 
-    /// Directory of backup files; created if missing [default: `backups` in the data directory].
+    /// Directory for backup files; created if missing [default: `backups` in the data directory].
     #[arg(long, help_heading = STORAGE, value_parser = path())]
     pub(crate) backup_dir: Option<PathBuf>,
 
-    /// Durability of acknowledged writes: `sync` (fsync), `flush` or `buffered` (both UNSAFE: a power failure loses
-    /// writes).
+    /// Durability of acknowledged writes. `sync` calls fsync before acknowledging a write. `flush` and
+    /// `buffered` are UNSAFE: a power failure can lose acknowledged writes.
     #[arg(long, default_value = "sync", help_heading = STORAGE, value_parser = word::<WalSync>())]
     pub(crate) wal_sync: WalSync,
 
-    /// Size of a log segment in bytes.
+    /// Size of a write-ahead log (WAL) segment in bytes.
     #[arg(long, default_value_t = 64 * 1024 * 1024, help_heading = STORAGE, value_parser = any::<u64>(Bytes))]
     pub(crate) wal_segment_size_bytes: u64,
 
-    /// Closed log segments to keep after a snapshot, in addition to those for point-in-time recovery.
+    /// Number of closed WAL segments to keep after a snapshot, in addition to those kept for point-in-time
+    /// recovery.
     #[arg(long, default_value_t = 128, help_heading = STORAGE, value_parser = any::<usize>(Count))]
     pub(crate) wal_retain_segments: usize,
 
@@ -224,37 +219,38 @@ pub(crate) struct Options {
           value_parser = any::<u64>(Bytes))]
     pub(crate) pitr_retain_bytes: u64,
 
-    /// Snapshot after this many bytes of log (0: never). A large state gets as many for each GiB of its
-    /// last snapshot.
+    /// Take a snapshot after this many bytes have been written to the log (0: never). If the last snapshot is
+    /// larger than 1 GiB, the threshold applies per GiB of its size.
     #[arg(long, default_value_t = SNAPSHOT_LOG_BYTES_DEFAULT, help_heading = STORAGE,
           value_parser = any::<u64>(Bytes))]
     pub(crate) snapshot_log_bytes: u64,
 
-    /// Memory for the latest changes, from which watches are served, in bytes (0: no watches).
+    /// Size in bytes of the in-memory buffer of recent changes that serves watches (0: disable watches).
     #[arg(long, default_value_t = WATCH_HISTORY_BYTES_DEFAULT, help_heading = STORAGE,
           value_parser = any::<usize>(Bytes))]
     pub(crate) watch_history_bytes: usize,
 
-    /// Snapshot after this many seconds, if anything has changed (0: never).
+    /// Take a snapshot at this interval in seconds if the data has changed (0: never).
     #[arg(long, default_value_t = 0, help_heading = STORAGE, value_parser = any::<u64>(Seconds))]
     pub(crate) snapshot_interval_seconds: u64,
 
-    /// File with the key-encryption key of the keyring: 32 random bytes, or their text in hexadecimal or base64;
-    /// VAYLIX_KEK can contain the text instead. An existing directory needs `vaylix storage rewrap-keys` first.
+    /// File with the key-encryption key that protects the keyring: 32 random bytes, in raw, hex or base64
+    /// form. Alternatively, set VAYLIX_KEK to the encoded key. To protect an existing data directory, run
+    /// `vaylix storage rewrap-keys` first.
     #[arg(long, help_heading = STORAGE, value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
-    /// Age in days at which the storage key is rotated (0: never).
+    /// Rotate the encryption key after this many days (0: never).
     #[arg(long, default_value_t = DEFAULT_KEY_ROTATION_DAYS, help_heading = STORAGE,
           value_parser = between::<u64>(Days, 0, KEY_ROTATION_DAYS_MAX))]
     pub(crate) key_rotation_days: u64,
 
-    /// Interval of the expiry sweep in seconds.
+    /// How often expired keys are deleted, in seconds.
     #[arg(long, default_value_t = 1, help_heading = STORAGE, value_parser = positive::<u64>(Seconds))]
     pub(crate) expiration_sweep_interval_seconds: u64,
 
-    /// Administrator name. The first start creates the user, and so does a later one with another name or password;
-    /// existing administrators stay.
+    /// User name of the administrator. The account is created on first start, and created or updated whenever
+    /// the configured name or password changes. Existing administrators are kept.
     #[arg(long, default_value = DEFAULT_USER, help_heading = ACCESS, value_parser = name)]
     pub(crate) user: String,
 
@@ -263,40 +259,40 @@ pub(crate) struct Options {
           value_parser = password)]
     pub(crate) password: Secret,
 
-    /// File with the administrator password, used without --password.
+    /// File with the administrator password. The file is ignored if --password is set.
     #[arg(long, help_heading = ACCESS, value_parser = path())]
     pub(crate) password_file: Option<PathBuf>,
 
-    /// Disable authentication: every client has full access (tests only).
+    /// Disable authentication, which gives every client full access. Use this option only for testing.
     #[arg(long, help_heading = ACCESS, value_parser = boolean)]
     pub(crate) disable_auth: bool,
 
-    /// Seconds within which failed logins count towards the lockout.
+    /// Time window in seconds during which failed logins count towards a lockout.
     #[arg(long, default_value_t = 300, help_heading = ACCESS, value_parser = positive::<u64>(Seconds))]
     pub(crate) auth_failure_window_seconds: u64,
 
-    /// Failed logins per user and address before lockout (SRV-031).
+    /// Number of failed logins per user and client address that triggers a lockout (SRV-031).
     #[arg(long, default_value_t = 5, help_heading = ACCESS, value_parser = positive::<u32>(Count))]
     pub(crate) auth_failure_limit: u32,
 
-    /// Duration of a lockout in seconds; a restart ends it.
+    /// Duration of a lockout in seconds. Restarting the node clears its lockouts.
     #[arg(long, default_value_t = 900, help_heading = ACCESS, value_parser = positive::<u64>(Seconds))]
     pub(crate) auth_lockout_seconds: u64,
 
-    /// File of the audit log [default: audit.log in the data directory].
+    /// Path of the audit log [default: audit.log in the data directory].
     #[arg(long, help_heading = AUDIT, value_parser = path())]
     pub(crate) audit_log_path: Option<PathBuf>,
 
-    /// Write all commands to the audit log, with the keys that they change, not only those that matter for
-    /// security.
+    /// Record every command, and the keys it changes, in the audit log. By default, only security-relevant
+    /// commands are recorded.
     #[arg(long, help_heading = AUDIT, value_parser = boolean)]
     pub(crate) audit_commands: bool,
 
-    /// Slow-command threshold in milliseconds (0: off).
+    /// Record commands that take longer than this many milliseconds in the audit log (0: off).
     #[arg(long, default_value_t = 100, help_heading = AUDIT, value_parser = any::<u64>(Milliseconds))]
     pub(crate) slow_command_threshold_ms: u64,
 
-    /// Milliseconds after which an audit event is on disk at the latest.
+    /// Maximum delay in milliseconds before an audit event is synced to disk.
     #[arg(long, default_value_t = 100, help_heading = AUDIT,
           value_parser = between::<u64>(Milliseconds, 0, 60_000))]
     pub(crate) audit_sync_interval_ms: u64,
@@ -306,11 +302,11 @@ pub(crate) struct Options {
           value_parser = positive::<u64>(Bytes))]
     pub(crate) audit_max_bytes: u64,
 
-    /// Closed audit log files to keep; all of them are verified at each start.
+    /// Number of rotated audit log files to keep. The server verifies all retained files at startup.
     #[arg(long, default_value_t = 16, help_heading = AUDIT, value_parser = positive::<usize>(Count))]
     pub(crate) audit_retain_files: usize,
 
-    /// Rate limit per connection (requests/s).
+    /// Rate limit for each connection, in requests per second.
     #[arg(long, default_value_t = 250_000, help_heading = LIMITS, value_parser = positive::<u32>(Count))]
     pub(crate) requests_per_second: u32,
 
@@ -318,23 +314,23 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 500_000, help_heading = LIMITS, value_parser = positive::<u32>(Count))]
     pub(crate) request_burst: u32,
 
-    /// Largest request payload, uncompressed, in bytes.
+    /// Maximum uncompressed size of a request payload in bytes.
     #[arg(long, default_value_t = 1_048_576, help_heading = LIMITS, value_parser = positive::<usize>(Bytes))]
     pub(crate) max_request_payload_bytes: usize,
 
-    /// Longest key, user, role, permission, pattern or node id, in bytes.
+    /// Maximum length of a key, user name, role name, permission, pattern or node id, in bytes.
     #[arg(long, default_value_t = 1_024, help_heading = LIMITS, value_parser = positive::<usize>(Bytes))]
     pub(crate) max_key_bytes: usize,
 
-    /// Longest value, password or path, in bytes.
+    /// Maximum length of a value, password or path, in bytes.
     #[arg(long, default_value_t = 262_144, help_heading = LIMITS, value_parser = positive::<usize>(Bytes))]
     pub(crate) max_value_bytes: usize,
 
-    /// Most keys in one MGET, MSET or DEL.
+    /// Maximum number of keys in one MGET, MSET or DEL command.
     #[arg(long, default_value_t = 256, help_heading = LIMITS, value_parser = positive::<usize>(Count))]
     pub(crate) max_keys_per_batch: usize,
 
-    /// Maximum commands per transaction, including MULTI.
+    /// Maximum number of commands in a transaction, including MULTI.
     #[arg(long, default_value_t = 128, help_heading = LIMITS, value_parser = positive::<usize>(Count))]
     pub(crate) max_transaction_queue_len: usize,
 
@@ -342,38 +338,38 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 30, help_heading = LIMITS, value_parser = positive::<u64>(Seconds))]
     pub(crate) transaction_max_seconds: u64,
 
-    /// Most leases of one user.
+    /// Maximum number of leases per user.
     #[arg(long, default_value_t = Limits::default().leases_per_user_max, help_heading = LIMITS,
           value_parser = positive::<usize>(Count))]
     pub(crate) max_leases_per_user: usize,
 
-    /// Most places of one user's leases in the queues of locks.
+    /// Maximum number of queued lock requests per user.
     #[arg(long, default_value_t = Limits::default().waiters_per_user_max, help_heading = LIMITS,
           value_parser = positive::<usize>(Count))]
     pub(crate) max_lock_waiters_per_user: usize,
 
-    /// Most watches of one user on this node.
+    /// Maximum number of watches per user on this node.
     #[arg(long, default_value_t = Limits::default().watches_per_user_max, help_heading = LIMITS,
           value_parser = positive::<usize>(Count))]
     pub(crate) max_watches_per_user: usize,
 
-    /// Most watches of one user that read a large state at once; further ones wait. All users together have
-    /// four times as many.
+    /// Maximum number of watches per user that can load a large initial state concurrently; additional
+    /// watches wait. The limit across all users is four times this value.
     #[arg(long, default_value_t = Limits::default().transfers_per_user_max, help_heading = LIMITS,
           value_parser = positive::<usize>(Count))]
     pub(crate) max_state_transfers_per_user: usize,
 
-    /// Size of the process in bytes, or with a unit, such as 2GiB, at which writes that add data are refused (0: no limit)
-    /// [default: 90 % of the memory of the machine or container].
+    /// Reject writes that add data when the process uses this much memory, such as 2GiB (0: no limit)
+    /// [default: 90% of the machine's or container's memory].
     #[arg(long, help_heading = LIMITS, value_parser = any::<u64>(Bytes))]
     pub(crate) memory_limit_bytes: Option<u64>,
 
-    /// Role: `leader` bootstraps a one-node cluster, `follower` waits to be added. With --cluster-peers they mean
-    /// the same.
+    /// Initial role of the node: `leader` bootstraps a single-node cluster, and `follower` waits to be added
+    /// to a cluster. The two roles are equivalent if --cluster-peers is set.
     #[arg(long, default_value = "standalone", help_heading = CLUSTER, value_parser = word::<Role>())]
     pub(crate) replication_role: Role,
 
-    /// Name of this node in --cluster-peers and in status reports [default: generated at the first start].
+    /// Name of this node in --cluster-peers and in status reports [default: generated on first start].
     #[arg(long, help_heading = CLUSTER, value_parser = text)]
     pub(crate) node_id: Option<String>,
 
@@ -381,30 +377,33 @@ pub(crate) struct Options {
     #[arg(long, default_value = "default", help_heading = CLUSTER, value_parser = text)]
     pub(crate) replication_group_id: String,
 
-    /// Write acknowledgement: `local`, `replica` (a majority of the nodes) or `all`.
+    /// Which nodes must store a write before it is acknowledged.
     #[arg(long, default_value = "replica", help_heading = CLUSTER, value_parser = word::<AckMode>())]
     pub(crate) write_ack_mode: AckMode,
 
-    /// Initial cluster members including this node, the same on every node: `node_id@host:port`, separated by commas
-    /// or blanks; later used as seeds.
+    /// Initial cluster members, including this node, as `node_id@host:port` separated by commas or spaces.
+    /// Use the same list on every node. After bootstrap, the list only serves to discover the cluster.
     #[arg(long, value_delimiter = ',', help_heading = CLUSTER)]
     pub(crate) cluster_peers: Vec<String>,
 
-    /// File with the shared cluster secret (16+ bytes); VAYLIX_CLUSTER_SECRET can contain the secret instead. If
-    /// repeated, the node proves itself with the first one, and accepts all.
+    /// File with the shared cluster secret, which must be at least 16 bytes long. Alternatively, set
+    /// VAYLIX_CLUSTER_SECRET. To rotate the secret, repeat the option: the node authenticates with the first
+    /// secret and accepts any of them.
     #[arg(long, help_heading = CLUSTER, value_parser = path())]
     pub(crate) cluster_secret_file: Vec<PathBuf>,
 
-    /// With an empty data directory, ask the cluster of --cluster-peers to add this node.
+    /// If the data directory is empty, ask the existing cluster at --cluster-peers to add this node.
     #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
     pub(crate) cluster_join: bool,
 
-    /// Found an empty cluster only if this file exists on one node of --cluster-peers. The node deletes the file once it
-    /// has a cluster. A relative path is in the data directory.
+    /// Bootstrap a new, empty cluster only if this file exists on one of the nodes in --cluster-peers. The
+    /// node deletes the bootstrap file once it belongs to a cluster. A relative path is resolved against the
+    /// data directory.
     #[arg(long, help_heading = CLUSTER, value_parser = path())]
     pub(crate) cluster_founding_file: Option<PathBuf>,
 
-    /// Advertised `host:port` of this node, for other nodes and clients [default: the one in --cluster-peers].
+    /// Address (`host:port`) that this node advertises to other nodes and clients [default: its address in
+    /// --cluster-peers].
     #[arg(long, help_heading = CLUSTER, value_parser = text)]
     pub(crate) replication_advertise_addr: Option<String>,
 
@@ -413,7 +412,7 @@ pub(crate) struct Options {
           value_parser = word::<ReadConsistency>())]
     pub(crate) read_consistency: ReadConsistency,
 
-    /// Replication timeout in milliseconds; after it, the outcome of a write is unknown.
+    /// Replication timeout in milliseconds. A write that times out may or may not have been applied.
     #[arg(long, default_value_t = 5_000, help_heading = CLUSTER,
           value_parser = positive::<u64>(Milliseconds))]
     pub(crate) replication_ack_timeout_ms: u64,
@@ -432,21 +431,22 @@ pub(crate) struct Options {
           value_parser = between::<u64>(Milliseconds, 10, u64::MAX))]
     pub(crate) replication_election_timeout_max_ms: u64,
 
-    /// Interval of state digest checks, in log entries.
+    /// Number of log entries between checks for state divergence.
     #[arg(long, default_value_t = STATE_CHECK_ENTRIES_DEFAULT, help_heading = CLUSTER,
           value_parser = positive::<u64>(Count))]
     pub(crate) replication_state_check_entries: u64,
 
-    /// Seconds without contact after which SHOW REPLICATION reports a follower as stale.
+    /// Report a follower as stale in SHOW REPLICATION after this many seconds without contact.
     #[arg(long, default_value_t = 15, help_heading = CLUSTER, value_parser = any::<u64>(Seconds))]
     pub(crate) replication_stale_after_seconds: u64,
 
-    /// User name from which the cluster secret is derived, with --replication-password; no such user is needed
-    /// [default: the value of --user].
+    /// Name that is combined with --replication-password to derive the cluster secret. The name does not have
+    /// to be an existing user [default: the value of --user].
     #[arg(long, help_heading = CLUSTER)]
     pub(crate) replication_user: Option<String>,
 
-    /// Password from which the cluster secret is derived, the same on every node; prefer --cluster-secret-file.
+    /// Password from which the cluster secret is derived; must be the same on every node. Prefer
+    /// --cluster-secret-file.
     #[arg(long, hide_env_values = true, help_heading = CLUSTER, value_parser = shared_password)]
     pub(crate) replication_password: Option<Secret>,
 
@@ -465,11 +465,11 @@ pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) archive: ArchiveOptions,
 
-    /// TOML file with settings, named as the options here without `--`.
+    /// Settings file in TOML format. Its keys are the option names without the leading `--`.
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
 
-    /// Print the effective settings and their sources as a settings file, without secrets, and exit.
+    /// Print the effective settings and their sources in TOML format, then exit. Secrets are omitted.
     #[arg(long)]
     pub(crate) print_config: bool,
 
@@ -488,27 +488,36 @@ pub(crate) fn with_variable(prefix: &'static str) -> impl Fn(clap::Arg) -> clap:
 /// The subcommands.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Write the files of the first node of a cluster with automatic TLS.
+    /// Generate the settings and secrets for the first node of a cluster, with automatic TLS.
     Init(Box<Init>),
-    /// Print what another node needs to join: secrets and settings, in one line.
+    /// Print an invitation with the secrets and settings that another node needs to join.
     Invite(Invite),
-    /// Write the files of a node from the invitation on standard input.
+    /// Configure a node from an invitation read from standard input.
     Join(Join),
-    /// Offline storage tools.
+    /// Verify a data directory or manage its encryption keys while the server is stopped.
     #[command(subcommand)]
     Storage(StorageCommand),
-    /// Point-in-time recovery.
+    /// Restore a data directory to an earlier point in time.
     #[command(subcommand)]
     Pitr(PitrCommand),
-    /// Read an archive; needs its key and credentials, and no server. The option --restore-from rebuilds a cluster.
+    /// List, verify or export a continuous archive without a running server.
     #[command(subcommand)]
     Archive(Box<ArchiveCommand>),
-    /// Audit log tools.
+    /// Verify the audit log.
     #[command(subcommand)]
     Audit(AuditCommand),
-    /// Health check; exit status 0 if healthy.
+    /// Check a running server, and exit with status 0 if it is healthy.
+    #[command(after_help = "\
+        Examples:\n  \
+          # Check that the local server responds\n  \
+          vaylix healthcheck\n  \
+          # Check readiness, with the credentials from the server's settings\n  \
+          vaylix --config /etc/vaylix/vaylix.toml healthcheck --kind readiness")]
     Healthcheck(Healthcheck),
-    /// Generate the cluster secret, certificates and settings; existing files are kept.
+    /// Generate a cluster secret, certificates and settings, keeping existing files.
+    #[command(after_help = "\
+        Examples:\n  \
+          vaylix provision --dir certificates --tls-host db-1 --tls-host db-2 --tls-host db-3")]
     Provision(Provision),
 }
 
@@ -519,29 +528,31 @@ pub(crate) struct Provision {
     #[arg(long, value_parser = path())]
     pub(crate) dir: PathBuf,
 
-    /// Host name or address of a node; repeat it for every node. Each gets a certificate of a new authority.
+    /// Host name or IP address of a node; repeat the option for every node. Each node gets a certificate
+    /// signed by a new CA.
     #[arg(long = "tls-host", value_name = "HOST", value_parser = host_name)]
     pub(crate) tls_hosts: Vec<String>,
 
-    /// Additional name in every certificate, for example that of a load balancer; may be repeated.
+    /// Additional host name for every certificate, such as a load balancer's. Can be repeated.
     #[arg(long = "tls-name", value_name = "NAME", value_parser = host_name, requires = "tls_hosts")]
     pub(crate) tls_names: Vec<String>,
 
-    /// Keep the key of the authority, which then lasts ten years. A later run adds hosts and names, and replaces
-    /// expired certificates.
+    /// Keep the CA's private key, and make the CA valid for ten years. With the key, later runs can add hosts
+    /// and names, and replace expired certificates.
     #[arg(long, requires = "tls_hosts")]
     pub(crate) keep_ca_key: bool,
 
-    /// Issue the certificates of these hosts again, for a year; needs the key of the authority.
+    /// Renew the certificates of the specified hosts for one year. Requires the CA's private key.
     #[arg(long, requires = "tls_hosts")]
     pub(crate) renew: bool,
 
-    /// Also write settings for each node (HOST.toml, for `vaylix --config`) and for the clients (with XDG_CONFIG_HOME
-    /// set to the directory). They refer to the files in the directory by its path.
+    /// Also write a settings file for each node (HOST.toml, for `vaylix --config`) and for the command-line
+    /// tools (set XDG_CONFIG_HOME to the directory). The settings contain the directory's path, so do not
+    /// move it.
     #[arg(long, requires = "tls_hosts", value_parser = word::<ProvisionSettings>())]
     pub(crate) settings: Option<ProvisionSettings>,
 
-    /// Also generate the key of an archive, and have the settings of the nodes archive to this location.
+    /// Also generate an archive key, and configure the nodes to archive to this location.
     #[arg(long, value_name = "LOCATION", requires = "settings", value_parser = vaylix_archive::Location::parse)]
     pub(crate) archive: Option<vaylix_archive::Location>,
 }
@@ -549,54 +560,65 @@ pub(crate) struct Provision {
 /// Whether generated settings enable TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ProvisionSettings {
-    /// With TLS; settings without TLS are replaced
+    /// Use the generated certificates, replacing settings that do not enable TLS
     Tls,
-    /// With --tls-auto; other settings are replaced
+    /// Use --tls-auto, replacing any other settings
     Auto,
-    /// Without TLS, unless existing settings have it
+    /// Do not use TLS, unless the existing settings enable it
     Plain,
 }
 
 /// Offline tools for a data directory.
 #[derive(Subcommand)]
 #[command(after_help = "\
-    Results are key=value lines on standard output; progress and warnings are on standard error.\n\
+    Results are printed to standard output as key=value lines, and progress to standard error.\n\
     `verify` and `migrate` print:\n  \
-      last_snapshot_sequence      last log entry in the snapshot; 0 without one\n  \
-      last_snapshot_at_ms         time of the snapshot, in milliseconds since 1970\n  \
+      last_snapshot_sequence      last log entry in the snapshot, or 0 if there is no snapshot\n  \
+      last_snapshot_at_ms         Unix time of the snapshot in milliseconds\n  \
       active_wal_start_sequence   first log entry of the active segment\n  \
       oldest_retained_sequence    first log entry on disk\n  \
       newest_sequence             last log entry of the newest closed segment\n\
-    and counts and sizes of snapshots and log segments. Missing values are `none`.")]
+    Both also print the number and size of snapshots and log segments. Missing values are `none`.")]
 pub(crate) enum StorageCommand {
-    /// Verify all files of a data directory without changing them.
+    /// Verify every file in a data directory without modifying it.
     #[command(after_help = "\
-        In addition to the output of `vaylix storage --help`:\n  \
+        Output, in addition to the fields described in `vaylix storage --help`:\n  \
           torn_tail=true                a crash interrupted a write that was not acknowledged, or the\n                                \
-                                        last sector was overwritten with zeros; the next start cuts it\n  \
-          left_over_wal_segment.N.path  segment of an interrupted deletion; the next start removes it\n  \
-          storage_key.ID.bytes          bytes encrypted with that storage key")]
+                                        last sector was zeroed; the log is truncated on the next start\n  \
+          left_over_wal_segment.N.path  left by an interrupted deletion; removed on the next start\n  \
+          storage_key.ID.bytes          number of bytes encrypted with that key\n\n\
+        Examples:\n  \
+          vaylix storage verify --data-dir /var/lib/vaylix")]
     Verify(Directory),
-    /// Migrate the files to the format of this release; there is only one so far.
+    /// Migrate a data directory to the current storage format (only one format exists so far).
     Migrate(Directory),
-    /// Encrypt the keyring under a key-encryption key, change that key, or remove it.
+    /// Add, change or remove the key-encryption key that protects the keyring.
+    #[command(after_help = "\
+        Examples:\n  \
+          # Add a key-encryption key\n  \
+          vaylix storage rewrap-keys --data-dir /var/lib/vaylix --new-kek-file kek\n  \
+          # Change the key\n  \
+          vaylix storage rewrap-keys --data-dir /var/lib/vaylix --kek-file kek --new-kek-file new-kek")]
     RewrapKeys(RewrapKeys),
-    /// Rotate the storage key.
+    /// Rotate the encryption key.
+    #[command(after_help = "\
+        Examples:\n  \
+          vaylix storage rotate-key --data-dir /var/lib/vaylix")]
     RotateKey(Directory),
 }
 
 /// The current and the new key-encryption key of the keyring.
 #[derive(clap::Args)]
 pub(crate) struct RewrapKeys {
-    /// Data directory; must exist, with no server running on it.
+    /// Existing data directory. The server must be stopped.
     #[arg(long, env = "VAYLIX_DATA_DIR", value_parser = path())]
     pub(crate) data_dir: PathBuf,
 
-    /// File with the current key-encryption key; VAYLIX_KEK can contain the key instead.
+    /// File with the current key-encryption key. Alternatively, set VAYLIX_KEK.
     #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
-    /// File with the new key-encryption key; VAYLIX_NEW_KEK can contain the key instead.
+    /// File with the new key-encryption key. Alternatively, set VAYLIX_NEW_KEK.
     #[arg(long, env = "VAYLIX_NEW_KEK_FILE", conflicts_with = "remove_kek", value_parser = path())]
     pub(crate) new_kek_file: Option<PathBuf>,
 
@@ -610,24 +632,32 @@ pub(crate) struct RewrapKeys {
 pub(crate) enum PitrCommand {
     /// Show which points in time can be restored.
     #[command(after_help = "\
-        In addition to the output of `vaylix storage --help`:\n  \
-          oldest_restorable_…   first point in time that can be restored: sequence, at_ms, at (RFC 3339)\n  \
-          newest_restorable_…   the last one, and its term\n  \
-          older_snapshot.N.…    time and size of each older snapshot")]
+        Output, in addition to the fields described in `vaylix storage --help`:\n  \
+          oldest_restorable_…   earliest restore point: sequence, at_ms, at (RFC 3339)\n  \
+          newest_restorable_…   latest restore point, and its Raft term\n  \
+          older_snapshot.N.…    time and size of each older snapshot\n\n\
+        Examples:\n  \
+          vaylix pitr inspect --data-dir /var/lib/vaylix")]
     Inspect(Directory),
     /// Restore an earlier state into a new data directory.
     #[command(after_help = "\
         Output:\n  \
           restored_sequence, restored_at_ms   log entry and time of the last restored change\n  \
-          base_snapshot_sequence              snapshot before them; none: the empty state\n  \
-          replayed_entries                    log entries applied to it")]
+          base_snapshot_sequence              snapshot that the restore started from, or `none`\n  \
+          replayed_entries                    number of log entries replayed\n\n\
+        Examples:\n  \
+          # Restore the state as of 15 minutes ago\n  \
+          vaylix pitr restore --source-dir /var/lib/vaylix --target-dir restored --to-time 15m")]
     Restore(Restore),
 }
 
 /// Tools for the audit log.
 #[derive(Subcommand)]
 pub(crate) enum AuditCommand {
-    /// Verify the hash chain of the audit log; possible while a server runs.
+    /// Verify the hash chain of the audit log. The server can keep running.
+    #[command(after_help = "\
+        Examples:\n  \
+          vaylix audit verify --data-dir /var/lib/vaylix")]
     Verify(AuditLogArgs),
 }
 
@@ -646,11 +676,11 @@ pub(crate) struct AuditLogArgs {
 /// Selects a data directory.
 #[derive(clap::Args)]
 pub(crate) struct Directory {
-    /// Data directory; must exist, with no server running on it.
+    /// Existing data directory. The server must be stopped.
     #[arg(long, env = "VAYLIX_DATA_DIR", value_parser = path())]
     pub(crate) data_dir: PathBuf,
 
-    /// File with the key-encryption key of the keyring; VAYLIX_KEK can contain the key instead.
+    /// File with the key-encryption key. Alternatively, set VAYLIX_KEK.
     #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 }
@@ -658,16 +688,16 @@ pub(crate) struct Directory {
 /// Source and target of a restore, and the point in time.
 #[derive(clap::Args)]
 pub(crate) struct Restore {
-    /// Data directory to restore from, with no server running on it.
+    /// Data directory to restore from. The server must be stopped.
     #[arg(long, value_parser = path())]
     pub(crate) source_dir: PathBuf,
 
-    /// Data directory to create; must be missing or empty.
+    /// Data directory to restore into. If the directory exists, it must be empty.
     #[arg(long, value_parser = path())]
     pub(crate) target_dir: PathBuf,
 
-    /// File with the key-encryption key of the source, which the target gets too; VAYLIX_KEK can contain the key
-    /// instead.
+    /// File with the source directory's key-encryption key, which will also protect the target.
+    /// Alternatively, set VAYLIX_KEK.
     #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
@@ -675,7 +705,8 @@ pub(crate) struct Restore {
     #[arg(long, conflicts_with = "to_timestamp_ms")]
     pub(crate) to_sequence: Option<u64>,
 
-    /// Restore up to this time, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970.
+    /// Restore up to this time, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
+    /// milliseconds.
     #[arg(long, visible_alias = "to-time", value_parser = time)]
     pub(crate) to_timestamp_ms: Option<u64>,
 }
@@ -684,45 +715,47 @@ pub(crate) struct Restore {
 #[derive(clap::Args)]
 #[command(mut_args = with_variable("VAYLIX_HEALTHCHECK_"))]
 pub(crate) struct Healthcheck {
-    /// `liveness`: the server answers; `readiness`: it is ready (needs a login, unless authentication is disabled).
+    /// Type of check. `liveness` checks that the server responds. `readiness` checks that the server can
+    /// serve requests, and requires credentials unless authentication is disabled.
     #[arg(long, default_value = "liveness", value_parser = word::<HealthcheckKind>())]
     pub(crate) kind: HealthcheckKind,
 
-    /// Address of the server [default: VAYLIX_BIND if that is one address, else 127.0.0.1].
+    /// Address of the server [default: VAYLIX_BIND unless it is a wildcard address, otherwise 127.0.0.1].
     #[arg(long, value_parser = text)]
     pub(crate) host: Option<String>,
 
-    /// Port of the server [default: VAYLIX_PORT, else 9173].
+    /// Port of the server [default: VAYLIX_PORT if set, otherwise 9173].
     #[arg(long, value_parser = port)]
     pub(crate) port: Option<u16>,
 
-    /// User for `readiness` [default: VAYLIX_USER, or the default user of the server's password].
+    /// User name for the readiness check [default: VAYLIX_USER, or `vaylix` if only the server's password is
+    /// set].
     #[arg(long, value_parser = name)]
     pub(crate) user: Option<String>,
 
-    /// Password of the user [default: VAYLIX_PASSWORD].
+    /// Password for the readiness check [default: VAYLIX_PASSWORD].
     #[arg(long, hide_env_values = true, value_parser = password)]
     pub(crate) password: Option<Secret>,
 
-    /// Use TLS [default: true with --tls-ca-cert, else VAYLIX_SSL, else false]. On loopback, the server's
-    /// certificate is only verified with --tls-ca-cert.
+    /// Connect with TLS. On a loopback address, the server's certificate is verified only if --tls-ca-cert is
+    /// set [default: true with --tls-ca-cert, otherwise VAYLIX_SSL or false].
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
 
-    /// PEM file with certificate authorities to trust instead of the system's.
+    /// PEM file with the CA certificates to trust instead of the system CAs.
     #[arg(long, value_parser = path())]
     pub(crate) tls_ca_cert: Option<PathBuf>,
 
-    /// PEM client certificate [default: VAYLIX_TLS_CERT, if VAYLIX_TLS_CLIENT_CA is set; it must then be valid for clients
-    /// too].
+    /// PEM file with a certificate that is valid for client authentication (mTLS) [default: VAYLIX_TLS_CERT
+    /// if VAYLIX_TLS_CLIENT_CA is set].
     #[arg(long, requires = "tls_client_key", value_parser = path())]
     pub(crate) tls_client_cert: Option<PathBuf>,
 
-    /// PEM key of the client certificate.
+    /// PEM file with the client certificate's private key.
     #[arg(long, requires = "tls_client_cert", value_parser = path())]
     pub(crate) tls_client_key: Option<PathBuf>,
 
-    /// Timeout of the whole check in milliseconds.
+    /// Timeout for the entire check in milliseconds.
     #[arg(long, default_value_t = 2_000, value_parser = positive::<u64>(Milliseconds))]
     pub(crate) timeout_ms: u64,
 }
@@ -748,7 +781,7 @@ pub(crate) const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 const NETWORK: &str = "Network and sessions";
 const TLS: &str = "TLS";
 const CONTROL: &str = "Control plane";
-const ETCD: &str = "etcd's API";
+const ETCD: &str = "etcd API";
 const STORAGE: &str = "Storage";
 const ACCESS: &str = "Credentials";
 const AUDIT: &str = "Audit log";
@@ -820,9 +853,9 @@ pub(crate) enum ReadConsistency {
 /// The number of nodes that must have a write before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AckMode {
-    /// This node only; in a cluster the same as `replica`, because a failover would lose what one disk has
+    /// This node only; a cluster treats this as `replica` so that a failover cannot lose writes
     Local,
-    /// A majority of the voters; also `majority`
+    /// A quorum of voters; `majority` is a synonym
     #[value(alias = "majority")]
     Replica,
     /// All voters
@@ -878,11 +911,15 @@ impl ParsedSettings {
 /// Reads the settings. `--help` and `--version` are errors too, with the exit status 0.
 pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSettings, clap::Error> {
     let arguments: Vec<_> = arguments.into_iter().collect();
-    let mut command = without_empty_variables(Options::command());
+    let mut command = without_empty_variables(aliases::add(Options::command(), is_variable_set));
     if arguments.iter().any(|argument| argument == "-h") {
         command = command.override_help(include_str!("short_help.txt"));
     }
     read_options(command, arguments).map_err(with_pointer)
+}
+
+fn is_variable_set(name: &str) -> bool {
+    var_os(name).is_some_and(|value| vaylix_settings::is_set(&value))
 }
 
 /// Adds where to go on, to the refusal of a command that users look for here.
@@ -933,6 +970,7 @@ fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<
     }
     let mut warnings = effective_settings::warnings(&command, &matches, &file);
     warnings.extend(unknown_variables(&command, std::env::vars_os().map(|(name, _)| name)));
+    warnings.extend(aliases::warnings(is_variable_set));
     Ok(ParsedSettings {
         options: Options::from_arg_matches(&matches)?,
         user_configured: is_configured("user"),
@@ -988,7 +1026,7 @@ fn unknown_variables(command: &clap::Command, names: impl Iterator<Item = OsStri
         "VAYLIX_GIT_SHA",
     ];
     fn is_option(command: &clap::Command, name: &str) -> bool {
-        command.get_arguments().any(|option| option.get_long() == Some(&*long_of(name)))
+        command.get_arguments().any(|option| option.get_long() == Some(aliases::resolve(&long_of(name))))
             || command.get_arguments().any(|option| option.get_env().is_some_and(|known| known == name))
             || command.get_subcommands().any(|inner| is_option(inner, name))
     }
@@ -1030,7 +1068,8 @@ fn with_origin(
     };
     let flag = invalid.split([' ', '=', '[']).next().unwrap_or_default();
     let is_written = arguments.iter().filter_map(|argument| argument.to_str()).any(|argument| {
-        argument.strip_prefix(flag).is_some_and(|rest| rest.is_empty() || rest.starts_with('='))
+        let name = argument.split_once('=').map_or(argument, |(name, _)| name);
+        name.strip_prefix("--").map(aliases::resolve) == flag.strip_prefix("--")
     });
     let Some(long) = flag.strip_prefix("--").filter(|_| !is_written) else { return error };
     let origin = match variable(command, long) {
@@ -1111,7 +1150,7 @@ pub(crate) mod tests {
 
     pub(crate) fn parse(arguments: &[&str]) -> Result<ParsedSettings, clap::Error> {
         let arguments = std::iter::once(&"vaylix").chain(arguments).map(OsString::from).collect();
-        read_options(without_variables(Options::command()), arguments)
+        read_options(without_variables(aliases::add(Options::command(), |_| false)), arguments)
     }
 
     #[test]
@@ -1144,6 +1183,24 @@ pub(crate) mod tests {
         assert_eq!(variable(&server, "print-config"), None);
         let check = server.find_subcommand("healthcheck").unwrap();
         assert_eq!(variable(check, "timeout-ms").unwrap(), "VAYLIX_HEALTHCHECK_TIMEOUT_MS");
+    }
+
+    #[test]
+    fn the_examples_in_the_help_are_valid_command_lines() {
+        let mut commands = vec![Options::command()];
+        let mut count = 0;
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let examples = help.lines().filter(|line| line.starts_with("  vaylix "));
+            for example in examples.flat_map(|line| line.split('|')) {
+                let words = example.split_whitespace().skip_while(|word| *word != "vaylix");
+                let parsed = without_variables(Options::command()).try_get_matches_from(words);
+                assert_eq!(parsed.err().map(|error| error.to_string()), None, "{example}");
+                count += 1;
+            }
+        }
+        assert!(count >= 25, "{count}");
     }
 
     #[test]
@@ -1252,6 +1309,7 @@ pub(crate) mod tests {
             "VAYLIX_PORT",
             "VAYLIX_KEK",
             "VAYLIX_HEALTHCHECK_KIND",
+            "VAYLIX_CLUSTER_BOOTSTRAP_FILE",
             "VAYLIX_URL",
             "HOME",
             "VAYLIX_SERVICE_HOST",

@@ -12,6 +12,8 @@ use clap::{ArgAction, Command};
 use toml::de::{DeTable, DeValue};
 use vaylix_settings::{Lookalike, line_of};
 
+use crate::aliases;
+
 /// Options that are not allowed in a file.
 pub(crate) const NOT_IN_A_FILE: [&str; 4] = ["config", "print-config", "help", "version"];
 
@@ -67,13 +69,16 @@ impl SettingsFile {
             if matches!(value.get_ref(), DeValue::Table(_)) {
                 return Err(refuse(at, format!("[{name}]: a settings file has no sections")));
             }
-            let option = command.get_arguments().find(|option| option.get_long() == Some(name));
+            let long = aliases::resolve(name);
+            let option = command.get_arguments().find(|option| option.get_long() == Some(long));
             let Some(option) = option.filter(|_| !NOT_IN_A_FILE.contains(&name)) else {
                 return Err(refuse(at, unknown(name, command)));
             };
             let texts = texts(value.into_inner(), matches!(option.get_action(), ArgAction::Append))
                 .map_err(|what| refuse(at, format!("{name}: {what}")))?;
-            values.insert(name.to_owned(), texts);
+            if values.insert(long.to_owned(), texts).is_some() {
+                return Err(refuse(at, aliases::set_twice(long)));
+            }
         }
         Ok(Self { path, values })
     }
@@ -109,7 +114,8 @@ fn duplicate(text: &str, place: std::ops::Range<usize>) -> String {
 
 fn unknown(name: &str, command: &Command) -> String {
     let hyphened = name.replace('_', "-");
-    let is_option = command.get_arguments().any(|option| option.get_long() == Some(&*hyphened));
+    let is_option =
+        command.get_arguments().any(|option| option.get_long() == Some(aliases::resolve(&hyphened)));
     if is_option && hyphened != name {
         format!("unknown setting `{name}`: did you mean `{hyphened}`?")
     } else {

@@ -23,37 +23,43 @@ pub(crate) struct ArchiveOptions {
     #[command(flatten)]
     pub(crate) store: StoreOptions,
 
-    /// Upload the log at this interval; a disaster loses about this much.
+    /// How often the log is uploaded to the archive, in milliseconds. This interval is roughly the recovery
+    /// point objective (RPO).
     #[arg(long, default_value_t = 1000, help_heading = ARCHIVE,
           value_parser = between::<u64>(Milliseconds, 10, HOUR_MS))]
     pub(crate) archive_interval_ms: u64,
 
-    /// After a drill has passed, delete what no time within this many days needs; 0: delete nothing.
+    /// Number of days of history to keep in the archive (0: keep everything). Older objects are deleted only
+    /// after a successful restore drill.
     #[arg(long, default_value_t = 14, help_heading = ARCHIVE, value_parser = between::<u64>(Days, 0, DAYS_MAX))]
     pub(crate) archive_keep_days: u64,
 
-    /// Restore the archive in memory at this interval, to prove it; 0: only on request.
+    /// Number of hours between restore drills, which test the archive by restoring it in memory (0: only on
+    /// request).
     #[arg(long, default_value_t = 24, help_heading = ARCHIVE, value_parser = hours)]
     pub(crate) archive_drill_hours: u64,
 
-    /// Let empty nodes form a cluster although --archive has another one than the one that they restore.
+    /// Allow empty nodes to bootstrap a cluster even if the --archive location holds a cluster that they are
+    /// not restoring.
     #[arg(long, help_heading = ARCHIVE, value_parser = boolean)]
     pub(crate) archive_shared: bool,
 
-    /// Rebuild the cluster from the archive at this location, if all its nodes are empty. Without effect on nodes
-    /// with data.
+    /// Rebuild the cluster from the archive at this location if all nodes are empty. Nodes that already have
+    /// data ignore this option.
     #[arg(long, value_name = "LOCATION", help_heading = ARCHIVE, value_parser = Location::parse)]
     pub(crate) restore_from: Option<Location>,
 
-    /// Time to restore, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970 [default: the newest].
+    /// Point in time to restore, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
+    /// milliseconds [default: the latest state].
     #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = time)]
     pub(crate) restore_at: Option<u64>,
 
-    /// Clock of --restore-at, for a time at which the leader's wall clock and the time of the log differed.
+    /// Clock that --restore-at refers to. Required only if the leader's wall clock and the log timestamps
+    /// disagreed at that time.
     #[arg(long, value_name = "CLOCK", help_heading = ARCHIVE, value_parser = word::<ClockName>())]
     pub(crate) restore_clock: Option<ClockName>,
 
-    /// Cluster to restore [default: the one that has followed all others at the location].
+    /// Id of the cluster to restore [default: the cluster that superseded all others in the archive].
     #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = parse_cluster)]
     pub(crate) restore_cluster: Option<ClusterId>,
 }
@@ -62,46 +68,49 @@ pub(crate) struct ArchiveOptions {
 #[derive(Args, Clone)]
 #[command(mut_args = with_archive_variable)]
 pub(crate) struct StoreOptions {
-    /// Location of the continuous archive: s3://BUCKET/PATH, or file:///DIRECTORY, which must exist and be the same
-    /// for all nodes.
+    /// Location of the continuous archive: s3://BUCKET/PATH or file:///DIRECTORY. A directory must already
+    /// exist and be shared by all nodes.
     #[arg(long, value_name = "LOCATION", help_heading = ARCHIVE, value_parser = Location::parse)]
     pub(crate) archive: Option<Location>,
 
-    /// File with the key of the archive: 32 random bytes, or their text. Keep a copy away from these machines. If
-    /// repeated, the first key encrypts and all decrypt. VAYLIX_ARCHIVE_KEY can contain one key instead.
+    /// File with the archive's encryption key: 32 random bytes, in raw, hex or base64 form. Keep a copy of
+    /// the key outside the cluster. If the option is repeated, the first key encrypts and any key can
+    /// decrypt. Alternatively, set VAYLIX_ARCHIVE_KEY to a single key.
     #[arg(long, value_name = "FILE", value_delimiter = ',', help_heading = ARCHIVE, value_parser = path())]
     pub(crate) archive_key_file: Vec<PathBuf>,
 
-    /// URL of the S3 server [default: AWS_ENDPOINT_URL, else AWS].
+    /// URL of the S3-compatible object store [default: AWS_ENDPOINT_URL if set, otherwise AWS].
     #[arg(long, value_name = "URL", help_heading = ARCHIVE, value_parser = text)]
     pub(crate) archive_endpoint: Option<String>,
 
-    /// Region of the bucket [default: AWS_REGION, else us-east-1].
+    /// Region of the bucket [default: AWS_REGION if set, otherwise us-east-1].
     #[arg(long, value_name = "REGION", help_heading = ARCHIVE, value_parser = text)]
     pub(crate) archive_region: Option<String>,
 
-    /// Where requests to S3 name the bucket [default: path].
+    /// S3 bucket addressing style [default: path].
     #[arg(long, value_name = "STYLE", help_heading = ARCHIVE, value_parser = word::<Addressing>())]
     pub(crate) archive_addressing: Option<Addressing>,
 
-    /// Encryption to ask of S3, in addition to that with the key of the archive [default: that of the bucket].
+    /// S3 server-side encryption to request, in addition to encryption with the archive key [default: the
+    /// bucket's setting].
     #[arg(long, value_name = "METHOD", help_heading = ARCHIVE, value_parser = word::<ServerEncryption>())]
     pub(crate) archive_server_encryption: Option<ServerEncryption>,
 
-    /// Id, alias or ARN of the key for --archive-server-encryption aws:kms [default: that of the store].
+    /// Id, alias or ARN of the KMS key for --archive-server-encryption aws:kms [default: the object store's
+    /// default key].
     #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = text)]
     pub(crate) archive_kms_key_id: Option<String>,
 
-    /// PEM file with certificate authorities to trust for the S3 server instead of the system's.
+    /// PEM file with the CA certificates used to verify the object store, instead of the system CAs.
     #[arg(long, value_name = "FILE", help_heading = ARCHIVE, value_parser = path())]
     pub(crate) archive_ca_cert: Option<PathBuf>,
 
-    /// Source of the credentials for S3 [default: static].
+    /// Source of the S3 credentials [default: static].
     #[arg(long, value_name = "SOURCE", help_heading = ARCHIVE, value_parser = word::<CredentialSource>())]
     pub(crate) archive_credentials: Option<CredentialSource>,
 
-    /// File with static credentials: the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…. It is read again
-    /// when it changes.
+    /// File with static S3 credentials, as the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…. The
+    /// file is reloaded when it changes.
     #[arg(long, value_name = "FILE", help_heading = ARCHIVE, value_parser = path())]
     pub(crate) archive_credentials_file: Option<PathBuf>,
 }
@@ -165,10 +174,10 @@ pub(crate) enum Addressing {
 /// The methods of encryption by S3, named as in its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ServerEncryption {
-    /// With keys of the store
+    /// Keys managed by the object store (SSE-S3)
     #[value(name = "AES256")]
     Aes256,
-    /// With a key of KMS
+    /// A KMS key (SSE-KMS)
     #[value(name = "aws:kms")]
     Kms,
 }
@@ -178,38 +187,53 @@ pub(crate) enum ServerEncryption {
 pub(crate) enum CredentialSource {
     /// --archive-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     Static,
-    /// AWS STS, for AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN
+    /// AWS STS, using AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN
     WebIdentity,
-    /// The agent of ECS or of EKS Pod Identity
+    /// The ECS or EKS Pod Identity agent
     Container,
-    /// The metadata service of the machine
+    /// The instance metadata service
     Instance,
 }
 
 /// The clocks by which an archive has times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ClockName {
-    /// The wall clock of the leader
+    /// The leader's wall clock
     Wall,
-    /// The time of the log, which lists and the status show
+    /// The log timestamps, as shown by `archive list` and `archive status`
     Log,
 }
 
 /// Tools that read an archive.
 #[derive(Subcommand)]
-#[command(after_help = "With the settings of a server: vaylix --config FILE archive list")]
+#[command(after_help = "\
+    These commands require the archive key and the object store credentials. To read both from a server's \
+    settings, run `vaylix --config FILE archive COMMAND`. To rebuild a cluster from an archive, start its \
+    nodes with --restore-from.")]
 pub(crate) enum ArchiveCommand {
-    /// Show the clusters at a location, their origins, the times that they can restore, gaps and drills.
+    /// List the clusters in an archive, with their origins, restorable time ranges, gaps and restore drills.
+    #[command(after_help = "\
+        Examples:\n  \
+          vaylix --config vaylix.toml archive list\n  \
+          vaylix archive list --archive s3://backups/vaylix --archive-key-file archive-key")]
     List(StoreOptions),
-    /// Restore the newest state in memory, compare all digests, and read the older objects that are due.
+    /// Test an archive by restoring the latest state in memory, comparing all digests, and checking a share
+    /// of the older objects.
+    #[command(after_help = "\
+        Examples:\n  \
+          vaylix --config vaylix.toml archive verify")]
     Verify(Verify),
-    /// Write the keys as they were at a time into a backup file, without users and without keys of leases.
+    /// Export the keys as of a point in time to a backup file. Users and leased keys are not exported.
+    #[command(after_help = "\
+        Examples:\n  \
+          # Export the keys under shop/ as of one hour ago\n  \
+          vaylix --config vaylix.toml archive export --prefix shop/ --at 1h --to shop.json")]
     Export(Export),
 }
 
 #[derive(Args)]
 pub(crate) struct Verify {
-    /// Cluster to verify [default: the one that has followed all others at the location].
+    /// Id of the cluster to verify [default: the cluster that superseded all others in the archive].
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,
 
@@ -224,19 +248,21 @@ pub(crate) struct Verify {
 
 #[derive(Args)]
 pub(crate) struct Export {
-    /// File to create, with mode 0600; it is not encrypted.
+    /// Backup file to create, with mode 0600. The file is not encrypted.
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) to: PathBuf,
 
-    /// Time to restore, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970 [default: the newest].
+    /// Point in time to export, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
+    /// milliseconds [default: the latest state].
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(crate) at: Option<u64>,
 
-    /// Clock of --at, for a time at which the leader's wall clock and the time of the log differed.
+    /// Clock that --at refers to. Required only if the leader's wall clock and the log timestamps disagreed
+    /// at that time.
     #[arg(long, requires = "at", value_parser = word::<ClockName>())]
     pub(crate) clock: Option<ClockName>,
 
-    /// Export only the keys that begin with this text.
+    /// Export only the keys with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 
@@ -244,7 +270,7 @@ pub(crate) struct Export {
     #[arg(long, hide = true, value_parser = any::<u64>(Bytes))]
     pub(crate) drill_memory_bytes: Option<u64>,
 
-    /// Cluster to read [default: the one that has followed all others at the location].
+    /// Id of the cluster to export [default: the cluster that superseded all others in the archive].
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,
 

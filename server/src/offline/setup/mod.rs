@@ -23,10 +23,10 @@ use vaylix_settings::{Address, INSTALLED_DIR};
 use self::invitation::{Invitation, SHARED_FILES};
 use self::node_files::{Role, path_value};
 use self::options::{Init, Invite, Join};
-use crate::cluster;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
 use crate::own_files::{exists, failed};
+use crate::{aliases, cluster};
 
 const SETTINGS_FILE: &str = "vaylix.toml";
 const FOUNDING_SETTING: &str = "cluster-founding-file";
@@ -338,7 +338,8 @@ fn read_settings(dir: &Path) -> Result<Table, ServerError> {
     if !exists(&path)? {
         return Ok(Table::new());
     }
-    vaylix_settings::read_toml(&path).or_else(|error| refuse(error.to_string()))
+    let settings = vaylix_settings::read_toml(&path).or_else(|error| refuse(error.to_string()))?;
+    aliases::resolve_all(settings).or_else(|reason| refuse(format!("{}: {reason}", path.display())))
 }
 
 /// The present settings, and the files that they name. A missing file is left out, unless `needs_files`.

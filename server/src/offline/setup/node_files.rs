@@ -12,7 +12,7 @@ use super::{DEFAULT_PORT, FOUNDING_SETTING, SETTINGS_FILE, read_settings};
 use super::{address_in, is_address_of_one_host, paths_in, with_data};
 use crate::error::{ServerError, refuse};
 use crate::own_files::{self, Readers, exists};
-use crate::{cluster, tls};
+use crate::{aliases, cluster, tls};
 
 /// The user and the group of the service that the package installs.
 const SERVICE_USER: &str = "vaylix";
@@ -145,9 +145,9 @@ fn write_founding_file(data_dir: &Path, file: &str, of_secrets: Readers) -> Resu
     own_files::write(&data_dir.join(file), b"", Readers::All)
 }
 
-/// Settings are the same if their values are: the operator may have added comments.
+/// Settings are the same if their values are: the operator may have added comments, or used aliases.
 fn is_same(file: &Wanted, earlier: &[u8]) -> bool {
-    let values = |bytes| vaylix_settings::decode(bytes).ok()?.parse::<Table>().ok();
+    let values = |bytes| aliases::resolve_all(vaylix_settings::decode(bytes).ok()?.parse().ok()?).ok();
     let is_toml = file.path.extension().is_some_and(|extension| extension == "toml");
     file.content == earlier || is_toml && values(earlier) == values(&file.content)
 }

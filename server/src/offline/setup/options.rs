@@ -11,31 +11,38 @@ use crate::value_parser::{certificate_name, path, text};
 /// The files of a node.
 #[derive(Args)]
 pub(crate) struct Place {
-    /// Directory of the settings and secrets.
+    /// Directory that holds the node's settings and secrets.
     #[arg(long, default_value = INSTALLED_DIR, value_parser = path())]
     pub(crate) dir: PathBuf,
 }
 
 /// The founders of a cluster, and what all nodes will share.
 #[derive(Args)]
-#[command(after_help = "Example: vaylix init db-1.example.com db-2.example.com db-3.example.com")]
+#[command(after_help = "\
+    Examples:\n  \
+      # Set up the first of three nodes (run on db-1)\n  \
+      vaylix init db-1.example.com db-2.example.com db-3.example.com\n  \
+      # Set up a single server with a continuous archive\n  \
+      vaylix init db.example.com --archive s3://backups/vaylix --archive-credentials-file s3.env\n  \
+      # Set up the first of three nodes on one machine\n  \
+      vaylix init --dir n1 127.0.0.1:9173 127.0.0.1:9273 127.0.0.1:9373")]
 pub(crate) struct Init {
-    /// The hosts of the cluster, this one first. With HOST:PORT, the control plane gets the next port.
+    /// Hosts of the initial members, starting with this host. With HOST:PORT, the control plane uses PORT+1.
     #[arg(value_name = "HOST", required = true, value_parser = host)]
     pub(crate) hosts: Vec<Address>,
 
     #[command(flatten)]
     pub(crate) place: Place,
 
-    /// Further name in the certificates, such as that of a load balancer; may be repeated.
+    /// Additional host name for the certificates, such as a load balancer's. Can be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = certificate_name)]
     pub(crate) tls_name: Vec<String>,
 
-    /// File with the key that protects the data key; generated if missing. Each node gets its own, at this path.
+    /// File with the key-encryption key; generated if missing. Each node gets its own key at this path.
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
-    /// `host:port` of a listener for probes and /metrics without a login, such as :9176.
+    /// Address (`host:port`) of an unauthenticated listener for health probes and /metrics, such as :9176.
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| Ok::<_, String>(vaylix_settings::with_host(text, "[::]")))]
     pub(crate) metrics_bind: Option<String>,
 
@@ -43,15 +50,15 @@ pub(crate) struct Init {
     #[arg(long, value_name = "LOCATION", value_parser = Location::parse)]
     pub(crate) archive: Option<Location>,
 
-    /// File with the key of an existing archive [default: a new key].
+    /// File with the encryption key of an existing archive [default: a new key].
     #[arg(long, value_name = "FILE", requires = "archive", value_parser = path())]
     pub(crate) archive_key_file: Option<PathBuf>,
 
-    /// File with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=….
+    /// File with S3 credentials, as the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=….
     #[arg(long, value_name = "FILE", requires = "archive", value_parser = path())]
     pub(crate) archive_credentials_file: Option<PathBuf>,
 
-    /// URL of the S3 server [default: AWS].
+    /// URL of the S3-compatible object store [default: AWS].
     #[arg(long, value_name = "URL", requires = "archive", value_parser = text)]
     pub(crate) archive_endpoint: Option<String>,
 
@@ -62,28 +69,40 @@ pub(crate) struct Init {
 
 /// Where the invitation goes.
 #[derive(Args)]
-#[command(after_help = "Example: vaylix invite | ssh db-2.example.com vaylix join db-2.example.com")]
+#[command(after_help = "\
+    Examples:\n  \
+      # Set up db-2 (run on a node that is already set up)\n  \
+      vaylix invite | ssh db-2.example.com vaylix join db-2.example.com\n  \
+      # Set up a second node on the same machine\n  \
+      vaylix invite --dir n1 | vaylix join --dir n2 127.0.0.1:9273")]
 pub(crate) struct Invite {
     #[command(flatten)]
     pub(crate) place: Place,
 
-    /// Print the invitation also at a terminal. It gives full access to the cluster.
+    /// Print the invitation even if standard output is a terminal. An invitation grants full access to the
+    /// cluster.
     #[arg(long)]
     pub(crate) show: bool,
 }
 
 /// The node that joins.
 #[derive(Args)]
-#[command(after_help = "Example: vaylix invite | ssh db-2.example.com vaylix join db-2.example.com")]
+#[command(after_help = "\
+    Examples:\n  \
+      # Set up db-2 (run on a node that is already set up)\n  \
+      vaylix invite | ssh db-2.example.com vaylix join db-2.example.com\n  \
+      # Replace the failed member db-3 with a new host\n  \
+      vaylix invite | ssh db-4.example.com vaylix join db-4.example.com --replace db-3")]
 pub(crate) struct Join {
-    /// This host, as other nodes and clients reach it. With HOST:PORT, the control plane gets the next port.
+    /// Address at which other nodes and clients reach this host. With HOST:PORT, the control plane uses
+    /// PORT+1.
     #[arg(value_parser = host)]
     pub(crate) host: Address,
 
     #[command(flatten)]
     pub(crate) place: Place,
 
-    /// Take the name and the place of this member, which is gone for good.
+    /// Replace this permanently failed member, and take over its name.
     #[arg(long, value_name = "NAME", value_parser = text)]
     pub(crate) replace: Option<String>,
 }
