@@ -19,7 +19,8 @@ import textwrap
 import time
 from collections.abc import Callable
 
-DOCUMENT = (pathlib.Path(__file__).resolve().parents[2] / "docs/install.md").read_text(encoding="utf-8")
+DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
+DOCUMENT = "".join((DOCS / page).read_text(encoding="utf-8") for page in ("install.md", "upgrading.md"))
 WORK = pathlib.Path(sys.argv[1])
 PACKAGE = next(WORK.glob("packages/vaylix_*.deb")).name
 ARCHITECTURE = PACKAGE.removeprefix("vaylix_").removesuffix(".deb")
@@ -51,7 +52,7 @@ def documented(name: str) -> str:
     """The block of the document with this name, for the architecture of this machine."""
     found = re.search(rf"<!-- tests/packages: {name} -->\n *```\w+\n(.*?)\n *```", DOCUMENT, re.S)
     if not found:
-        raise SystemExit(f"docs/install.md has no block {name}")
+        raise SystemExit(f"docs/install.md and docs/upgrading.md have no block {name}")
     return textwrap.dedent(found[1]).replace("amd64", ARCHITECTURE)
 
 

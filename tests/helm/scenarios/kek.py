@@ -10,7 +10,7 @@ from release import Release
 def main() -> None:
     release = Release()
     release.upgrade()
-    with Application(create_url(release)).writing(), section("A key-encryption key") as take:
+    with Application(create_url(release)).writing(), section("Adding a key-encryption key") as take:
         shell(take("openssl"))
         shell(take("create secret"))
         release.try_upgrade(kek={"secret": "vaylix-kek"}).succeeded()

@@ -38,7 +38,7 @@ def main() -> None:
 def add_archive(release: Release) -> None:
     create_shared_claim("archive")
     Path("aws-credentials").write_text(S3_CREDENTIALS)
-    with section("An archive") as take:
+    with section("Enabling the archive") as take:
         shell(take("openssl"))
         shell(take("create secret"))
         release.upgrade(archive=ARCHIVE)

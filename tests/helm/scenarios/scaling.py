@@ -15,7 +15,7 @@ def main() -> None:
         release.try_upgrade(replicas=3).refused("volumes exist for vaylix-3, vaylix-4")
         release.upgrade()
         five_nodes_have_a_vote_to_spare(release)
-        with section("More and fewer nodes") as take:
+        with section("Scaling") as take:
             retry(take("remove vaylix-4"))
             retry(take("remove vaylix-3"))
             release.wait_for_ready(0, 1, 2)
