@@ -46,7 +46,7 @@ class Command:
             return f"status {done.returncode}"
         if self.answer and not any(fits(self.answer, given) for given in
                                    (done.stdout, done.stderr + done.stdout, done.stdout + done.stderr)):
-            return "another answer"
+            return "unexpected output"
         return None
 
 
@@ -88,7 +88,7 @@ def main():
     documented = commands(document)
     # Fewer would mean that the document is not parsed correctly.
     if len(documented) < int(sys.argv[2]):
-        raise SystemExit(f"{document} has {len(documented)} commands only: is it read as it should be?")
+        raise SystemExit(f"{document} has only {len(documented)} commands: was it parsed correctly?")
     revision = None
     for command in documented:
         if revision:
@@ -103,9 +103,9 @@ def main():
         print(f"{time.monotonic() - begun:6.2f} s  $ {command.text}", flush=True)
         revision = re.search(r"revision (\d+)", done.stdout)
         if differs:
-            raise SystemExit("\n".join([f"{document}:{command.line}: {differs}; this was expected:", *command.answer,
-                                        "and this came:", done.stdout + done.stderr]))
-    print(f"{document}: {len(documented)} commands did what stands there", flush=True)
+            raise SystemExit("\n".join([f"{document}:{command.line}: {differs}; expected:", *command.answer,
+                                        "actual:", done.stdout + done.stderr]))
+    print(f"{document}: {len(documented)} commands behaved as documented", flush=True)
 
 
 if __name__ == "__main__":
