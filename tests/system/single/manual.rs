@@ -25,11 +25,11 @@ struct Page {
 }
 
 /// A block of code.
-struct Block<'a> {
-    language: &'a str,
+pub(crate) struct Block<'a> {
+    pub(crate) language: &'a str,
     /// The number of its first line, from 1.
     line: usize,
-    lines: Vec<&'a str>,
+    pub(crate) lines: Vec<&'a str>,
 }
 
 fn root() -> PathBuf {
@@ -55,7 +55,7 @@ fn pages() -> Vec<Page> {
 }
 
 /// The text with empty lines in place of its blocks of code, and the blocks.
-fn split(text: &str) -> (String, Vec<Block<'_>>) {
+pub(crate) fn split(text: &str) -> (String, Vec<Block<'_>>) {
     let mut prose = String::new();
     let mut blocks = Vec::new();
     let mut open: Option<(&str, Block<'_>)> = None;
@@ -376,7 +376,7 @@ impl Reader {
             return self.check_ours(program, arguments);
         }
         match &**name {
-            "do" | "then" | "else" | "if" | "while" | "!" | "{" | "time" => self.check(arguments),
+            "do" | "then" | "else" | "if" | "while" | "until" | "!" | "{" | "time" => self.check(arguments),
             "sudo" => {
                 self.check(arguments.strip_prefix(&["-u".to_owned()]).map_or(arguments, |rest| &rest[1..]))
             }
