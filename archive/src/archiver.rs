@@ -349,7 +349,8 @@ impl Archiver {
             });
             if tokio::time::timeout(STOP_TIME_MAX, done).await.is_err() {
                 tracing::warn!(
-                    "stopping with entries that are not archived yet: the next leader or the next start uploads them"
+                    "stopping with entries that are not archived yet: they will be uploaded by the next \
+                     leader or after a restart"
                 );
             }
             self.0.is_stopped.store(true, Ordering::Release);
@@ -471,8 +472,8 @@ fn log_change(before: Option<&Error>, now: Option<&Error>) {
             tracing::error!(code = %error.code(), %error, "archiving has stopped")
         }
         Some(error) => {
-            tracing::warn!(code = %error.code(), %error, "the archive is failing; writes go on; will retry");
+            tracing::warn!(code = %error.code(), %error, "the archive is failing; writes are still accepted; will retry");
         }
-        None => tracing::info!("the archive works again"),
+        None => tracing::info!("archiving has resumed"),
     }
 }

@@ -81,7 +81,9 @@ impl Folder {
                     record.ledger = ledger;
                     break;
                 }
-                Err(error) if error.is_of_object() => tracing::warn!(%error, "reading an earlier drill"),
+                Err(error) if error.is_of_object() => {
+                    tracing::warn!(%error, "reading the previous restore drill result")
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -170,23 +172,25 @@ fn run(
     }
     let Drill { duration_ms, keys, reason, .. } = &drill;
     match drill.outcome {
-        DrillOutcome::Passed => tracing::info!(duration_ms, keys, "the drill has restored the archive"),
+        DrillOutcome::Passed => tracing::info!(duration_ms, keys, "the restore drill passed"),
         DrillOutcome::Failed if ledger.restored_ms.is_some() => {
-            tracing::error!(%reason, "the drill has restored the newest state, but found older damage")
+            tracing::error!(%reason, "the restore drill restored the latest state, but found damage in older objects")
         }
-        DrillOutcome::Failed => tracing::error!(%reason, "the drill has failed; uploading a base"),
-        DrillOutcome::Skipped => tracing::warn!(%reason, "the drill was skipped"),
+        DrillOutcome::Failed => {
+            tracing::error!(%reason, "the restore drill failed; uploading a base snapshot")
+        }
+        DrillOutcome::Skipped => tracing::warn!(%reason, "the restore drill was skipped"),
     }
     if let Verdict::Passed { base_index, .. } = verdict {
         (context.report)("deleting old objects");
         ledger.retention_error = None;
         if let Err(error) = retain(shared, folder, drill.ended_ms, base_index, ledger) {
-            tracing::warn!(%error, "cannot delete old objects; will retry after the next drill");
+            tracing::warn!(%error, "cannot delete old objects; will retry after the next restore drill");
             ledger.retention_error = Some(one_line(&error.to_string()));
         }
     }
     if let Err(error) = folder.write_drill(&drill, ledger) {
-        tracing::warn!(%error, "cannot archive the result of the drill");
+        tracing::warn!(%error, "cannot upload the restore drill result");
     }
     if drill.outcome == DrillOutcome::Passed {
         record.passed_ms = Some(drill.ended_ms);
@@ -202,7 +206,7 @@ fn retain(shared: &Shared, folder: &Folder, now_ms: u64, proven: u64, ledger: &m
     ledger.kept_from_ms = ledger.kept_from_ms.map(|from_ms| from_ms.max(oldest_ms));
     let objects = folder.expire(oldest_ms, proven)?;
     if objects > 0 {
-        tracing::info!(objects, "deleted what is older than --archive-keep-days");
+        tracing::info!(objects, "deleted archive objects older than --archive-keep-days");
     }
     Ok(())
 }

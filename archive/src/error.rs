@@ -52,16 +52,17 @@ pub enum Error {
     },
     /// The archive has entries that this cluster has not written.
     #[error(
-        "the object {0} has log entries that this cluster has not written: a copy of a data directory has \
-         archived there, or this cluster runs on an old copy. To get those writes back, rebuild the cluster \
-         with --restore-from. To continue without them, give this cluster another path in --archive"
+        "the object {0} has log entries that this cluster has not written: either a node with a copied data \
+         directory wrote to this archive, or this cluster is running on an old copy. To recover those \
+         writes, rebuild the cluster with --restore-from. To continue without them, set --archive to a \
+         different path"
     )]
     Conflict(String),
     /// This node cannot tell whether its cluster has written the end of the archive.
     #[error(
-        "this node has purged the log that the object {0} ends with, and does not remember that object: it may \
-         run on a copy of a data directory. Transfer the leadership to another node, or give this cluster \
-         another path in --archive"
+        "this node cannot verify the object {0}, because it has purged those log entries and has no record \
+         of the object: the node may be running on a copy of a data directory. Transfer leadership to \
+         another node, or set --archive to a different path"
     )]
     Unproven(String),
     /// The operation would be unsafe.

@@ -133,7 +133,7 @@ impl<'a> Waiting<'a> {
             Patience::Unlimited => Duration::MAX,
         };
         if self.away_since.is_none() {
-            tracing::warn!(%error, "waiting for the store");
+            tracing::warn!(%error, "waiting for the object store");
         }
         if self.away_since.get_or_insert_with(Instant::now).elapsed() >= limit {
             return Err(error);
@@ -214,7 +214,8 @@ impl Folder {
                 let strikes = earlier + if is_refusal { STRIKES_OF_REFUSAL } else { strikes };
                 if strikes >= STRIKES_MAX || experience.was_unreadable(&object.name) {
                     experience.record_unreadable(&object.name);
-                    contents[at] = Err(object.damaged(format!("cannot be read, while others can ({error})")));
+                    contents[at] =
+                        Err(object.damaged(format!("cannot be read, although other objects can ({error})")));
                 } else {
                     pending.push((at, strikes));
                 }

@@ -58,8 +58,8 @@ impl Archive {
     pub fn open(location: Location, settings: &S3Settings, keys: Vec<Kek>) -> Result<Self> {
         if keys.is_empty() {
             return Err(Error::Settings(
-                "an archive needs --archive-key-file: make a key with `openssl rand -hex 32`, and keep a copy \
-                 away from these machines"
+                "an archive requires --archive-key-file: generate a key with `openssl rand -hex 32`, and \
+                 keep a copy outside the cluster"
                     .into(),
             ));
         }
@@ -119,9 +119,9 @@ impl Archive {
         Ok(match names.len() {
             0 => None,
             _ if names.iter().any(|name| name == BASE) => {
-                Some("it is the folder of one cluster; name its parent".into())
+                Some("this is the directory of a single cluster; specify its parent".into())
             }
-            _ => Some(format!("it has the folders {}", one_line(&names.join(", ")))),
+            _ => Some(format!("it contains the directories {}", one_line(&names.join(", ")))),
         })
     }
 }
@@ -250,7 +250,7 @@ impl Object {
         match std::error::Error::source(&error).and_then(|source| source.downcast_ref()) {
             Some(UnknownKey(key)) => Error::UnknownKey { name: self.name.clone(), key: *key },
             None => self.damaged(format!(
-                "is damaged, or of a later release ({})",
+                "is damaged, or was written by a newer release ({})",
                 error.message().replace("snapshot", "object")
             )),
         }
@@ -315,8 +315,8 @@ impl Folder {
         if create()? && create()? {
             let location = &self.archive.location;
             return Err(Error::Refused(format!(
-                "{location} ignores If-None-Match, so leaders could overwrite each other's objects: use a store \
-                 with conditional writes"
+                "{location} ignores If-None-Match, so leaders could overwrite each other's objects: use an \
+                 object store that supports conditional writes"
             )));
         }
         Ok(())
@@ -384,7 +384,8 @@ impl Folder {
         let opened = object::open(Box::new(source), object.size_bytes, &object.name, &self.archive.keys);
         let (reader, key) = opened.map_err(|error| object.error(error))?;
         let Head { last, time_ms, meta } = reader.head();
-        let meta: Meta = rmp_serde::from_slice(&meta).map_err(|_| object.damaged("is of a later release"))?;
+        let meta: Meta =
+            rmp_serde::from_slice(&meta).map_err(|_| object.damaged("was written by a newer release"))?;
         if meta.name != object.name {
             return Err(object.damaged(format!("is a copy of {}", meta.name)));
         }
@@ -419,7 +420,7 @@ impl Folder {
             records.push(record.ok_or_else(|| object.damaged("has a malformed entry"))?);
         }
         if records.last().map(|record| record.id) != Some(head.last) {
-            return Err(object.damaged("ends with another entry than its head says"));
+            return Err(object.damaged("does not end with the entry that its header specifies"));
         }
         Ok((head, records))
     }
@@ -430,7 +431,7 @@ impl Folder {
 
     pub(crate) fn read_ledger(&self, drill: &Object) -> Result<Ledger> {
         let (_, plain) = self.decode(drill, self.fetch_whole(drill)?)?;
-        rmp_serde::from_slice(&plain).map_err(|_| drill.damaged("is of a later release"))
+        rmp_serde::from_slice(&plain).map_err(|_| drill.damaged("was written by a newer release"))
     }
 
     fn decode(&self, object: &Object, content: Vec<u8>) -> Result<(ObjectHead, Vec<u8>)> {
@@ -456,7 +457,7 @@ impl Folder {
         let (reader, head) = self.open_base(base)?;
         let (state, _) = snapshot::read_state(reader, progress).map_err(|error| base.error(error))?;
         if head.contradicts(state.digest()) {
-            return Err(base.damaged("has another state than its digest says"));
+            return Err(base.damaged("contains a state that does not match its digest"));
         }
         Ok((state, head))
     }

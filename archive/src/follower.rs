@@ -53,7 +53,8 @@ impl Follower {
         let log = folder.tail(index)?.last.pop_back().map(|last| folder.head(&last)).transpose()?;
         if !base.iter().chain(&log).any(|head| head.last.index >= index) {
             return Err(Error::Refused(format!(
-                "{} lacks log entry {index} of this cluster: the leader does not archive, or has another store",
+                "{} lacks log entry {index} of this cluster: the leader is not archiving, or uses a \
+                 different object store",
                 folder.archive.location
             )));
         }

@@ -58,7 +58,9 @@ impl Inspection {
     /// Damage that no earlier drill has reported.
     #[must_use]
     pub fn news(&self) -> Option<Error> {
-        self.news.as_ref().map(|problem| Error::Unavailable(format!("before the newest base, {problem}")))
+        self.news
+            .as_ref()
+            .map(|problem| Error::Unavailable(format!("before the newest base snapshot, {problem}")))
     }
 
     /// All known damage, oldest first.
@@ -148,9 +150,10 @@ impl Folder {
                 whole_ms = section.base.time_ms;
                 continue;
             }
-            let base_error = match self
-                .check_base(section.base, &mut Progress::bytes("reading a base", section.base.size_bytes))
-            {
+            let base_error = match self.check_base(
+                section.base,
+                &mut Progress::bytes("reading a base snapshot", section.base.size_bytes),
+            ) {
                 Err(error) if !error.is_of_object() => return Err(error),
                 checked => checked.err(),
             };

@@ -45,9 +45,7 @@ impl<T: Send + 'static> Job<T> {
         let result = match slot.as_ref()?.result.recv_timeout(wait) {
             Ok(result) => Ok(result),
             Err(RecvTimeoutError::Timeout) => return None,
-            Err(RecvTimeoutError::Disconnected) => {
-                Err(Error::Store("a thread of the archive panicked".into()))
-            }
+            Err(RecvTimeoutError::Disconnected) => Err(Error::Store("an archive thread panicked".into())),
         };
         *slot = None;
         Some(result)

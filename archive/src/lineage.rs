@@ -113,18 +113,18 @@ impl Archive {
                     candidates(&lives).into_iter().max_by_key(|life| life.last_ms).unwrap_or(&lives[0]);
                 match (present(&lives), later_than(last, &baseless)?) {
                     (_, Some(later)) => format!(
-                        "the cluster {later} has archived last in {location}, but has no base: choose one of \
-                         the earlier clusters {ids} with {option}"
+                        "cluster {later} was the last to write to {location}, but has no base snapshot: \
+                         choose one of the earlier clusters {ids} with {option}"
                     ),
                     (Some(cluster), None) => return Ok(self.folder(cluster)),
                     (None, None) => format!(
-                        "{location} has several clusters: choose one of {ids} with {option}; {} has archived \
-                         last, and `vaylix archive list` describes them",
+                        "{location} has several clusters: choose one of {ids} with {option}; {} was the \
+                         last to write, and `vaylix archive list` describes them",
                         last.cluster
                     ),
                 }
             }
-            (Some(id), _) => format!("{location} has no cluster {id}, but {ids}"),
+            (Some(id), _) => format!("{location} has no cluster {id}; available clusters: {ids}"),
         };
         Err(Error::Unavailable(problem))
     }
@@ -250,7 +250,7 @@ impl Folder {
             && let Some(earlier) = folder.earlier_at(at)?
             && !visited.contains(&earlier.cluster)
         {
-            tracing::info!(cluster = %earlier.cluster, "the time is before a rebuild: reading the cluster before it");
+            tracing::info!(cluster = %earlier.cluster, "the requested time is before a rebuild: reading the previous cluster");
             visited.push(earlier.cluster);
             folder = earlier;
         }
@@ -264,7 +264,7 @@ impl Folder {
                 let life = other.life()?;
                 if life.began_ms <= at.ms && life.last_ms > restored.time_ms {
                     return Err(Error::Unavailable(format!(
-                        "the cluster {} had ended by {}, and the cluster {} had begun: name one of them with \
+                        "cluster {} had stopped by {}, and cluster {} had started: select one of them with \
                          --restore-cluster or, for an export, --cluster",
                         folder.cluster,
                         shown_time(at.ms),

@@ -30,7 +30,7 @@ impl Location {
         if let Some(directory) = text.strip_prefix("file://") {
             return match directory.starts_with('/') {
                 true => Ok(Self::Directory(PathBuf::from(directory).components().collect())),
-                false => Err("a directory needs its whole path, after three slashes: file:///DIRECTORY"),
+                false => Err("a directory requires an absolute path, with three slashes: file:///DIRECTORY"),
             };
         }
         let rest = text.strip_prefix("s3://").ok_or("expected s3://BUCKET/PATH or file:///DIRECTORY")?;
@@ -42,12 +42,14 @@ impl Location {
         };
         if !is_name(bucket) {
             return Err(
-                "a bucket has letters, digits, `.`, `_` and `-`; its server belongs in --archive-endpoint",
+                "a bucket name may contain only letters, digits, `.`, `_` and `-`; specify the server with \
+                 --archive-endpoint",
             );
         }
         if !path.is_empty() && !path.split('/').all(is_name) {
             return Err(
-                "the path has names of letters, digits, `.`, `_` and `-`, with one slash between two",
+                "path segments may contain only letters, digits, `.`, `_` and `-`, and must be separated by \
+                 single slashes",
             );
         }
         Ok(Self::S3 { bucket: bucket.to_owned(), path: path.to_owned() })
@@ -72,7 +74,7 @@ pub fn parse_cluster(text: &str) -> Result<ClusterId, &'static str> {
     let digits = Some(clean(text)).filter(|text| text.len() == 32 && !text.starts_with('+'));
     let id = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
     id.map(|id| ClusterId::from_bytes(id.to_be_bytes()))
-        .ok_or("expected 32 hexadecimal digits, as `vaylix archive list` shows them")
+        .ok_or("expected 32 hexadecimal digits, as shown by `vaylix archive list`")
 }
 
 #[cfg(test)]

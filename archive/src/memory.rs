@@ -123,7 +123,7 @@ impl Memory {
             }
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
-                    tracing::warn!(%error, "cannot read {FILE}: it is written anew");
+                    tracing::warn!(%error, "cannot read {FILE}: recreating the file");
                 }
                 (Facts { folder, ..Facts::default() }, false)
             }

@@ -53,8 +53,8 @@ impl Moment {
     pub(crate) fn dispute(self, offset_ms: i64) -> Error {
         let side = if offset_ms > 0 { "ahead of" } else { "behind" };
         Error::Unavailable(format!(
-            "around {} the leader's wall clock was {} s {side} the time of the log, and the two clocks lead to \
-             different states: name the one that was right, wall or log, with --restore-clock or, for an \
+            "around {} the leader's wall clock was {} s {side} the log timestamps, and the two clocks lead \
+             to different states: select the correct clock, wall or log, with --restore-clock or, for an \
              export, --clock",
             shown_time(self.ms),
             offset_ms.unsigned_abs() / 1000,
@@ -76,9 +76,9 @@ impl Setback {
     /// The refusal for a moment that this setback has made ambiguous.
     pub(crate) fn dispute(self, at: Moment) -> Error {
         Error::Unavailable(format!(
-            "the leader's wall clock was set back to {}, and {} may mean two states. Name a clock with \
-             --restore-clock or, for an export, --clock: log if the clock was right before, wall if it was \
-             right afterwards and has shown that time again",
+            "the leader's wall clock was set back to {}, so {} is ambiguous. Select a clock with \
+             --restore-clock or, for an export, --clock: log if the wall clock was correct before the \
+             change, or wall if it was correct afterwards and reached that time again",
             shown_time(self.wall_ms),
             shown_time(at.ms),
         ))

@@ -62,7 +62,7 @@ impl NewCluster {
             };
             match found {
                 Err(error) if error.is_of_store() => {
-                    tracing::warn!(%error, "this node is empty, and forms no cluster before the archive answers");
+                    tracing::warn!(%error, "this node is empty and will not bootstrap a cluster until the archive is reachable");
                     std::thread::sleep(backoff.next());
                 }
                 found => return found,
@@ -92,8 +92,8 @@ impl NewCluster {
             && let Some(left) = archive.left_behind(&folder)?
         {
             tracing::warn!(
-                "this cluster was itself restored to {}, and lacks the later writes of the cluster {}: to get those \
-                 instead, rebuild with --restore-cluster {1}",
+                "this cluster was itself restored to {}, and lacks the later writes of cluster {}: to \
+                 restore those instead, rebuild with --restore-cluster {1}",
                 shown_time(left.time_ms),
                 left.cluster
             );
@@ -101,8 +101,8 @@ impl NewCluster {
         if now_ms().saturating_sub(folder.life()?.last_ms) < RECENT_MS {
             tracing::warn!(
                 cluster = %folder.cluster,
-                "the restored cluster has archived within the last two minutes: if it still runs, clients must use \
-                 only one of the two"
+                "the original cluster wrote to the archive within the last two minutes: if it is still \
+                 running, clients must use only one of the two clusters"
             );
         }
         tracing::info!(
@@ -111,8 +111,8 @@ impl NewCluster {
             "restored from the archive"
         );
         tracing::warn!(
-            "everything after {} is undone, also `key forget` and revocations of passwords, tokens and grants; \
-             leases begin their TTL again; maintenance mode is as it was then",
+            "everything after {} is undone, including `key forget` and revocations of passwords, tokens and \
+             grants; lease TTLs restart, and maintenance mode reverts to its state at that time",
             shown_time(restored.time_ms)
         );
         let origin = RestoredFrom {
@@ -159,10 +159,10 @@ pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<
     };
     Ok((index > restored).then(|| {
         format!(
-            "the archive has later writes than the state that this cluster was restored to: the log entries {} to \
-             {index}, from {} to {}. `vaylix archive export --cluster {cluster}` has their keys. A rebuild with \
-             --restore-from {} --restore-cluster {cluster} --archive-shared brings all of them back, and discards the \
-             writes since the restore",
+            "the archive has later writes than the state that this cluster was restored to: the log entries \
+             {} to {index}, from {} to {}. `vaylix archive export --cluster {cluster}` exports the affected \
+             keys. A rebuild with --restore-from {} --restore-cluster {cluster} --archive-shared recovers \
+             all of those writes and discards the writes since the restore",
             restored + 1,
             shown_time(origin.time_ms),
             shown_time(time_ms),
@@ -186,7 +186,7 @@ pub(crate) fn origin_of(state: &StateView) -> Option<RestoredFrom> {
 fn require_present(archive: &Archive) -> Result<()> {
     match &archive.location {
         Location::Directory(path) if !path.is_dir() => {
-            Err(Error::Refused(format!("the directory of the archive does not exist: {}", path.display())))
+            Err(Error::Refused(format!("the archive directory does not exist: {}", path.display())))
         }
         _ => Ok(()),
     }
@@ -204,8 +204,8 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
     if own_changed_ms > life.last_ms {
         let location = &own.location;
         return Err(Error::Refused(format!(
-            "{location} has later writes of the cluster {}: rebuild with --restore-from {location}, or go on with \
-             --archive-shared",
+            "{location} has later writes from cluster {}: rebuild with --restore-from {location}, or \
+             continue with --archive-shared",
             restored.cluster
         )));
     }
@@ -217,8 +217,8 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
         if !is_same_location || is_later {
             let (location, other) = (&own.location, folder.cluster);
             return Err(Error::Refused(format!(
-                "{location} has the cluster {other}, which may have followed the cluster {}: rebuild it with \
-                 --restore-from {location} --restore-cluster {other}, or go on with --archive-shared",
+                "{location} contains cluster {other}, which may have superseded cluster {}: rebuild it with \
+                 --restore-from {location} --restore-cluster {other}, or continue with --archive-shared",
                 restored.cluster
             )));
         }
@@ -234,8 +234,8 @@ fn require_no_repetition(archive: &Archive, restored: &Restored) -> Result<()> {
         };
         if folder.life()?.origin.is_some_and(is_same) {
             return Err(Error::Refused(format!(
-                "the cluster {} was rebuilt from this time already, and may have later writes: remove \
-                 --restore-at to rebuild it, or go on with --archive-shared",
+                "cluster {} was already rebuilt from this point in time and may have later writes: remove \
+                 --restore-at to rebuild it, or continue with --archive-shared",
                 folder.cluster
             )));
         }
@@ -252,7 +252,7 @@ fn require_unused(archive: &Archive) -> Result<()> {
     }
     let location = &archive.location;
     Err(Error::Refused(format!(
-        "this node is empty, and {location} has the archive of a cluster: rebuild that cluster with \
-         --restore-from {location}, or form an empty one beside it with --archive-shared"
+        "this node is empty, but {location} has the archive of a cluster: rebuild that cluster with \
+         --restore-from {location}, or bootstrap an empty cluster alongside it with --archive-shared"
     )))
 }

@@ -104,8 +104,8 @@ impl Ownership {
         }
         if since.elapsed() < silence && now_ms().saturating_sub(last.written_ms()) < millis(silence) {
             return Err(Error::Refused(format!(
-                "this data directory was copied or moved, and its original may still run: this node archives \
-                 when the original has been silent for {} s",
+                "this data directory was copied or moved, and the original node may still be running: this \
+                 node will start archiving once the original has been inactive for {} s",
                 silence.as_secs()
             )));
         }
@@ -116,7 +116,7 @@ impl Ownership {
     pub(crate) fn remember_conflict(&self, object: &str) {
         let content = format!("{}\n{object}\n", self.shared.archive.location);
         if let Err(error) = std::fs::write(self.conflict_file(), content) {
-            tracing::warn!(%error, "cannot write {CONFLICT_FILE}: the next start forgets the conflict");
+            tracing::warn!(%error, "cannot write {CONFLICT_FILE}: the conflict will not be remembered after a restart");
         }
     }
 

@@ -75,7 +75,7 @@ impl Folder {
             let mut replay = match Replay::begin(self, base, &target, tracker) {
                 Ok(replay) => replay,
                 Err(error) if error.is_of_object() => {
-                    tracing::warn!(%error, "cannot use a base: trying an older one");
+                    tracing::warn!(%error, "cannot use a base snapshot: trying an older one");
                     unusable.get_or_insert(error);
                     continue;
                 }
@@ -83,8 +83,9 @@ impl Folder {
             };
             if let Some(fork_ms) = self.fork_before(replay.chain, &bases)? {
                 let problem = format!(
-                    "two copies of the cluster have archived here, and the newest base may be that of the wrong \
-                     one: name a time; those before {} are of the first copy",
+                    "two copies of the cluster have written to this archive, and the newest base snapshot \
+                     may belong to the wrong one: specify a restore time; times before {} belong to the \
+                     first copy",
                     shown_time(fork_ms)
                 );
                 match at {
@@ -98,7 +99,7 @@ impl Folder {
         }
         Err(unusable.unwrap_or_else(|| {
             Error::Unavailable(format!(
-                "{} is before the oldest base: the archive can restore from {} on",
+                "{} is before the oldest base snapshot: the archive can restore from {} onwards",
                 shown_time(at.map_or(0, |at| at.ms)),
                 shown_time(times[0])
             ))
@@ -136,7 +137,7 @@ impl Folder {
         tracker: &ProgressTracker,
     ) -> Result<Restored> {
         let (newest, older) = bases.split_last().ok_or_else(|| self.without_base())?;
-        let mut progress = Progress::bytes("checking the base", newest.size_bytes).on(tracker);
+        let mut progress = Progress::bytes("checking the base snapshot", newest.size_bytes).on(tracker);
         let head = self.check_base(newest, &mut progress).inspect_err(|error| {
             if error.is_of_object() {
                 inspection.add_lost_base(newest, error);
@@ -177,7 +178,10 @@ impl Folder {
     }
 
     fn without_base(&self) -> Error {
-        Error::Unavailable(format!("{} has no base of the cluster {}", self.archive.location, self.cluster))
+        Error::Unavailable(format!(
+            "{} has no base snapshot of cluster {}",
+            self.archive.location, self.cluster
+        ))
     }
 }
 
@@ -251,8 +255,10 @@ impl<'a> Replay<'a> {
         target: &'a Target,
         tracker: &'a ProgressTracker,
     ) -> Result<Self> {
-        let (view, head) =
-            folder.load_base(base, &mut Progress::bytes("loading the base", base.size_bytes).on(tracker))?;
+        let (view, head) = folder.load_base(
+            base,
+            &mut Progress::bytes("loading the base snapshot", base.size_bytes).on(tracker),
+        )?;
         let index = view.applied().map_or(0, Sequence::get);
         let state = State::from_root(view);
         state.reader().history().set_bytes_max(0);
@@ -344,7 +350,9 @@ impl<'a> Replay<'a> {
     fn apply_record(&mut self, object: &Object, record: &Record, offset_ms: i64) -> Result<()> {
         let at = self.state.applied().map_or(Sequence::FIRST, Sequence::next);
         let batch = RaftContent.batch(record);
-        match batch.map_err(|error| object.damaged(format!("is of a later release ({})", error.message())))? {
+        match batch.map_err(|error| {
+            object.damaged(format!("was written by a newer release ({})", error.message()))
+        })? {
             // Entries without operations have the time of one node's clock.
             None => self.state.skip(at),
             Some(batch) => {
@@ -356,7 +364,7 @@ impl<'a> Replay<'a> {
                 if batch.ops.iter().zip(&outcomes).any(has_failed) {
                     self.has_diverged = true;
                     return Err(
-                        object.damaged(format!("leads to a state that the check in entry {at} contradicts"))
+                        object.damaged(format!("produces a state that fails the digest check in entry {at}"))
                     );
                 }
             }
@@ -399,7 +407,7 @@ impl<'a> Replay<'a> {
     fn compare(&mut self, object: &Object, head: &ObjectHead) -> Result<()> {
         if head.contradicts(self.state.root().digest()) {
             self.has_diverged = true;
-            return Err(object.damaged("has another digest than the state that the log leads to"));
+            return Err(object.damaged("has a digest that does not match the state replayed from the log"));
         }
         self.digests += 1;
         self.trusted_ms = self.changed_ms;
@@ -426,7 +434,7 @@ impl<'a> Replay<'a> {
                     unusable.as_ref().map(|error| format!("{error}; ")).unwrap_or_default(),
                     shown_time(self.base_ms),
                     shown_time(known_ms),
-                    next.map(|base| format!(", and from {} on", shown_time(base.time_ms)))
+                    next.map(|base| format!(", and from {} onwards", shown_time(base.time_ms)))
                         .unwrap_or_default()
                 );
                 return Err(Error::Broken { problem, reached_ms: known_ms });

@@ -79,9 +79,13 @@ impl Folder {
     fn last_whole(&self, bases: &[Object], time_ms: u64) -> Result<Option<usize>> {
         let mut last = None;
         for (at, base) in bases.iter().enumerate().rev().filter(|(_, base)| base.time_ms <= time_ms) {
-            match self.check_base(base, &mut Progress::bytes("checking the oldest base", base.size_bytes)) {
+            match self
+                .check_base(base, &mut Progress::bytes("checking the oldest base snapshot", base.size_bytes))
+            {
                 Ok(_) => return Ok(Some(at)),
-                Err(error) if error.is_of_object() => tracing::warn!(%error, "trying the base before it"),
+                Err(error) if error.is_of_object() => {
+                    tracing::warn!(%error, "trying the previous base snapshot")
+                }
                 Err(error) => return Err(error),
             }
             last.get_or_insert(at);

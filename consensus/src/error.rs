@@ -37,7 +37,7 @@ pub enum ProposeError {
     #[error("the node is stopping")]
     Closed,
     /// The change does not fit in one log entry. Nothing changed.
-    #[error("the change has {bytes} bytes, more than the maximum of {bytes_max} for a log entry")]
+    #[error("the change is {bytes} bytes, more than the maximum of {bytes_max} for a log entry")]
     TooLarge {
         /// Encoded size.
         bytes: usize,
@@ -45,11 +45,11 @@ pub enum ProposeError {
         bytes_max: usize,
     },
     /// This node leads, but too few others answer for it to take writes. Nothing changed.
-    #[error("no majority of the nodes answers")]
+    #[error("a quorum of nodes is not responding")]
     NoQuorum,
     /// The change is committed and applied. The configuration requires all voters to store it, and not all
     /// did so in time.
-    #[error("replication of entry {sequence} to all nodes timed out; a majority has it")]
+    #[error("replication of entry {sequence} to all nodes timed out; a quorum has stored it")]
     NotReplicatedToAll {
         /// The index of the log entry that holds the change.
         sequence: u64,
@@ -60,8 +60,8 @@ pub enum ProposeError {
     /// Not all nodes can execute the change yet, or the operator has not finalized their upgrade. Nothing
     /// changed.
     #[error(
-        "this needs feature level {needed}, and the cluster has level {current}: when all nodes run this release, run \
-         vaylixctl upgrade finalize"
+        "this operation needs feature level {needed}, but the cluster is at level {current}: after \
+         upgrading all nodes, run vaylixctl upgrade finalize"
     )]
     FeatureNotActive {
         /// The feature level that the change needs.
@@ -160,12 +160,12 @@ pub enum StartError {
     Randomness(#[from] getrandom::Error),
     /// The directory belongs to a cluster member, and the node was started standalone.
     #[error(
-        "the data directory belongs to a member of a cluster: start it with \
-         --cluster-peers and the secret of the cluster"
+        "the data directory belongs to a member of a cluster: start the node with --cluster-peers and the \
+         cluster secret"
     )]
     ClusterMember,
     /// The directory belongs to a standalone node, and its seeds belong to another cluster.
-    #[error("the data directory belongs to another cluster than the nodes of --cluster-peers: {0}")]
+    #[error("the data directory belongs to another cluster, not to the one in --cluster-peers: {0}")]
     ForeignCluster(String),
     /// The directory belongs to a node whose cluster was never bootstrapped.
     #[error("the data directory belongs to a node that has not joined its cluster yet")]

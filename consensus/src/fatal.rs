@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Logs the reason, then ends the process at once.
 pub(crate) fn end_process(reason: &str) -> ! {
-    tracing::error!(reason, "fatal: ending the process");
+    tracing::error!(reason, "fatal: terminating the process");
     crate::host::abort()
 }
 
@@ -14,7 +14,7 @@ const REFUSED_DATA_STATUS: u8 = 3;
 
 /// Logs why the data directory must not be served, then exits at once.
 pub(crate) fn refuse_data(reason: &str) -> ! {
-    tracing::error!(reason, "fatal: ending the process");
+    tracing::error!(reason, "fatal: terminating the process");
     crate::host::exit(REFUSED_DATA_STATUS)
 }
 

@@ -78,7 +78,7 @@ impl KeyRotator {
         let new = self.node.keyring.rotate(&self.node.dir, host::wall_ms())?.id();
         tracing::info!(
             %old, %new,
-            "storage key rotated: back up keyring.bin again, older copies cannot decrypt new data"
+            "storage key rotated: back up keyring.bin again, because older copies cannot decrypt new data"
         );
         self.node.wal.renew()?;
         self.node.log_store.reencrypt_vote()?;

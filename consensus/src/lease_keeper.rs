@@ -191,7 +191,7 @@ impl LeaseKeeper {
                     commit = None;
                     self.table.lock().end_commit(answer.is_ok());
                     if let Err(error) = answer {
-                        tracing::debug!(target: LOG_TARGET, %error, "ending leases rejected; will retry");
+                        tracing::debug!(target: LOG_TARGET, %error, "lease expiry was rejected; will retry");
                         continue;
                     }
                 }

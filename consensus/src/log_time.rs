@@ -184,9 +184,10 @@ pub(crate) async fn watch_clock(leadership_state: Arc<LeadershipState>) {
         match (was_off, is_off) {
             (false, true) => tracing::warn!(
                 offset_ms,
-                "the wall clock differs from the time by which keys expire: check the clocks of all nodes"
+                "the wall clock differs from the cluster time used for key expiry: check the clocks of all \
+                 nodes"
             ),
-            (true, false) => tracing::info!("the wall clock is right again"),
+            (true, false) => tracing::info!("the wall clock matches the cluster time again"),
             _ => {}
         }
         was_off = is_off;

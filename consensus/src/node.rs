@@ -722,7 +722,7 @@ impl Node {
     /// [`MembershipError`] on a standalone node.
     pub fn resume_replication(&self) -> Result<(), MembershipError> {
         self.cluster()?;
-        self.0.node.applied_state.apply_pause.end("the operator has asked for it");
+        self.0.node.applied_state.apply_pause.end("requested by an operator");
         Ok(())
     }
 
@@ -888,8 +888,8 @@ impl Node {
         }
         if self.0.node.wal.is_stuck() && !self.0.node.dir.is_gone() {
             end_process(
-                "stop requested while the disk rejects a pending write that was not acknowledged: no acknowledged \
-                 write is lost",
+                "shutting down while the disk is rejecting an unacknowledged write: no acknowledged write \
+                 is lost",
             );
         }
         let _no_transfer = match &self.0.cluster {
@@ -924,7 +924,7 @@ fn activation_outcome(error: ProposeError) -> Result<(), MembershipError> {
         // The entry is committed and applied.
         ProposeError::NotReplicatedToAll { .. } => Ok(()),
         ProposeError::OutcomeUnknown => Err(MembershipError::OutcomeUnknown(
-            "the feature level may be raised, so start no earlier release; finalize again".to_owned(),
+            "the feature level may already have been raised: do not downgrade, and finalize again".to_owned(),
         )),
         error => Err(refused(ClusterError::NotActivated(error))),
     }

@@ -220,7 +220,7 @@ impl Snapshots {
             // The next snapshot is at most as large as the last snapshot plus the whole log.
             let needed = self.node.applied_state.stored_bytes() + self.node.wal.stats().size_bytes;
             if self.free_bytes().await.is_some_and(|free| free < needed) {
-                pause.end("the disk runs short");
+                pause.end("disk space is running low");
             }
             tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
         }
@@ -232,7 +232,7 @@ impl Snapshots {
         loop {
             let damaged = self.node.applied_state.damaged_log.wait_for_report().await;
             if let Err(error) = self.skip_damage(damaged).await {
-                tracing::warn!(%error, "a follower that lags behind cannot get a snapshot yet; will retry");
+                tracing::warn!(%error, "cannot create a snapshot for a lagging follower yet; will retry");
                 tokio::time::sleep(SPACE_RETRY_AFTER).await;
             }
         }

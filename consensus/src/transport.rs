@@ -229,7 +229,8 @@ impl NodeIdentity {
     pub(crate) fn check_same_cluster(&self, other: &Self) -> Result<(), ErrorReply> {
         match (self.cluster(), other.cluster()) {
             (Some(own), Some(theirs)) if own != theirs => Err(refused(format!(
-                "node {} belongs to cluster {own}, node {} to cluster {theirs}: one of them has a foreign data directory",
+                "node {} belongs to cluster {own}, node {} to cluster {theirs}: one of them has the wrong \
+                 data directory",
                 self.name, other.name
             ))),
             _ => Ok(()),

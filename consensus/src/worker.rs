@@ -186,7 +186,10 @@ impl Worker {
             self.fail(std::mem::take(&mut entry.jobs), &ProposeError::OutcomeUnknown);
         } else {
             let waited_seconds = entry.proposed_at.elapsed().as_secs();
-            tracing::warn!(waited_seconds, "a write is still in progress: check whether the disk hangs");
+            tracing::warn!(
+                waited_seconds,
+                "a write is still in progress: check whether the disk has stalled"
+            );
             entry.deadline = Instant::now() + self.write_timeout();
         }
     }
@@ -429,7 +432,7 @@ impl Worker {
             Ok(Ok(Ok(()))) => Ok(()),
             Ok(Ok(Err(error))) => Err(ProposeError::NoSpace(error.to_string())),
             Ok(Err(_gone)) => Err(ProposeError::Closed),
-            Err(_elapsed) => Err(ProposeError::NoSpace("the disk does not answer: try again".to_owned())),
+            Err(_elapsed) => Err(ProposeError::NoSpace("the disk is not responding: try again".to_owned())),
         }
     }
 

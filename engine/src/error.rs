@@ -186,25 +186,25 @@ pub(crate) fn is_out_of_space(source: &io::Error) -> bool {
 fn advice(source: &io::Error) -> &'static str {
     match source.raw_os_error().map(Errno::from_raw_os_error) {
         Some(Errno::MFILE) => {
-            return "the process has no free file descriptor: allow it more open files (`LimitNOFILE=`, `ulimit -n`)";
+            return "the process has run out of file descriptors: raise the open file limit (`LimitNOFILE=`, \
+                 `ulimit -n`)";
         }
         Some(Errno::NFILE) => {
-            return "the system has no free file descriptor: raise `fs.file-max`, or close files of other programs";
+            return "the system has run out of file descriptors: raise `fs.file-max`, or close files in other \
+                 processes";
         }
         _ => {}
     }
     match source.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "free space there, or move the data directory to a larger disk"
+            "free up disk space, or move the data directory to a larger disk"
         }
         io::ErrorKind::PermissionDenied => {
             "the user that runs the server must own the data directory and everything in it"
         }
-        io::ErrorKind::ReadOnlyFilesystem => {
-            "the data directory must be on a file system that can be written"
-        }
+        io::ErrorKind::ReadOnlyFilesystem => "the data directory must be on a writable file system",
         io::ErrorKind::NotADirectory => "the data directory must be a directory",
-        _ => "check the disk, its file system and what the operating system logs about them",
+        _ => "check the disk, its file system and the kernel log",
     }
 }
 
@@ -274,6 +274,6 @@ mod tests {
             assert!(error.to_string().contains("/data/x"), "{error}");
         }
         let full = StorageError::io("write", Path::new("/data/x"), io::ErrorKind::StorageFull.into());
-        assert!(full.advice().is_some_and(|advice| advice.contains("free space")), "{full}");
+        assert!(full.advice().is_some_and(|advice| advice.contains("free up")), "{full}");
     }
 }

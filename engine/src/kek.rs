@@ -54,12 +54,12 @@ pub enum InvalidKek {
     #[error("the key is empty")]
     Empty,
     /// Neither 32 bytes nor a text form of 32 bytes.
-    #[error("the key must be 32 random bytes, or their text: 64 hexadecimal digits or base64")]
+    #[error("the key must be 32 random bytes, either raw or encoded as 64 hexadecimal digits or base64")]
     Form,
     /// 32 printable characters.
     #[error(
-        "the key is a passphrase of 32 characters; it must be 32 random bytes, or their text: 64 hexadecimal digits or \
-         base64"
+        "the key is a passphrase of 32 characters; it must be 32 random bytes, either raw or encoded as 64 \
+         hexadecimal digits or base64"
     )]
     Text,
     /// All bytes are the same.
@@ -113,7 +113,7 @@ impl Kek {
         let failed = |source| {
             KekFileError::Io(
                 StorageError::io("read the key-encryption key", path, source)
-                    .advise("the file must exist and be readable by the user that runs this program"),
+                    .advise("the file must exist and be readable by the user that runs vaylix"),
             )
         };
         let file = File::open(path).map_err(failed)?;
@@ -122,7 +122,8 @@ impl Kek {
         if metadata.is_file() && metadata.mode() & strangers != 0 {
             tracing::warn!(
                 file = %path.display(), mode = format_args!("{:04o}", metadata.mode() & 0o7777),
-                "key file is readable by other users: set its mode to 0400, or to 0640 with the group of the server"
+                "key file is readable by other users: set its mode to 0400, or to 0640 with the server's \
+                 group"
             );
         }
         // Allocated in full, so that no part of the key stays behind in a smaller buffer that was freed.

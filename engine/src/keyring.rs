@@ -244,13 +244,13 @@ impl Keyring {
         if keys.len() == ring.keys.len() && keys.iter().zip(&ring.keys).all(same) {
             return Ok(());
         }
-        Err(refuse("keyring.bin was replaced by another or an older one").advise(RESTORE))
+        Err(refuse("keyring.bin was replaced by a different or older keyring").advise(RESTORE))
     }
 
     /// The key of this id, or an error for `file`, which refers to it.
     pub(crate) fn key_of(&self, id: Uuid, file: &Path) -> Result<Arc<StorageKey>> {
         self.get(id).ok_or_else(|| {
-            let message = format!("encrypted with the unknown storage key {id}");
+            let message = format!("encrypted with the unknown encryption key {id}");
             StorageError::new(Code::UnsupportedStorageFormat, message)
             .in_file(file)
             .advise(
@@ -363,12 +363,12 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>>
     match &protection {
         UNWRAPPED if kek.is_some() => Err(StorageError::new(
             Code::InvalidStorageOperation,
-            "a key-encryption key was given, but the keyring is not wrapped",
+            "a key-encryption key was specified, but the keyring is not wrapped",
         )
         .at(12)
         .advise(
-            "wrap it while the server is stopped, with `vaylix storage rewrap-keys --data-dir … --new-kek-file …`, or \
-             leave out --kek-file and VAYLIX_KEK",
+            "wrap the keyring while the server is stopped, with `vaylix storage rewrap-keys --data-dir … \
+             --new-kek-file …`, or unset --kek-file and VAYLIX_KEK",
         )),
         UNWRAPPED if rest != count * KEY_BYTES => Err(size_mismatch()),
         UNWRAPPED => {
@@ -402,12 +402,12 @@ fn unwrapping_kek(wrapped_under: KekId, given: Option<&Kek>) -> Result<&Kek> {
         Some(given) if given.id() == wrapped_under => return Ok(given),
         Some(given) => (
             format!("but {}", given.id()),
-            "give that key with --kek-file or VAYLIX_KEK; without it the data cannot be read",
+            "specify the correct key with --kek-file or VAYLIX_KEK; without it the data cannot be read",
         ),
-        None => ("and none".to_owned(), "give it with --kek-file or VAYLIX_KEK"),
+        None => ("but none".to_owned(), "specify the key with --kek-file or VAYLIX_KEK"),
     };
     let message =
-        format!("the keyring is wrapped under the key-encryption key {wrapped_under}, {given} was given");
+        format!("the keyring is wrapped under the key-encryption key {wrapped_under}, {given} was specified");
     Err(StorageError::new(Code::EncryptedStorageFailure, message).at(HEAD_BYTES as u64).advise(advice))
 }
 

@@ -108,9 +108,9 @@ impl DataDir {
         let root = root.into();
         let keyring = root.join("keyring.bin");
         if !keyring.exists() {
-            let message = "this is no data directory: there is no keyring in it";
+            let message = "this is not a data directory: it contains no keyring";
             return Err(StorageError::invalid(message, &keyring)
-                .advise("name the directory that a server was given as --data-dir"));
+                .advise("specify the directory that the server uses as --data-dir"));
         }
         Self::open_or_create(root)
     }
@@ -134,7 +134,7 @@ impl DataDir {
         let root = root.into();
         let failed = failed_to("open the data directory", &root);
         let metadata = fs::metadata(&root).map_err(failed);
-        if !metadata.map_err(|error| error.advise("name an existing data directory"))?.is_dir() {
+        if !metadata.map_err(|error| error.advise("specify an existing data directory"))?.is_dir() {
             return Err(failed(io::ErrorKind::NotADirectory.into()));
         }
         refuse_legacy(&root)?;
@@ -144,7 +144,7 @@ impl DataDir {
         if !dir.keyring().exists() && dir.find_encrypted_file().is_none() && !dir.wal().exists() {
             let message = "invalid storage operation: there is no data in this directory";
             return Err(StorageError::invalid(message, dir.root())
-                .advise("name the directory that a server was given as --data-dir"));
+                .advise("specify the directory that the server uses as --data-dir"));
         }
         Ok(dir)
     }
@@ -305,8 +305,8 @@ fn refuse_legacy(root: &Path) -> Result<()> {
     }
     let message = "storage migration is required for legacy wal layout";
     Err(StorageError::new(Code::StorageMigrationRequired, message).in_file(&path).advise(
-        "files of the public release are not read: start that release, take a logical backup with `backup`, and \
-         `restore` it here into another data directory",
+        "this release cannot read Vaylix 0.9 files: start that release, take a logical backup with \
+         `backup`, and `restore` it with this release into a new data directory",
     ))
 }
 

@@ -101,8 +101,9 @@ fn in_use(file: &File, path: &Path) -> StorageError {
     let holder = if known { holder.trim() } else { "process unknown" };
     let message =
         format!("the data directory is in use by another running server ({holder}) or offline tool");
-    StorageError::invalid(message, path)
-        .advise("stop that server or choose another data directory; the lock ends with its process")
+    StorageError::invalid(message, path).advise(
+        "stop that server or choose another data directory; the lock is released when the process exits",
+    )
 }
 
 #[cfg(test)]

@@ -184,20 +184,28 @@ impl Target {
             Err(StorageError::invalid(message, file).advise(advice))
         };
         let Some(name) = path.file_name() else {
-            return refuse("the target directory cannot be created", &path, "name a new directory");
+            return refuse("the target directory cannot be created", &path, "specify a new directory");
         };
         let parent = path.parent().expect("what has a name has a parent");
         // The path could not be resolved, because the directory before `..` does not exist.
         if path.components().any(|component| component == Component::ParentDir) {
             let what = "the target path has `..` after a directory that does not exist";
-            return refuse(what, &given, "name the directory without `..`");
+            return refuse(what, &given, "specify the directory without `..`");
         }
         let from = resolve_path(source.root());
         if from == path {
-            return refuse("source and target data directories must differ", &path, "name a new directory");
+            return refuse(
+                "source and target data directories must differ",
+                &path,
+                "specify a new directory",
+            );
         }
         if path.starts_with(&from) {
-            return refuse("the target is inside of the source", &path, "name a directory elsewhere");
+            return refuse(
+                "the target directory is inside the source directory",
+                &path,
+                "specify a directory outside the source",
+            );
         }
         let mut hidden = std::ffi::OsString::from(".");
         hidden.push(name);
@@ -206,7 +214,7 @@ impl Target {
         let path_exists = path.exists();
         let temporary_path = if path_exists { path.join(&hidden) } else { parent.join(&hidden) };
         if found.iter().any(|file| !file.ends_with(LOST_AND_FOUND) && *file != temporary_path) {
-            return refuse("the target directory is not empty", &path, "name a new directory");
+            return refuse("the target directory is not empty", &path, "specify a new directory");
         }
         if fs::symlink_metadata(&temporary_path).is_ok() {
             let advice = "make sure that no other restore is running, and delete the directory";

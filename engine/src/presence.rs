@@ -97,7 +97,8 @@ fn gone(path: &Path) -> StorageError {
         .in_file(path)
         .with_kind(DiskErrorKind::Other)
         .advise(
-            "put the directory back and restart the server. If it is lost, start a cluster node on an empty one; a \
-             single server has the only copy in its memory: take a backup before you stop it",
+            "put the directory back and restart the server. If the directory is lost, restart a cluster \
+             member with an empty one. A single server now holds the only copy of the data in memory, so \
+             take a backup before you stop it",
         )
 }

@@ -104,7 +104,7 @@ impl Kind {
         let salt = cursor.array().map_err(truncated)?;
         let len = cursor.u32().map_err(truncated)? as usize;
         if sealed.len() != len + TAG_BYTES {
-            let message = format!("{name} has another length than its header says");
+            let message = format!("the length of {name} does not match its header");
             return Err(StorageError::new(Code::ManifestDeserializationFailure, message).at(60));
         }
         let key = keyring.key_of(key_id, path)?;

@@ -66,8 +66,8 @@ pub fn inspect(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Resu
 }
 
 /// The advice for damage in an older snapshot.
-const OLDER_ADVICE: &str = "only point-in-time recovery between this snapshot and the next newer one needs the file: \
-                            restore it from a copy of the directory, or move it out of the directory";
+const OLDER_ADVICE: &str = "the file is needed only for point-in-time recovery between this snapshot and the next: restore it from \
+     a copy of the directory, or move it out of the directory";
 
 /// Reads all files: keyring, vote, manifest, all snapshots, all segments. Needs the memory of the state.
 ///

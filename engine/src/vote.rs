@@ -35,8 +35,9 @@ pub fn store(dir: &DataDir, keyring: &Keyring, vote: &[u8]) -> Result<()> {
 
 /// The error for a directory that has a log or a snapshot, and no vote.
 pub(crate) fn missing(dir: &DataDir) -> StorageError {
-    let message = "checksum validation failed for the vote: it is missing, but log or snapshot are there";
+    let message = "checksum validation failed for the vote: it is missing, but a log or snapshot exists";
     StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.vote()).advise(
-        "restore vote.bin, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
+        "restore vote.bin, or rebuild this node from another one (move the data directory aside and restart \
+         the node to resync it from the leader)",
     )
 }

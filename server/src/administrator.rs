@@ -10,13 +10,13 @@ use crate::logging::ALWAYS_LOGGED;
 /// Warns of it. In a cluster, the leader applies the credentials, when they are new.
 pub(crate) fn warn_of(user: &str, in_cluster: bool) {
     let event = if in_cluster {
-        "becomes an administrator, if these credentials are new"
+        "will become an administrator if these credentials are new"
     } else {
-        "is an administrator now"
+        "is now an administrator"
     };
     warn!(
         target: ALWAYS_LOGGED,
-        "{user}, a user with fewer rights until now, {event}: --user (VAYLIX_USER) names the administrator of the server; \
-         if the variable was meant for a client, unset it and take the role away (revoke role admin from {user})"
+        "the existing user {user} {event}, because --user (VAYLIX_USER) sets the server's administrator. If \
+         the variable was meant for a client, unset it and revoke the role (revoke role admin from {user})"
     );
 }

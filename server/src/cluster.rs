@@ -42,18 +42,18 @@ impl Cluster {
     ) -> Result<Option<Self>, ServerError> {
         let has_peers = !options.cluster_peers.is_empty();
         if options.cluster_join && !has_peers {
-            return refuse("--cluster-join needs --cluster-peers: the nodes to ask");
+            return refuse("--cluster-join requires --cluster-peers, which lists the nodes to contact");
         }
         if !has_peers && options.replication_role == Role::Standalone {
             return Ok(None);
         }
         if has_peers && role_configured && options.replication_role == Role::Standalone {
-            return refuse("--replication-role standalone and --cluster-peers contradict each other");
+            return refuse("--replication-role standalone cannot be combined with --cluster-peers");
         }
         if options.write_ack_mode == AckMode::Local {
             warnings.push(
-                "--write-ack-mode local acknowledges writes like majority in a cluster: what only one disk has would be \
-                 lost with the leader"
+                "--write-ack-mode local behaves like majority in a cluster, because a write stored only on \
+                 the leader could be lost in a failover"
                     .to_owned(),
             );
         }
@@ -61,8 +61,9 @@ impl Cluster {
             (options.replication_election_timeout_min_ms, options.replication_election_timeout_max_ms);
         if max < min || min < options.replication_heartbeat_interval_ms.saturating_mul(2) {
             return refuse(
-                "--replication-election-timeout-min-ms must be at least twice --replication-heartbeat-interval-ms, and \
-                 not above --replication-election-timeout-max-ms",
+                "--replication-election-timeout-min-ms must be at least twice \
+                 --replication-heartbeat-interval-ms, and must not exceed \
+                 --replication-election-timeout-max-ms",
             );
         }
         let mut seeds = Vec::new();
@@ -72,12 +73,12 @@ impl Cluster {
             seeds.push(seed.or_else(|reason| refuse(format!("--cluster-peers, node {nth}: {reason}")))?);
         }
         if has_peers && seeds.is_empty() {
-            return refuse("--cluster-peers names no node: expected node_id@host:port, separated by commas");
+            return refuse("--cluster-peers lists no nodes: expected node_id@host:port, separated by commas");
         }
         seeds.sort();
         seeds.dedup();
         if let Some([seed, _]) = seeds.array_windows().find(|[a, b]| a.name == b.name) {
-            return refuse(format!("--cluster-peers names {} twice", seed.name));
+            return refuse(format!("--cluster-peers lists {} twice", seed.name));
         }
         let secret = configured_secret(options, variable, warnings)?;
         Ok(Some(Self { seeds, secret: secret.map_or_else(|| from_password(options), Ok)? }))
@@ -103,13 +104,13 @@ impl Cluster {
             self.seeds.iter().find(|seed| seed.address == wanted).map(|seed| seed.name.clone())
         };
         let Some(name) = options.node_id.clone().or_else(by_address) else {
-            return refuse("--cluster-peers needs --node-id: which of the nodes is this?");
+            return refuse("--cluster-peers requires --node-id to identify this node in the list");
         };
         check_name(&name).or_else(|reason| refuse(format!("--node-id: {reason}")))?;
         let listed = self.seeds.iter().find(|seed| seed.name == name).map(|seed| seed.address.clone());
         if let Some((listed, advertised)) = listed.as_deref().zip(advertised).filter(|(a, b)| a != b) {
             return refuse(format!(
-                "--cluster-peers says that {name} is at {listed}, --replication-advertise-addr says {advertised}"
+                "--cluster-peers lists {name} at {listed}, but --replication-advertise-addr is {advertised}"
             ));
         }
         let Some(own_address) = listed.or(advertised.map(str::to_owned)).or(bound) else {
@@ -163,9 +164,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_other_syntax = name.contains("://") || name.starts_with(['"', '\'', '[', '{']);
     if name.is_empty() || is_other_syntax || name.contains(['@', ',', ' ', '=', ';']) {
         return Err(
-            "a node id must not be empty, begin with a quote or bracket, or contain a blank or one of \
-                    @ , ; ="
-                .to_owned(),
+            "a node id must not be empty, begin with a quote or bracket, or contain a space or one of @ , ; \
+             ="
+            .to_owned(),
         );
     }
     Ok(())
@@ -175,7 +176,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
 fn parse_address(text: &str) -> Result<String, String> {
     match Address::parse_with_port(text) {
         Ok((_, 0)) => {
-            Err("other nodes cannot connect to port 0: write the port that the node listens on".to_owned())
+            Err("other nodes cannot connect to port 0: specify the port that the node listens on".to_owned())
         }
         Ok((host, port)) => Ok(Address { host, port: Some(port) }.to_string()),
         Err(error) => Err(error.to_string()),
@@ -191,7 +192,7 @@ pub(crate) fn configured_secret(
     let mut sources = Vec::new();
     if let Some(text) = variable(SECRET_VARIABLE).filter(|text| vaylix_settings::is_set(text)) {
         if !options.cluster_secret_file.is_empty() {
-            return refuse_secret(format!("give --cluster-secret-file or {SECRET_VARIABLE}, not both"));
+            return refuse_secret(format!("set --cluster-secret-file or {SECRET_VARIABLE}, not both"));
         }
         sources.push((SECRET_VARIABLE.to_owned(), Zeroizing::new(text.into_encoded_bytes())));
     }
@@ -209,8 +210,8 @@ pub(crate) fn configured_secret(
         let odd_beginnings: [&[u8]; 5] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff", b"\"", b"'"];
         if odd_beginnings.iter().any(|beginning| bytes.starts_with(beginning)) {
             warnings.push(format!(
-                "the cluster secret in {source} begins with a byte-order mark or a quote, which belongs to it: every node needs \
-                 exactly the same bytes"
+                "the cluster secret in {source} begins with a byte-order mark or a quote, which is treated \
+                 as part of the secret: every node needs exactly the same bytes"
             ));
         }
         secrets.push(secret_from(&source, &bytes, options.tls_auto)?);
@@ -240,8 +241,8 @@ pub(crate) fn secret_from(
     let bytes = bytes.trim_ascii_end();
     if is_for_tls && bytes.len() < TLS_SECRET_BYTES_MIN {
         return refuse_secret(format!(
-            "invalid cluster secret in {source}: it has {} bytes; --tls-auto needs at least {TLS_SECRET_BYTES_MIN} random \
-             ones (head -c 32 /dev/urandom | base64)",
+            "invalid cluster secret in {source}: it has {} bytes; --tls-auto requires at least \
+             {TLS_SECRET_BYTES_MIN} random bytes (head -c 32 /dev/urandom | base64)",
             bytes.len()
         ));
     }
@@ -296,8 +297,8 @@ mod tests {
     #[test]
     fn a_list_that_cannot_be_read_founds_no_cluster() {
         for (peers, expected) in [
-            (",", "names no node"),
-            (" ; ", "names no node"),
+            (",", "lists no nodes"),
+            (" ; ", "lists no nodes"),
             ("n1@a:1|n2@b:1", "node 1"),
             ("n1@a:1n2@b:1", "node 1"),
             ("n1@a:1,b:1", "node 2: \"b:1\" is not of the form node_id@host:port"),

@@ -120,8 +120,8 @@ fn streams_max(options: &Options) -> Result<usize, ServerError> {
     let default = default_streams_max(files_max);
     match options.admin_max_streams {
         Some(given) if given > default && connections_max(given) > files_max / 2 => refuse(format!(
-            "--admin-max-streams {given} needs a limit of {} open files, and this process has {files_max}: raise it \
-             (ulimit -n, LimitNOFILE)",
+            "--admin-max-streams {given} requires a limit of {} open files, but the current limit is \
+             {files_max}: raise it (ulimit -n, LimitNOFILE)",
             connections_max(given).saturating_mul(2)
         )),
         given => Ok(given.unwrap_or(default)),
@@ -174,7 +174,7 @@ pub(crate) fn host(option: &str, port_option: &str, text: &str) -> Result<String
     match Address::parse(text) {
         Ok(Address { host, port: None }) => Ok(or_ipv4(host)),
         Ok(Address { host, port: Some(port) }) => {
-            refuse(format!("{option} takes no port: write {option} {host} {port_option} {port}"))
+            refuse(format!("{option} does not accept a port: use {option} {host} {port_option} {port}"))
         }
         Err(error) => refuse(format!("{option}: {error}")),
     }

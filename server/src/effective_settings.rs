@@ -129,7 +129,8 @@ pub(crate) fn warnings(command: &Command, matches: &ArgMatches, file: &SettingsF
         {
             // Data of an earlier release, which took every path literally.
             warnings.push(format!(
-                "{name} is taken literally, as {raw} exists: move it, and write its path in full"
+                "{name} is taken literally because {raw} exists: move that path, and specify its new \
+                 location in full"
             ));
         } else {
             warnings.extend(raw.iter().find_map(|raw| remark(raw)).map(|remark| format!("{name} {remark}")));
@@ -140,8 +141,9 @@ pub(crate) fn warnings(command: &Command, matches: &ArgMatches, file: &SettingsF
 
 /// The settings under the headings of `--help`, as a valid settings file.
 pub(crate) fn as_file(settings: &[EffectiveSetting]) -> String {
-    let mut out =
-        String::from("# The settings in force. This is a settings file itself: vaylix --config FILE\n");
+    let mut out = String::from(
+        "# Effective settings. You can use this output as a settings file: vaylix --config FILE\n",
+    );
     let mut heading = None;
     for EffectiveSetting { setting, line } in settings {
         if heading.replace(&setting.group) != Some(&setting.group) {

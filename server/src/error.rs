@@ -28,7 +28,7 @@ pub(crate) enum ServerError {
     #[error("TLS configuration is invalid: {0}")]
     Tls(tls::Error),
     /// The listen address is unknown or taken.
-    #[error("{0} (choose another --port, or an address of this machine as --bind)")]
+    #[error("{0} (choose another --port, or set --bind to an address of this machine)")]
     Bind(#[from] BindError),
     /// An address of the control plane is unknown or taken.
     #[error("{0}")]

@@ -34,7 +34,7 @@ pub(crate) fn with_defaults(command: clap::Command) -> clap::Command {
 /// Checks the settings, without binding an address.
 pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
     if options.etcd_port.is_some() && options.watch_history_bytes == 0 {
-        return refuse("--etcd-port needs a history: leave out --watch-history-bytes 0");
+        return refuse("--etcd-port requires the watch history: remove --watch-history-bytes 0");
     }
     Ok(())
 }
@@ -45,7 +45,8 @@ pub(crate) struct Bound(Option<Socket>);
 impl Bound {
     /// Clients can connect already; they wait in the kernel's backlog.
     pub(crate) fn bind(options: &Options) -> Result<Self, ServerError> {
-        let bind = |port| Socket::bind("etcd's API", &options.etcd_bind, port, "choose another --etcd-port");
+        let bind =
+            |port| Socket::bind("the etcd API", &options.etcd_bind, port, "choose another --etcd-port");
         Ok(Self(options.etcd_port.map(bind).transpose()?))
     }
 
@@ -76,7 +77,7 @@ impl Bound {
         let branch_len_max = options.etcd_max_txn_ops;
         info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
         let user_rule = options.admin_cert_user.map(Into::into);
-        listeners.start(&Handle::current(), "etcd's API", socket, tls.is_none(), |socket, shutdown| {
+        listeners.start(&Handle::current(), "the etcd API", socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, user_rule, token_key, url, connections_max, branch_len_max };
             vaylix_etcd::serve(socket, settings, access, shutdown)
         });

@@ -53,7 +53,7 @@ impl<'a> KekSource<'a> {
             (Some(file), None) if may_be_secret(file) => {
                 refuse(format!("{option}: {}, or put the key into {variable}", FileError::NoSecretFile))
             }
-            (Some(_), Some(_)) => refuse(format!("give {option} or {variable}, not both")),
+            (Some(_), Some(_)) => refuse(format!("set {option} or {variable}, not both")),
             (Some(file), None) => match Kek::from_file(file) {
                 Ok(kek) => Ok(Some(kek)),
                 // The text of a key, as editors save it: with a byte-order mark, in UTF-16, or in quotes.

@@ -40,13 +40,13 @@ pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize
     let served = sessions.min(sessions_possible(files_max, other_connections));
     if possible < sessions {
         warn!(
-            "the process may open {files_max} files, too few for {sessions} sessions and all other connections: it serves \
-             {served} sessions. Raise ulimit -n or LimitNOFILE"
+            "the open file limit of {files_max} is too low for {sessions} sessions plus other connections, \
+             so the server accepts only {served} sessions. Raise ulimit -n or LimitNOFILE"
         );
     } else if sessions < configured {
         info!(
-            "--max-connections is {sessions}, because the process may open {files_max} files \
-             (ulimit -n, LimitNOFILE)"
+            "--max-connections is {sessions} because the open file limit is {files_max} (ulimit -n, \
+             LimitNOFILE)"
         );
     }
     served

@@ -53,8 +53,8 @@ impl Bound {
         let connections_max = options.flags_max_connections.unwrap_or(default);
         if connections_max > default.max(files_max / 4 * 3) {
             return refuse(format!(
-                "--flags-max-connections {connections_max} is more than three quarters of the {files_max} files \
-                 that this process may open: raise the limit (ulimit -n, LimitNOFILE)"
+                "--flags-max-connections {connections_max} is more than three quarters of the open file \
+                 limit of {files_max}: raise the limit (ulimit -n, LimitNOFILE)"
             ));
         }
         let socket = Socket::bind("feature flags", &options.flags_bind, port, "choose another --flags-port")?;
@@ -73,7 +73,7 @@ impl Bound {
     pub(crate) fn serve(self, listeners: &mut Listeners, access: &Access, tls: Option<SharedTlsConfig>) {
         let Some((socket, settings)) = self.0 else { return };
         info!("feature flags listen on {} (flagd's protocols and OFREP)", socket.local_addr());
-        let name = "the listener for feature flags";
+        let name = "the feature flag listener";
         listeners.start(&Handle::current(), name, socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, ..settings };
             let served = vaylix_openfeature::serve(socket, settings, access, shutdown);

@@ -931,7 +931,7 @@ fn with_pointer(mut error: clap::Error) -> clap::Error {
              and `vaylixctl backup restore` restores a backup"
         }
         "status" | "flush" | "drill" | "members" | "member" | "backup" => {
-            "vaylixctl has this command, for a running server"
+            "use vaylixctl to run this command against a running server"
         }
         _ => return error,
     };
@@ -1038,8 +1038,8 @@ fn unknown_variables(command: &clap::Command, names: impl Iterator<Item = OsStri
         .collect();
     unknown.sort();
     let warning = |name: String| match name.strip_suffix("_FILE").filter(|value| is_option(command, value)) {
-        Some(value) => format!("{name} is not read: put the value itself into {value}"),
-        None => format!("{name} is no setting of the server, and is not read: `vaylix --help` lists them"),
+        Some(value) => format!("{name} is ignored: put the value itself into {value}"),
+        None => format!("{name} is not a server setting and is ignored: see `vaylix --help`"),
     };
     unknown.into_iter().map(warning).collect()
 }
@@ -1095,7 +1095,7 @@ fn hide_secrets(error: &mut clap::Error, arguments: &[OsString]) {
         && argument.contains("-----BEGIN")
     {
         error.insert(ContextKind::InvalidArg, ContextValue::String(vaylix_settings::shown(&argument)));
-        let hint = "PEM files are named by their paths";
+        let hint = "specify the path of the PEM file, not its content";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     }
     // A password with blanks and without quotes: its second word is taken for a subcommand.
@@ -1109,7 +1109,7 @@ fn hide_secrets(error: &mut clap::Error, arguments: &[OsString]) {
         let is_unknown = matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument);
         if follows && is_unknown && error.get(kind).is_some_and(is_word) {
             error.insert(kind, ContextValue::String("…".to_owned()));
-            let hint = "a password with blanks must be in quotes";
+            let hint = "a password that contains spaces must be in quotes";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
             error.remove(ContextKind::SuggestedSubcommand);
         }
@@ -1131,9 +1131,9 @@ fn variable(command: &clap::Command, long: &str) -> Option<String> {
 fn host_name(text: &str) -> Result<String, String> {
     let is_usable = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':');
     match text {
-        "ca" => Err("the authority has that name".to_owned()),
+        "ca" => Err("that name is reserved for the CA".to_owned()),
         _ if text.is_empty() || text.starts_with('.') || !text.chars().all(is_usable) => {
-            Err("a host is a name or an address, without a port".to_owned())
+            Err("expected a host name or IP address, without a port".to_owned())
         }
         _ => Ok(text.to_owned()),
     }
@@ -1286,7 +1286,7 @@ pub(crate) mod tests {
         assert_eq!(options(&["--password", "'x'\r"]).password.expose(), "'x'");
         let refusal = |arguments: &[&str]| parse(arguments).err().unwrap().to_string();
         assert!(refusal(&["--memory-limit-bytes", "2G"]).contains("2GiB (powers of 1024)"));
-        assert!(refusal(&["--idle-timeout-seconds", "500ms"]).contains("no whole number of seconds"));
+        assert!(refusal(&["--idle-timeout-seconds", "500ms"]).contains("not a whole number of seconds"));
         assert!(refusal(&["--port", "99999"]).contains("expected at most 65535"));
     }
 
@@ -1318,7 +1318,7 @@ pub(crate) mod tests {
             |names: &[&str]| unknown_variables(&Options::command(), names.iter().map(OsString::from));
         assert_eq!(unknown(&known), Vec::<String>::new());
         let warnings = unknown(&["VAYLIX_USER_FILE", "VAYLIX_DATADIR"]);
-        assert!(warnings[0].starts_with("VAYLIX_DATADIR is no setting"), "{warnings:?}");
+        assert!(warnings[0].starts_with("VAYLIX_DATADIR is not a server setting"), "{warnings:?}");
         assert!(warnings[1].ends_with("into VAYLIX_USER"), "{warnings:?}");
     }
 

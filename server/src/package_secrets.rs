@@ -28,8 +28,8 @@ pub(crate) fn warn_of<'a>(paths: impl Iterator<Item = &'a Path>) {
         match is_from_image(path) {
             Ok(false) => {}
             Ok(true) => tracing::warn!(
-                "the package generated {0} on a machine with another name or id: if it came with a machine image, \
-                 replace it; otherwise delete {0}.origin",
+                "the package generated {0} on a machine with a different name or id: if the file came with \
+                 a machine image, replace it; otherwise delete {0}.origin",
                 path.display()
             ),
             Err(error) => tracing::warn!(%error, "cannot tell whether a secret came with a machine image"),

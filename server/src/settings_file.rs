@@ -67,7 +67,7 @@ impl SettingsFile {
         for (key, value) in table.into_inner() {
             let (name, at) = (key.get_ref().as_ref(), key.span().start);
             if matches!(value.get_ref(), DeValue::Table(_)) {
-                return Err(refuse(at, format!("[{name}]: a settings file has no sections")));
+                return Err(refuse(at, format!("[{name}]: settings files do not support sections")));
             }
             let long = aliases::resolve(name);
             let option = command.get_arguments().find(|option| option.get_long() == Some(long));
@@ -107,7 +107,7 @@ fn duplicate(text: &str, place: std::ops::Range<usize>) -> String {
     let name = text.get(place).unwrap_or_default();
     let sets_it = |line: &str| line.split_once('=').is_some_and(|(found, _)| found.trim() == name);
     match text.lines().position(sets_it) {
-        Some(index) => format!("duplicate key `{name}`: line {} sets it too", index + 1),
+        Some(index) => format!("duplicate key `{name}`: already set on line {}", index + 1),
         None => "duplicate key".to_owned(),
     }
 }
@@ -119,9 +119,7 @@ fn unknown(name: &str, command: &Command) -> String {
     if is_option && hyphened != name {
         format!("unknown setting `{name}`: did you mean `{hyphened}`?")
     } else {
-        format!(
-            "unknown setting `{name}`: settings have the names of the options in `vaylix --help`, without `--`"
-        )
+        format!("unknown setting `{name}`: use the option names from `vaylix --help`, without `--`")
     }
 }
 
@@ -195,8 +193,8 @@ mod tests {
             ("port = 1.5", "/etc/x.toml:1: port: expected a string, an integer or a boolean"),
             ("port = [1]", "/etc/x.toml:1: port: expected one value, not several"),
             ("peers = [['a']]", "/etc/x.toml:1: peers: expected a string"),
-            ("[server]\nport = 1", "/etc/x.toml:1: [server]: a settings file has no sections"),
-            ("port = 1\nport = 2", "/etc/x.toml:2: duplicate key `port`: line 1 sets it too"),
+            ("[server]\nport = 1", "/etc/x.toml:1: [server]: settings files do not support sections"),
+            ("port = 1\nport = 2", "/etc/x.toml:2: duplicate key `port`: already set on line 1"),
             ("port", "/etc/x.toml:1: "),
         ] {
             let error = read(text).unwrap_err();

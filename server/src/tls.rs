@@ -28,13 +28,14 @@ pub(crate) fn is_on(options: &Options) -> bool {
 pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
     let has_files = options.tls_cert.is_some() || options.tls_key.is_some();
     let problem = match (options.tls_auto, options.ssl) {
-        (true, Some(false)) => "--tls-auto and --ssl=false contradict each other",
+        (true, Some(false)) => "--tls-auto cannot be combined with --ssl=false",
         (true, _) if has_files || options.tls_ca.is_some() => {
-            "--tls-auto makes the certificates itself: leave it out, or --tls-cert, --tls-key and --tls-ca"
+            "--tls-auto issues its own certificates and cannot be combined with --tls-cert, --tls-key or \
+             --tls-ca"
         }
         (true, _) if options.replication_password.is_some() => {
-            "--tls-auto needs --cluster-secret-file instead of --replication-password: its public certificate would let \
-             any client guess the password"
+            "--tls-auto requires --cluster-secret-file instead of --replication-password: the public \
+             certificate would let any client guess the password"
         }
         (false, _) if !options.tls_name.is_empty() => "--tls-name needs --tls-auto",
         (false, Some(true)) if options.tls_cert.is_none() || options.tls_key.is_none() => {
@@ -90,7 +91,8 @@ pub(crate) fn publish_authority(source: &Source, data_dir: &Path) -> Result<(), 
     match own_files::read(&path)? {
         Some(present) if present == pem.as_bytes() => return Ok(()),
         Some(_) => tracing::warn!(
-            "the CA has changed with the secret: give all clients {}, or a new URL",
+            "the CA has changed because the cluster secret changed: distribute {} or a new connection URL \
+             to all clients",
             path.display()
         ),
         None => {}
@@ -171,9 +173,9 @@ mod tests {
     #[test]
     fn settings_that_contradict_automatic_certificates_are_refused() {
         for (arguments, expected) in [
-            ("--tls-auto --ssl=false", "contradict"),
-            ("--tls-auto --ssl --tls-cert a --tls-key b", "makes the certificates itself"),
-            ("--tls-auto --tls-ca a", "makes the certificates itself"),
+            ("--tls-auto --ssl=false", "cannot be combined with --ssl=false"),
+            ("--tls-auto --ssl --tls-cert a --tls-key b", "issues its own certificates"),
+            ("--tls-auto --tls-ca a", "issues its own certificates"),
             ("--tls-auto --replication-password x", "guess the password"),
             ("--tls-name db", "needs --tls-auto"),
             ("--tls-ca a", "needs --ssl"),

@@ -43,7 +43,7 @@ pub(crate) fn between<T: TryFrom<u64>>(
     move |text| match number(text, unit).map_err(|error| error.to_string())? {
         found if found < min => Err(format!("expected at least {min}")),
         found if found > max => Err(format!("expected at most {max}")),
-        found => T::try_from(found).map_err(|_| "expected at most what this machine can count".to_owned()),
+        found => T::try_from(found).map_err(|_| "the number is too large for this platform".to_owned()),
     }
 }
 
@@ -97,6 +97,6 @@ pub(crate) fn certificate_name(text: &str) -> Result<String, &'static str> {
     if vaylix_tls::is_host_name(name) {
         Ok(name.to_owned())
     } else {
-        Err("expected a host or an address, without a port")
+        Err("expected a host name or IP address, without a port")
     }
 }

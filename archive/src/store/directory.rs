@@ -87,8 +87,8 @@ impl Store for Directory {
         let folder = self.0.join(cluster);
         match fs::metadata(&folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::Store(format!(
-                "{} is gone, and this cluster has archived there: mount the directory again, or create that \
-                 folder to begin anew, without the earlier times",
+                "{} is gone, but this cluster has archived there before: mount the directory again, or \
+                 recreate it to start a new archive without the earlier history",
                 folder.display()
             ))),
             found => found.map(drop).map_err(failed("stat", &folder)),
@@ -182,8 +182,8 @@ impl Unfinished<'_> {
             Ok(()) => Ok(true),
             Err(Errno::EXIST) => Ok(false),
             Err(errno) if errno == Errno::INVAL || NO_LINKS.contains(&errno) => Err(Error::Denied(format!(
-                "{} has no hard links ({link_error}) and no rename that refuses a taken name, so leaders could \
-                 overwrite each other's objects: use another share, or S3",
+                "{} supports neither hard links ({link_error}) nor exclusive renames, so leaders could \
+                 overwrite each other's objects: use another file system, or S3",
                 self.root.display()
             ))),
             Err(errno) => Err(failed("create", &self.path)(errno.into())),
@@ -201,8 +201,8 @@ impl Upload for Unfinished<'_> {
             let root = self.root.display();
             let spared = space.spared_bytes();
             return Err(Error::Store(format!(
-                "{root} is nearly full: the archive leaves {spared} bytes free; add space, because it deletes old \
-                 objects only after it has uploaded a newer base"
+                "{root} is nearly full: the archive must leave {spared} bytes free. Add space, because old \
+                 objects are deleted only after a newer base snapshot has been uploaded"
             )));
         }
         let written = self.file.write_all(&part).and_then(|()| self.file.sync_data());
@@ -247,7 +247,7 @@ fn share_with_group(path: &Path, parent: &Path, mode: u32) -> Result<()> {
     }
     // Some shares give all files one mode, and refuse another.
     if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
-        tracing::debug!(%error, file = %path.display(), "cannot give the group access");
+        tracing::debug!(%error, file = %path.display(), "cannot set group permissions");
     }
     Ok(())
 }

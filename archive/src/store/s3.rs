@@ -202,7 +202,7 @@ impl Store for S3 {
         if listed.is_sorted_by_key(|object| &object.name) {
             return Ok(listed);
         }
-        Err(Error::Refused(format!("{} does not list objects in the order of their names", self.location)))
+        Err(Error::Refused(format!("{} does not list objects in lexicographic order", self.location)))
     }
 
     fn folders(&self) -> Result<Vec<String>> {
@@ -253,7 +253,7 @@ impl Drop for Multipart<'_> {
         }
         let request = self.store.client.abort_multipart(&self.path, &self.id);
         if let Err(error) = self.store.run("abort an upload to", request) {
-            tracing::warn!(%error, "the parts of an unfinished base stay in the bucket");
+            tracing::warn!(%error, "parts of an incomplete base snapshot remain in the bucket");
         }
     }
 }

@@ -107,7 +107,8 @@ fn authentic_entries_that_lead_to_another_state_fail_the_digest() {
         for at_ms in [None, Some(second.time_ms())] {
             let error = node.restore(at_ms).err().unwrap().to_string();
             assert!(
-                error.contains("another digest") && error.ends_with(&shown_time(first.time_ms())),
+                error.contains("a digest that does not match")
+                    && error.ends_with(&shown_time(first.time_ms())),
                 "{error}"
             );
         }

@@ -126,9 +126,10 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
     other.step("other");
     assert!(matches!(begin(None, Some(archive.clone())), Err(Error::Refused(_))));
     assert!(restore(None).err().unwrap().to_string().contains("--restore-cluster"));
-    for (path, hint) in
-        [(String::new(), "has the folders"), (format!("archive/{}", one.folder.cluster), "its parent")]
-    {
+    for (path, hint) in [
+        (String::new(), "contains the directories"),
+        (format!("archive/{}", one.folder.cluster), "its parent"),
+    ] {
         let error = site.archive_at(&path, &[1]).choose(None, "").err().unwrap().to_string();
         assert!(error.contains(hint), "{error}");
     }
@@ -140,12 +141,12 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
         other.folder.life().unwrap().last_ms > one.folder.life().unwrap().last_ms
     });
     let error = restore(None).err().unwrap().to_string();
-    assert!(error.contains(&format!("{} has archived last", other.folder.cluster)), "{error}");
+    assert!(error.contains(&format!("{} was the last to write", other.folder.cluster)), "{error}");
     let rebuild = |cluster| {
         let request = RestoreRequest { archive: archive.clone(), cluster: Some(cluster), at: None };
         begin(Some(request), Some(archive.clone()))
     };
-    assert!(rebuild(one.folder.cluster).err().unwrap().to_string().contains("may have followed"));
+    assert!(rebuild(one.folder.cluster).err().unwrap().to_string().contains("may have superseded"));
     assert!(rebuild(other.folder.cluster).unwrap().is_some());
 }
 

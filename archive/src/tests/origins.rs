@@ -52,7 +52,9 @@ fn rebuilds_need_no_id_and_follow_their_origins_back() {
     assert_eq!(restore(&site, None, Some(times[0])).unwrap().len(), 1);
     assert_eq!(restore(&site, None, Some(times[2])).unwrap().len(), 3);
     // Settings that are left from the first rebuild.
-    for (cluster, expected) in [(None, "was rebuilt from this time"), (Some(&oldest), "may have followed")] {
+    for (cluster, expected) in
+        [(None, "was already rebuilt from this point in time"), (Some(&oldest), "may have superseded")]
+    {
         let error = restore(&site, cluster, Some(times[1])).err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     }
@@ -81,7 +83,7 @@ fn a_rehearsal_is_never_taken_for_production_which_was_idle_meanwhile() {
     production.let_time_pass();
     production.flush().unwrap();
     let error = restore(&site, None, None).err().unwrap().to_string();
-    assert!(error.contains(&format!("{} has archived last", production.folder.cluster)), "{error}");
+    assert!(error.contains(&format!("{} was the last to write", production.folder.cluster)), "{error}");
     assert_eq!(restore(&site, Some(&production.folder), None).unwrap().len(), 1);
 }
 

@@ -17,7 +17,7 @@ impl Uploader {
         let time_ms = self.shared.now_ms().saturating_sub(1);
         // Otherwise another leader may have written meanwhile.
         if let Err(error) = self.shared.runtime.block_on(node.read(Consistency::Linearizable)) {
-            tracing::debug!(%error, "no idle mark");
+            tracing::debug!(%error, "cannot write the idle marker");
             return Ok(());
         }
         let Some((last, _)) = node.applied_state() else { return Ok(()) };
@@ -28,7 +28,7 @@ impl Uploader {
         // After a start, the node takes a mark that it does not remember for that of a copy.
         self.shared.memory().change(|facts| facts.marked_ms = Some(time_ms));
         if let Err(error) = self.shared.memory().sync() {
-            tracing::debug!(%error, "no idle mark");
+            tracing::debug!(%error, "cannot write the idle marker");
             return Ok(());
         }
         let meta = self.dated_meta();
@@ -37,7 +37,7 @@ impl Uploader {
         let others: Vec<_> = names.filter(|name| *name != mark.meta.name).collect();
         self.mark = Some(mark);
         if let Err(error) = self.folder.archive.store.delete(&others) {
-            tracing::debug!(%error, "the retention deletes the earlier idle marks, or reports this");
+            tracing::debug!(%error, "leaving old idle markers for the retention cleanup");
             self.mark_due = Instant::now() + UNDELETED_MARK_INTERVAL;
         }
         Ok(())

@@ -232,7 +232,7 @@ impl Uploader {
             && !self.shared.node.is_quarantined()
             && let Err(error) = self.upload_log(false)
         {
-            tracing::debug!(%error, "the next leader archives the rest");
+            tracing::debug!(%error, "the next leader will archive the remaining entries");
         }
     }
 
@@ -359,7 +359,7 @@ impl Uploader {
 
     /// Has a base follow, because no restore gets beyond this time.
     fn repair_after(&mut self, time_ms: u64, error: &Error) {
-        tracing::error!(%error, after = shown_time(time_ms), "the archive has a gap; uploading a base");
+        tracing::error!(%error, after = shown_time(time_ms), "the archive has a gap; uploading a base snapshot");
         (self.needs_repair, self.is_repairing, self.broken_after_ms) = (true, false, Some(time_ms));
         self.shared.update(|status| status.gaps += 1);
     }
@@ -380,7 +380,7 @@ impl Uploader {
                 // No base that this node takes now would sort after one from the future.
                 Err(Error::Damaged { .. }) if (base.number, base.time_ms) > now => {}
                 Err(error @ Error::Damaged { .. }) => {
-                    tracing::warn!(%error, "the newest base is damaged");
+                    tracing::warn!(%error, "the newest base snapshot is damaged");
                     self.bases.remove(&base.name);
                     self.needs_repair |= self.base_job.is_none();
                 }
@@ -397,7 +397,7 @@ impl Uploader {
         let bases = self.list_bases()?;
         let is_base_gone = known.as_ref().is_some_and(|name| !bases.iter().any(|base| base.name == *name));
         if is_base_gone || !self.last_log.as_ref().map_or(Ok(true), |object| self.folder.has(object))? {
-            tracing::warn!("the archive has lost its newest objects: uploading what they had");
+            tracing::warn!("the archive has lost its newest objects: uploading their entries again");
             self.gap_from_ms = self.end.map(|end| end.time_ms);
             self.locate()?;
             self.shared.wake();
@@ -452,9 +452,10 @@ impl Uploader {
                 Ok(Some(_)) => return Err(Error::Store(format!("the log of this node lacks entry {first}"))),
                 Err(error) if error.is_transient() => return Err(Error::Store(error.to_string())),
                 lost => {
-                    let cause = lost
-                        .err()
-                        .map_or("the log was purged before its upload".into(), |error| error.to_string());
+                    let cause =
+                        lost.err().map_or("the log was purged before it was uploaded".into(), |error| {
+                            error.to_string()
+                        });
                     self.leave_gap(end, &cause);
                     return Ok(());
                 }
@@ -488,7 +489,9 @@ impl Uploader {
         self.locate()?;
         match self.end {
             Some(found) if found.index > end.index => {}
-            _ if self.is_tail_damaged => self.leave_gap(end, "a damaged object has taken the next name"),
+            _ if self.is_tail_damaged => {
+                self.leave_gap(end, "a damaged object already uses the next object name")
+            }
             _ => {
                 return Err(Error::Store(format!(
                     "another writer is creating {}",
@@ -504,7 +507,7 @@ impl Uploader {
         let from_ms = if self.has_base_in_chain() { Some(end.time_ms) } else { end.chain.gap_from_ms };
         tracing::error!(
             after = from_ms.map(shown_time),
-            "the archive has a gap, which no restore can cross: {cause}; uploading a base"
+            "the archive has a gap, which no restore can cross: {cause}; uploading a base snapshot"
         );
         (self.end, self.gap_from_ms) = (None, from_ms);
         self.shared.wake();
@@ -556,7 +559,7 @@ impl Uploader {
         let job = Job::start("vaylix-base", self.shared.wake.clone(), move |throttle, is_cancelled| {
             let pace = |uploaded| {
                 if is_cancelled.load(Ordering::Relaxed) {
-                    return Err(io::Error::other("this node does not lead any more"));
+                    return Err(io::Error::other("this node is no longer the leader"));
                 }
                 shared.update(|status| status.base_uploaded_bytes = Some(uploaded));
                 throttle.pause_if_busy(pause_factor);
@@ -564,7 +567,12 @@ impl Uploader {
             };
             let written = folder.write_base((last, time_ms), state, meta, part_bytes, &pace);
             if let Ok(bytes) = written {
-                tracing::info!(index = last.index, time = shown_time(time_ms), bytes, "archived a base");
+                tracing::info!(
+                    index = last.index,
+                    time = shown_time(time_ms),
+                    bytes,
+                    "archived a base snapshot"
+                );
             }
             written
         });
@@ -588,8 +596,10 @@ impl Uploader {
                 Err(mut error) => {
                     if let Error::TooLarge(problem) = &mut error {
                         self.part_bytes = PART_BYTES_MIN;
-                        problem
-                            .push_str(": a base needs requests of 5 MiB, so raise the limit of the gateway");
+                        problem.push_str(
+                            ": base snapshots are uploaded in requests of 5 MiB, so raise the gateway's \
+                                 request size limit",
+                        );
                     }
                     self.base_failure = Some((error, Instant::now() + backoff.next(), backoff));
                 }

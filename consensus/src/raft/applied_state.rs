@@ -327,7 +327,7 @@ impl AppliedState {
             tracing::error!(
                 marked_index,
                 check_index,
-                "state diverged from the majority, and no node can repair it"
+                "state diverged from the quorum, and no node can repair it"
             );
         } else if self.quarantine.impose(check_index) {
             self.leadership_state.set_quarantined(true);
@@ -335,7 +335,7 @@ impl AppliedState {
             tracing::error!(
                 marked_index,
                 check_index,
-                "state diverged from the majority: quarantined until repaired from the leader"
+                "state diverged from the quorum: quarantined until repaired from the leader"
             );
         }
     }
@@ -655,13 +655,13 @@ pub(crate) enum StateRepairError {
     #[error(transparent)]
     Unreadable(#[from] BadRecord),
     /// The log does not reach back to the state.
-    #[error("the received state ends with entry {last}, and the log of this node lacks the next one")]
+    #[error("the received state ends with entry {last}, but the next entry is missing from this node's log")]
     Gap {
         /// The last entry of the state.
         last: u64,
     },
     /// A check in the log does not match this state either.
-    #[error("the received state also differs from the majority at entry {0}")]
+    #[error("the received state also differs from the quorum at entry {0}")]
     Diverged(u64),
 }
 

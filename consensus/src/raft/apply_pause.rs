@@ -11,7 +11,7 @@ pub(crate) struct ApplyPause(watch::Sender<bool>);
 impl ApplyPause {
     pub(crate) fn begin(&self) {
         if !self.0.send_replace(true) {
-            tracing::info!("replication paused: the log is stored and not applied");
+            tracing::info!("replication paused: log entries are stored but not applied");
         }
     }
 

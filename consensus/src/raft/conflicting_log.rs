@@ -25,7 +25,7 @@ pub(super) fn delete(wal: &Wal, found: &mut Recovery, snapshot: RecordId) -> Res
     tracing::warn!(
         log_ends_at = last.index,
         snapshot_ends_at = snapshot.index,
-        "the installation of a snapshot was interrupted: deleting the log entries that the cluster has replaced"
+        "a snapshot installation was interrupted: deleting the log entries that the cluster has replaced"
     );
     // In this order: after a crash in between, the next start still finds the conflict.
     wal.truncate_from(snapshot.index + 1)?;

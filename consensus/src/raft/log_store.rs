@@ -213,8 +213,8 @@ impl LogStore {
             tracing::error!(
                 index,
                 %error,
-                "cannot read old entries for a follower: it gets a snapshot. The data of this node is intact; run \
-                 `vaylix storage verify`"
+                "cannot read old entries for a follower: sending a snapshot instead. This node's data is \
+                 intact; run `vaylix storage verify`"
             );
         }
         applied_state.damaged_log.report(index);

@@ -308,7 +308,7 @@ impl PeerReplicator {
         // openraft could read no entries to send. The error makes it check again where the log begins.
         let next = request.prev_log_id.map_or(1, |id| codec::sequence(id.index).next().get());
         if next <= self.applied_state.damaged_log.up_to() {
-            return Err(unreachable("the log of this leader is damaged there").into());
+            return Err(unreachable("the leader's log is damaged at that position").into());
         }
         let committed = codec::record_index(request.leader_commit);
         let (has_previous, has_just_answered) = {
@@ -329,7 +329,7 @@ impl PeerReplicator {
             tokio::spawn(async move {
                 let answer: AppendAnswer = sender.call(PeerCall::Append, body, time_max).await;
                 if let Err(error) = answer {
-                    tracing::debug!(%error, "commit index was not sent; the next heartbeat has it");
+                    tracing::debug!(%error, "commit index was not sent; the next heartbeat will carry it");
                 }
             });
         } else {
@@ -366,8 +366,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         let answer = self.0.deliver(request, option.hard_ttl()).await;
         let is_conflict = matches!(answer, Ok(AppendEntriesResponse::Conflict));
         if is_conflict && self.0.append_state.lock().has_log_regressed(vote, previous) {
-            let lost =
-                io::Error::other("the peer lacks entries that it had: its data directory is an old copy");
+            let lost = io::Error::other("the peer has lost entries: its data directory is an old copy");
             tracing::error!(peer = %self.0.peer.address, code = %Code::InvalidArguments, "{lost}");
             return Err(Unreachable::new(&lost).into());
         }
@@ -386,7 +385,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         let answer =
             self.0.call(PeerCall::Vote, encode(&VoteRpc::Vote(request.clone())), option.hard_ttl()).await;
         if self.0.votes.is_outdated(&request) {
-            return Err(unreachable("this node has asked for votes in a later term since").into());
+            return Err(unreachable("this node has since started an election in a later term").into());
         }
         answer
     }

@@ -87,8 +87,9 @@ fn position(head: &Head) -> Result<SnapshotPosition, StorageError> {
             format!("snapshot deserialization failed: malformed log position: {error}"),
         )
         .advise(
-            "start the release that wrote it, or restore snapshot.bin and manifest.bin together from a backup, or \
-             rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
+            "start the release that wrote it, or restore snapshot.bin and manifest.bin together from a \
+             backup, or rebuild this node from another one (move the data directory aside and restart the \
+             node to resync it from the leader)",
         )
     })
 }

@@ -302,11 +302,12 @@ fn require_fresh(dir: &DataDir, found: &wal::Recovery) -> Result<(), StorageErro
     if found.last.is_some() || dir.snapshot().exists() {
         return Err(StorageError::new(
             Code::ChecksumValidationFailure,
-            "checksum validation failed for the vote: it is missing, but log or snapshot are there",
+            "checksum validation failed for the vote: it is missing, but a log or snapshot exists",
         )
         .in_file(&dir.vote())
         .advise(
-            "restore vote.bin, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
+            "restore vote.bin, or rebuild this node from another one (move the data directory aside and \
+             restart the node to resync it from the leader)",
         ));
     }
     Ok(())

@@ -199,7 +199,7 @@ impl Transport {
             }
         };
         let was_late = answer.is_err();
-        let answer = answer.unwrap_or_else(|_| Err(Unreachable::new("no answer in time")));
+        let answer = answer.unwrap_or_else(|_| Err(Unreachable::new("timed out waiting for a response")));
         let answer = answer.map_err(|error| Unreachable { is_unsent: used.is_none(), ..error });
         if answer.is_err()
             && let Some(connection) = used
@@ -321,11 +321,12 @@ fn tls_failure(error: &io::Error, is_automatic: bool) -> Unreachable {
             format!("its certificate is not valid for name {} (add that name to {place})", expected.to_str())
         }
         _ if is_automatic => format!(
-            "{error} (the two nodes do not have the same cluster secret, or the other one lacks --tls-auto)"
+            "{error} (the two nodes do not have the same cluster secret, or the peer does not use \
+             --tls-auto)"
         ),
         _ => format!(
-            "{error} (its certificate must be issued by an authority in --tls-ca, else in --tls-client-ca, \
-             else one of the system or in SSL_CERT_FILE)"
+            "{error} (the peer's certificate must be issued by a CA in --tls-ca, which defaults to \
+             --tls-client-ca and then to the system CAs or SSL_CERT_FILE)"
         ),
     };
     Unreachable::new(format_args!("TLS with the peer: {reason}"))

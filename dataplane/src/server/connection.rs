@@ -283,7 +283,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             let taken = self.wait_for_room(self.server.rooms.answers.take(len)).await?;
             self.replies.outbox().keep_room(taken);
         } else {
-            answer.replace(errors::busy("other sessions of this user have not read their answers"));
+            answer.replace(errors::busy("other sessions of this user have not read their responses"));
         }
         Ok(())
     }
@@ -591,7 +591,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             let sessions_max = self.server.settings.sessions_max;
             // Clients try again after this code. They give up after `SRV-013` in the answer to a login.
             answer.replace(errors::busy(format_args!(
-                "max_connections is {sessions_max}, and this user has its share of them"
+                "max_connections is {sessions_max}, and this user has reached the per-user share"
             )));
             self.input = BytesMut::new();
             self.ending = Some(End::ClosedByServer);

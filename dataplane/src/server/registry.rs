@@ -196,7 +196,8 @@ impl ConnectionSlot {
         if let Some(Evicted { id, had_login: true, .. }) = evicted {
             tracing::warn!(
                 target: "server.connection", connection_id = id,
-                "--max-connections is reached: closed a session of the user with the most, for another user"
+                "--max-connections is reached: closed a session of the user with the most sessions to admit \
+                 another user"
             );
         }
         Ok(())

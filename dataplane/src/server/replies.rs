@@ -59,7 +59,7 @@ pub(crate) struct Outbox {
 
 /// Not even a short error reply fits in the frames that the client accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the negotiated frame length is too small for the answer")]
+#[error("the negotiated frame length is too small for the response")]
 pub(crate) struct FrameTooSmall;
 
 impl Replies {

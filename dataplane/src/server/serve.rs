@@ -114,7 +114,7 @@ impl ConnectionContext<'_> {
             Some(Ok(Some(first))) => first,
             // A client that only checks whether the port is open is no failed handshake.
             ended => {
-                tracing::debug!(target: "server.tls", parent: self.span, ?ended, "no TLS handshake begun");
+                tracing::debug!(target: "server.tls", parent: self.span, ?ended, "the client did not start a TLS handshake");
                 return;
             }
         };

@@ -321,7 +321,7 @@ impl Session {
             Ok(()) if !self.transaction_room.try_take(payload_len, &mut transaction.room) => {
                 let bytes = self.transaction_room.size();
                 admitted.refuse(errors::busy(format_args!(
-                    "the open transactions of one user have at most {bytes} bytes together"
+                    "a user's open transactions are limited to {bytes} bytes in total"
                 )))
             }
             Ok(()) => {
@@ -330,7 +330,7 @@ impl Session {
                 answer
             }
             Err(TooLarge) => admitted.refuse(errors::quota_exceeded(format_args!(
-                "the commands of a transaction have at most {} bytes",
+                "the commands in a transaction are limited to {} bytes",
                 super::limits::TRANSACTION_BYTES_MAX
             ))),
         }

@@ -26,7 +26,10 @@ pub enum BackupError {
     #[error("backup verification failed: the file changed while it was being read")]
     Changed,
     /// The backup has users, and its client may not transfer them.
-    #[error("permission denied: this backup has users, roles and tokens, so it needs the permission admin")]
+    #[error(
+        "permission denied: this backup contains users, roles and tokens, so it requires the `admin` \
+         permission"
+    )]
     HasAccess,
     /// The operation was cancelled, because its caller no longer waits for it.
     #[error("backup cancelled")]

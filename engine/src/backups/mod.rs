@@ -278,7 +278,7 @@ fn reject_data_directory(path: &Path, real_path: &Path, data: &Path) -> Result<(
     if !data.starts_with(real_path) && !ours.any(|ours| real_path.starts_with(ours)) {
         return Ok(());
     }
-    let message = "invalid storage operation: the backup directory holds the files of the server";
+    let message = "invalid storage operation: the backup directory contains the server's own files";
     Err(StorageError::invalid(message, path)
         .advise("choose a separate directory, for example `backups` in the data directory"))
 }

@@ -49,8 +49,8 @@ impl LogDisk {
             return Ok(());
         }
         let message = format!(
-            "the disk is nearly full, and backups leave {lack} free for the log; delete backups, or use \
-             `vaylixctl backup save`"
+            "the disk is nearly full, and backups must leave {lack} free for the log; delete backups, or \
+             use `vaylixctl backup save`"
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }

@@ -117,7 +117,9 @@ impl<C: Content> PitrSource<'_, C> {
             // Taken as seconds, the time is in the window or in its first second, and it is far too small for a
             // mistyped digit.
             Some(as_seconds) if as_seconds.saturating_add(1000) > oldest && wanted_ms < oldest / 100 => {
-                refusal.advise(format!("timestamps are in milliseconds; in seconds it would be {as_seconds}"))
+                refusal.advise(format!(
+                    "timestamps are in milliseconds; read as seconds, this value would be {as_seconds}"
+                ))
             }
             _ => refusal,
         }

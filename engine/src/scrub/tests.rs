@@ -291,15 +291,12 @@ fn missing_and_foreign_files_are_found() {
     let mark = node.dir.wal().join("newest-7000");
     fs::write(&mark, "").unwrap();
     let message = found("the mark of a lost segment");
-    assert!(
-        message.contains("the newest segment of the log is missing: it has the number 7000"),
-        "{message}"
-    );
+    assert!(message.contains("the newest segment of the log is missing: expected number 7000"), "{message}");
     fs::remove_file(&mark).unwrap();
 
     let stray = node.dir.wal().join("some.wal");
     fs::copy(&sealed[0], &stray).unwrap();
-    assert!(found("a stray name").contains("not the name of a segment"));
+    assert!(found("a stray name").contains("invalid segment file name"));
     fs::rename(&stray, node.dir.wal().join("7000-7001.wal")).unwrap();
     assert!(found("a stray segment").contains("not part of the log"));
     fs::remove_file(node.dir.wal().join("7000-7001.wal")).unwrap();

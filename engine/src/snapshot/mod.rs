@@ -37,7 +37,8 @@ use manifest::Manifest;
 use stream::{Header, Key, PURPOSE, Sink, Writer};
 
 const READ_BYTES: usize = 256 << 10;
-const RESTORE: &str = "restore snapshot.bin and manifest.bin together from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
+const RESTORE: &str = "restore snapshot.bin and manifest.bin together from a backup, or rebuild this node from another one \
+     (move the data directory aside and restart the node to resync it from the leader)";
 
 /// What happens to the previous snapshot when a new one is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +167,7 @@ pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader> {
     let len = file.metadata().map_err(failed_to("stat the file", path))?.len();
     let key_of = |header: &Header, encoded: &[u8]| {
         let storage_key = keyring.get(header.key_id).ok_or_else(|| {
-            let message = format!("encrypted with the unknown storage key {}", header.key_id);
+            let message = format!("encrypted with the unknown encryption key {}", header.key_id);
             StorageError::new(Code::UnsupportedStorageFormat, message).at(12)
         })?;
         Ok(FileKey::derive(storage_key.secret(), &header.salt, PURPOSE, encoded))

@@ -43,7 +43,8 @@ const HAS_LENGTH: u32 = 4;
 const FIELD_BYTES: usize = 112;
 const CHECKED_BYTES: usize = SECTOR_BYTES - 8;
 const END: [u8; 4] = [0xB5, b'E', b'N', b'D'];
-const RESTORE: &str = "restore the file from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
+const RESTORE: &str = "restore the file from a backup, or rebuild this node from another one (move the data directory aside \
+     and restart the node to resync it from the leader)";
 const PURPOSE: &[u8] = b"vaylix log segment";
 
 /// The fields of the header.

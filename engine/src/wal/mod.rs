@@ -307,7 +307,9 @@ impl Wal {
             (Some(refusal), _) => Some(invalid_operation(refusal.to_string())),
             (None, Some(stuck)) => Some(StorageError::new(
                 Code::EngineFilesystemIoFailure,
-                format!("an earlier write is still waiting for the disk, this write was not done: {stuck}"),
+                format!(
+                    "an earlier write is still waiting for the disk, so this write was not done: {stuck}"
+                ),
             )),
             (None, None) => None,
         };

@@ -65,11 +65,12 @@ pub(super) fn parse(path: &Path) -> Option<u64> {
 pub(super) fn missing(dir: &DataDir, number: u64, found: Option<&Path>) -> StorageError {
     let found = match found.and_then(Path::file_name) {
         Some(name) => format!("the newest one found is {}", name.display()),
-        None => "none is found".to_owned(),
+        None => "no segment was found".to_owned(),
     };
-    let message = format!("the newest segment of the log is missing: it has the number {number}, {found}");
+    let message = format!("the newest segment of the log is missing: expected number {number}, but {found}");
     StorageError::malformed_log(message, &path(&dir.wal(), number)).advise(
-        "put the missing segment back; if it is lost, `vaylix pitr restore` creates a new node from the rest",
+        "put the missing segment back; if it is lost, `vaylix pitr restore` creates a new node from the \
+         remaining segments",
     )
 }
 

@@ -14,7 +14,8 @@ use crate::sealed_file::Kind;
 pub(crate) const KIND: Kind = Kind {
     magic: b"VXWALORG",
     name: "the origin of the log",
-    advice: "restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
+    advice: "restore the directory from a backup, or rebuild this node from another one (move the data \
+         directory aside and restart the node to resync it from the leader)",
 };
 
 /// The last purged record; the outer `None` when there is no log yet.

@@ -102,9 +102,11 @@ impl FoundSegment {
     }
 
     fn inconsistency(&self, message: impl Into<String>) -> StorageError {
-        StorageError::malformed_log(message, &self.path)
-            .at(0)
-            .advise("segments are missing, renamed or mixed with others: restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)")
+        StorageError::malformed_log(message, &self.path).at(0).advise(
+            "segments are missing, renamed or mixed with others: restore the directory from a backup, \
+                 or rebuild this node from another one (move the data directory aside and restart the node \
+                 to resync it from the leader)",
+        )
     }
 }
 
@@ -343,7 +345,7 @@ fn list(directory: &Path, mode: RecoveryMode) -> Result<Listing> {
 
 /// The error for a file that has the extension of a segment, and not the name of one.
 pub(super) fn misnamed(path: &Path) -> StorageError {
-    StorageError::malformed_log("not the name of a segment", path).advise(
+    StorageError::malformed_log("invalid segment file name", path).advise(
         "restore the name of the file, or move the file out of the directory if it is not part of the log",
     )
 }
@@ -359,7 +361,7 @@ fn sort_segments(segments: &mut [FoundSegment]) -> Result<()> {
     segments.sort_by_key(|found| found.header.number);
     for pair in segments.windows(2) {
         if pair[0].header.number == pair[1].header.number {
-            return Err(pair[1].inconsistency("two segments with one number"));
+            return Err(pair[1].inconsistency("two segments with the same number"));
         }
     }
     let active: Vec<_> = segments.iter().filter(|found| found.is_active()).collect();

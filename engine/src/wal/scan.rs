@@ -23,7 +23,8 @@ const READ_BYTES: usize = 256 << 10;
 const POSITION_STRIDE_BYTES: u64 = 64 << 10;
 pub(super) const FIRST_FRAME: u64 = SECTOR_BYTES as u64;
 
-const RESTORE: &str = "acknowledged records are damaged: restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
+const RESTORE: &str = "acknowledged records are damaged: restore the directory from a backup, or rebuild this node from \
+     another one (move the data directory aside and restart the node to resync it from the leader)";
 
 const NO_RECORD_AT_END: &str = "closed segment does not end with a record";
 const BAD_CHECKSUM: &str = "checksum validation failed for a sector of the log";
@@ -211,7 +212,7 @@ pub(super) fn read_active(
     let (path, len) = (&found.path, file_len(&found.path)?);
     let cut = found.header.length.filter(|length| len < *length).map(|length| {
         let message =
-            format!("the segment was truncated: it has {len} bytes, and had {length} when it was created");
+            format!("the segment was truncated: it has {len} bytes, but had {length} when it was created");
         malformed(message, path, len)
     });
     let mut scan = Scan::new(open(path)?, path, &found.header, key, found.superseded_from)?;

@@ -22,7 +22,9 @@ use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::scrub::{Scrubbed, Watch};
 
-const DISORDER: &str = "segments are missing, renamed or mixed with others: rebuild this node from another one (move the directory away and start again: the node gets everything from its leader), or restore the directory from a backup";
+const DISORDER: &str = "segments are missing, renamed or mixed with others: rebuild this node from another one (move the data \
+     directory aside and restart the node to resync it from the leader), or restore the directory from a \
+     backup";
 
 /// A segment, as the log describes it at one point in time.
 struct OpenSegment {
@@ -113,7 +115,7 @@ impl Wal {
         let message = match marker.map(|written| written.map_or(0, |written| written.index)) {
             None => "the origin of the log is missing".to_owned(),
             Some(written) if written >= purged => return Ok(()),
-            Some(written) => format!("the log begins after entry {purged}, but its origin names {written}"),
+            Some(written) => format!("the log begins after entry {purged}, but its origin records {written}"),
         };
         Err(StorageError::malformed_log(message, &dir.wal_origin()).at(0).advise(purge_marker::KIND.advice))
     }

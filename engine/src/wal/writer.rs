@@ -490,8 +490,10 @@ impl Writer {
             let file = error.file().unwrap_or(self.active.file.path());
             StorageError::new(error.code(), message)
                 .in_file(file)
-                .advise("free space on that disk, or delete keys and take a snapshot: writes work again as soon as \
-                         there is space")
+                .advise(
+                    "free up space on that disk, or delete keys and take a snapshot: writes resume as soon \
+                     as space is available",
+                )
                 .with_kind(error.trouble().unwrap_or(DiskErrorKind::Other))
                 .because(error)
         })

@@ -15,8 +15,8 @@ use crate::limits::{EXPIRY_CHECK_INTERVAL, EXPIRY_MARGIN};
 use crate::places::Place;
 use crate::service::Client;
 
-const LAPSED: &str = "client authentication is required: the client certificate has expired, or no authority in force \
-                      vouches for it";
+const LAPSED: &str =
+    "client authentication is required: the client certificate has expired or its CA is no longer trusted";
 
 /// A client's certificate, which was verified in the handshake.
 #[derive(Debug)]

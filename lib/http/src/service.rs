@@ -92,7 +92,7 @@ macro_rules! log_failure {
                 const TARGET: &str = concat!($area, ".tls");
                 tracing::warn!(
                     target: TARGET, %peer,
-                    "closed a connection: its client certificate expires, or no authority in force vouches for it"
+                    "closed a connection: its client certificate is expiring, or its CA is no longer trusted"
                 );
             }
             $crate::Failure::Connection(peer, error) => {

@@ -22,10 +22,10 @@ pub struct Address {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// Nothing, or only a port.
-    #[error("the address has no host: write HOST:PORT, where 127.0.0.1 is this machine")]
+    #[error("the address has no host: use HOST:PORT, with 127.0.0.1 for this machine")]
     NoHost,
     /// A URL.
-    #[error("the address begins with {scheme}://, which does not belong to it: write {instead}")]
+    #[error("the address must not begin with {scheme}://: use {instead}")]
     Scheme {
         /// Such as `http`.
         scheme: String,
@@ -33,13 +33,13 @@ pub enum AddressError {
         instead: String,
     },
     /// `user@host`.
-    #[error("the address contains @: write the host alone, without a user and a password")]
+    #[error("the address contains @: specify only the host, without a user name or password")]
     Login,
     /// `host/path`.
-    #[error("the address contains / or another character that belongs to URLs: write HOST or HOST:PORT")]
+    #[error("the address contains / or other URL syntax: use HOST or HOST:PORT")]
     Path,
     /// A blank or a control character within it, or a character that looks like another one.
-    #[error("the address contains a blank or a line end: write HOST or HOST:PORT")]
+    #[error("the address contains a space or a line break: use HOST or HOST:PORT")]
     Blank,
     /// A curly quote or a dash of a word processor.
     #[error("the address has {0}")]
@@ -51,13 +51,13 @@ pub enum AddressError {
     #[error("the brackets must hold an IPv6 address, as in [::1]:9173")]
     Brackets,
     /// `*`.
-    #[error("all addresses of this machine are 0.0.0.0, and with IPv6 [::]")]
+    #[error("to listen on all addresses, use 0.0.0.0, or [::] for IPv6")]
     Any,
     /// Text in the place of the port.
     #[error("the port must be a number from 0 to 65535, as in HOST:PORT")]
     Port,
     /// `host` where `host:port` belongs.
-    #[error("the port is missing: write HOST:PORT, with an IPv6 address in brackets, as in [::1]:9173")]
+    #[error("the port is missing: use HOST:PORT, with an IPv6 address in brackets, as in [::1]:9173")]
     NoPort,
 }
 
@@ -219,16 +219,13 @@ mod tests {
     #[test]
     fn what_does_not_belong_to_an_address_is_named() {
         for (text, expected) in [
-            (
-                "http://127.0.0.1:9174",
-                "begins with http://, which does not belong to it: write 127.0.0.1:9174",
-            ),
-            ("https://db/", "write db"),
-            ("vaylix://ops:a@mark/b@db:1/?ssl=true", "begins with vaylix://"),
-            ("tcp://[::1]:1", "write [::1]:1"),
+            ("http://127.0.0.1:9174", "must not begin with http://: use 127.0.0.1:9174"),
+            ("https://db/", "use db"),
+            ("vaylix://ops:a@mark/b@db:1/?ssl=true", "must not begin with vaylix://"),
+            ("tcp://[::1]:1", "use [::1]:1"),
             ("ops:mark@db", "contains @"),
-            ("db/x", "URLs"),
-            ("a b", "blank"),
+            ("db/x", "URL syntax"),
+            ("a b", "a space"),
             ("a,b", "not several"),
             ("“db”", "curly quote"),
             ("db:9173:9173", "port"),

@@ -83,8 +83,8 @@ impl Contexts {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<_> = self.contexts.keys().map(String::as_str).collect();
             match known.is_empty() {
-                true => format!("there is no context {name}: make one with `vaylixctl context set`"),
-                false => format!("there is no context {name}, only {}", known.join(", ")),
+                true => format!("there is no context {name}: create one with `vaylixctl context set`"),
+                false => format!("there is no context {name}; available contexts: {}", known.join(", ")),
             }
         })
     }

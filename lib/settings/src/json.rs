@@ -27,7 +27,7 @@ pub fn check_json_names(json: &[u8]) -> Result<(), &'static str> {
         }
         rest = rest[1..].trim_ascii_start();
         if is_equal && expected.next().is_none() && rest.starts_with(b":") {
-            return Err("a member must not be named $serde_json::private::RawValue");
+            return Err("a JSON field must not be named $serde_json::private::RawValue");
         }
     }
     Ok(())

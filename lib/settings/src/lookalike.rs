@@ -45,16 +45,16 @@ impl Lookalike {
     fn words(self) -> Option<(&'static str, &'static str)> {
         Some(match self.0 {
             '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' | '\u{ab}' | '\u{bb}' | '\u{ff02}' => {
-                ("a curly quote", "the straight one, \"")
+                ("a curly quote", "replace it with a straight quote, \"")
             }
             '\u{2018}' | '\u{2019}' | '\u{201a}' | '\u{201b}' | '\u{b4}' | '\u{ff07}' => {
-                ("a curly quote", "the straight one, '")
+                ("a curly quote", "replace it with a straight quote, '")
             }
-            '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => ("a no-break space", "a plain one"),
-            '\u{200b}' | '\u{200c}' | '\u{200d}' | '\u{2060}' | '\u{feff}' => {
-                (INVISIBLE, "nothing in its place")
+            '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => {
+                ("a no-break space", "replace it with a regular space")
             }
-            '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", "a hyphen, -"),
+            '\u{200b}' | '\u{200c}' | '\u{200d}' | '\u{2060}' | '\u{feff}' => (INVISIBLE, "remove it"),
+            '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", "replace it with a hyphen, -"),
             _ => return None,
         })
     }
@@ -62,12 +62,12 @@ impl Lookalike {
 
 impl fmt::Display for Lookalike {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, instead) = self.words().unwrap_or(("a character", "another one"));
+        let (name, instead) = self.words().unwrap_or(("a character", "replace it"));
         let code = u32::from(self.0);
         if self.0.is_whitespace() || name == INVISIBLE {
-            write!(f, "{name} (U+{code:04X}): type {instead}")
+            write!(f, "{name} (U+{code:04X}): {instead}")
         } else {
-            write!(f, "{name} ({}): type {instead}", self.0)
+            write!(f, "{name} ({}): {instead}", self.0)
         }
     }
 }
@@ -81,12 +81,15 @@ mod tests {
         let text = "# it’s\nbind = “::1”\nport = 1\nuser =\u{a0}1";
         let found =
             |part: &str| Lookalike::on_line(text, text.find(part).unwrap()).map(|found| found.to_string());
-        assert_eq!(found("::1").as_deref(), Some("a curly quote (“): type the straight one, \""));
+        assert_eq!(found("::1").as_deref(), Some("a curly quote (“): replace it with a straight quote, \""));
         assert_eq!(found("port"), None);
-        assert_eq!(found("user").as_deref(), Some("a no-break space (U+00A0): type a plain one"));
+        assert_eq!(
+            found("user").as_deref(),
+            Some("a no-break space (U+00A0): replace it with a regular space")
+        );
         assert_eq!(Lookalike::on_line(text, text.len()), Lookalike::of('\u{a0}'));
         let explained = |part: &str| Lookalike::explain(text, text.find(part).unwrap(), "expected\na value");
-        assert_eq!(explained("::1"), "line 2 has a curly quote (“): type the straight one, \"");
+        assert_eq!(explained("::1"), "line 2 has a curly quote (“): replace it with a straight quote, \"");
         assert_eq!(explained("port"), "line 3: expected a value");
     }
 }

@@ -24,11 +24,12 @@ pub enum NumberError {
     #[error("expected a whole number{}", .0.examples())]
     NoNumber(Unit),
     /// `1,000` and `1.000` are a thousand to some and one to others.
-    #[error("a comma or point can mean two things here: write the number with digits alone")]
+    #[error("a comma or decimal point is ambiguous here: use digits only")]
     Separator,
     /// `64M`.
     #[error(
-        "{number}{letter} can be {number}{letter}B (powers of 1000) or {number}{letter}iB (powers of 1024): write which"
+        "{number}{letter} could mean {number}{letter}B (powers of 1000) or {number}{letter}iB (powers of \
+         1024): specify which one"
     )]
     Ambiguous {
         /// The number.
@@ -37,7 +38,7 @@ pub enum NumberError {
         letter: char,
     },
     /// More exact than the setting.
-    #[error("the value is no whole number of {}", .0.name())]
+    #[error("the value is not a whole number of {}", .0.name())]
     NotWhole(Unit),
     /// More than 64 bits.
     #[error("the number is too large")]
@@ -58,10 +59,10 @@ impl Unit {
     fn examples(self) -> &'static str {
         match self {
             Self::Count => "",
-            Self::Bytes => " of bytes, or one with a unit, such as 64MiB",
-            Self::Milliseconds => " of milliseconds, or one with a unit, such as 500ms or 30s",
-            Self::Seconds => " of seconds, or one with a unit, such as 30s or 2h",
-            Self::Days => " of days, or one with a unit, such as 7days or 12weeks",
+            Self::Bytes => " of bytes, or a size with a unit, such as 64MiB",
+            Self::Milliseconds => " of milliseconds, or a duration with a unit, such as 500ms or 30s",
+            Self::Seconds => " of seconds, or a duration with a unit, such as 30s or 2h",
+            Self::Days => " of days, or a duration with a unit, such as 7days or 12weeks",
         }
     }
 
@@ -211,11 +212,11 @@ mod tests {
             assert!(error(letter, Unit::Bytes).contains("64MB (powers of 1000) or 64MiB"), "{letter}");
         }
         for value in ["1,000", "1.000", "1 000", "1.500GiB"] {
-            assert!(error(value, Unit::Bytes).contains("digits alone"), "{value}");
+            assert!(error(value, Unit::Bytes).contains("digits only"), "{value}");
         }
-        assert!(error("1.5", Unit::Seconds).contains("digits alone"));
-        assert!(error("500ms", Unit::Seconds).contains("no whole number of seconds"));
-        assert!(error("0.5B", Unit::Bytes).contains("no whole number of bytes"));
+        assert!(error("1.5", Unit::Seconds).contains("digits only"));
+        assert!(error("500ms", Unit::Seconds).contains("not a whole number of seconds"));
+        assert!(error("0.5B", Unit::Bytes).contains("not a whole number of bytes"));
         for (value, unit) in [
             ("", Unit::Count),
             ("many", Unit::Count),

@@ -100,29 +100,30 @@ pub enum PemError {
     Binary,
     /// The end is missing, or belongs to another block.
     #[error(
-        "is not a PEM file: the block {0} has no END line of its own: the file is cut off, copy it again"
+        "is not a PEM file: the block {0} has no END line of its own, so the file is truncated: copy it \
+         again"
     )]
     Cut(BlockName),
     /// The content is no base64.
-    #[error("is not a PEM file: the block {0} is damaged, as its text is not base64: copy the file again")]
+    #[error("is not a PEM file: the block {0} is not valid base64: copy the file again")]
     Damaged(BlockName),
     /// `openssl x509 -addtrust` or `-addreject`.
     #[error(
-        "has the block {0}, which limits what the certificate is trusted for, and that would be lost: write it without \
-         these limits, with `openssl x509 -clrtrust`"
+        "contains the block {0}, whose trust restrictions are not supported: remove them with `openssl x509 \
+         -clrtrust`"
     )]
     TrustSettings(BlockName),
     /// Certificates in a container.
     #[error(
-        "has the block {0}, whose certificates are not read: convert it with `openssl pkcs7 -print_certs`"
+        "contains the block {0}, whose format is not supported: convert it with `openssl pkcs7 -print_certs`"
     )]
     Container(BlockName),
     /// There is no certificate.
-    #[error("contains no certificate: it must have a block BEGIN CERTIFICATE{}", found(.0.as_deref()))]
+    #[error("contains no certificate: expected a BEGIN CERTIFICATE block{}", found(.0.as_deref()))]
     NoCertificate(Option<String>),
     /// There is no private key.
     #[error(
-        "contains no private key: it must have a block BEGIN PRIVATE KEY, RSA PRIVATE KEY or EC PRIVATE KEY{}",
+        "contains no private key: expected a BEGIN PRIVATE KEY, RSA PRIVATE KEY or EC PRIVATE KEY block{}",
         found(.0.as_deref())
     )]
     NoKey(Option<String>),
@@ -131,8 +132,8 @@ pub enum PemError {
     Encrypted,
     /// A key of SSH, or of DSA.
     #[error(
-        "has the key {0}, a form that is not supported: convert it with `ssh-keygen -p -m PEM`, or make a new key with \
-         `openssl genpkey`"
+        "contains the key {0}, whose format is not supported: convert it with `ssh-keygen -p -m PEM`, or \
+         generate a new key with `openssl genpkey`"
     )]
     ForeignKey(BlockName),
 }
@@ -146,7 +147,7 @@ pub struct BlockName {
 }
 
 fn found(label: Option<&str>) -> String {
-    label.map_or_else(String::new, |label| format!(", and has BEGIN {label}"))
+    label.map_or_else(String::new, |label| format!(", but found BEGIN {label}"))
 }
 
 impl fmt::Debug for PrivateKey {
@@ -172,7 +173,7 @@ impl PrivateKey {
             (b"\x06\x09\x2b\x24\x03\x03\x02\x08\x01\x01", "an EC key on a Brainpool curve"),
             (
                 b"\x06\x07\x2a\x86\x48\xce\x3d\x01\x01",
-                "an EC key with parameters instead of the name of a curve",
+                "an EC key with explicit parameters instead of a named curve",
             ),
             (b"\x06\x03\x2b\x65\x70", "an Ed25519 key"),
             (b"\x06\x03\x2b\x65\x71", "an Ed448 key"),
@@ -414,7 +415,7 @@ mod tests {
         let limited = [sequence(b"a"), sequence(&sequence(b"x"))].concat();
         for (text, expected) in [
             (String::new(), "contains no certificate"),
-            (block("CERTIFICATE REQUEST", b"x"), "and has BEGIN CERTIFICATE REQUEST"),
+            (block("CERTIFICATE REQUEST", b"x"), "but found BEGIN CERTIFICATE REQUEST"),
             (format!("{a}{}", a.replace("-----END", "")), "CERTIFICATE on line 4 has no END line"),
             (format!("{}{a}", &a[..40]), "CERTIFICATE on line 1 has no END line"),
             (a.replace(secret, &format!("{secret}!")), "CERTIFICATE on line 1 is damaged"),
@@ -451,7 +452,7 @@ mod tests {
                 "is encrypted",
             ),
             (block("OPENSSH PRIVATE KEY", b"x"), "ssh-keygen"),
-            (block("CERTIFICATE", b"x"), "and has BEGIN CERTIFICATE"),
+            (block("CERTIFICATE", b"x"), "but found BEGIN CERTIFICATE"),
         ] {
             let error = private_keys(text.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

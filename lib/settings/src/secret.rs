@@ -80,15 +80,16 @@ impl Secret {
         let text = self.expose();
         let is_quoted = |quote: char| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
         if is_quoted('"') || is_quoted('\'') || text.starts_with('\u{201c}') {
-            Some("is in quotes, which belong to it: leave them out if they are not meant")
+            Some("is in quotes, which are treated as part of the value: remove them if that is not intended")
         } else if text.contains('\n') {
             Some(
-                "has several lines, which all belong to it; vaylix-client and vaylixctl read only the first line of a file",
+                "has several lines, all of which are treated as part of the value; vaylix-client and \
+                 vaylixctl read only the first line of a file",
             )
         } else if text.contains(" # ") {
-            Some("seems to end in a comment, which belongs to it")
+            Some("seems to end in a comment, which is treated as part of the value")
         } else if text.trim() != text {
-            Some("begins or ends with a blank, which belongs to it")
+            Some("begins or ends with whitespace, which is treated as part of the value")
         } else {
             None
         }
@@ -136,7 +137,7 @@ mod tests {
         let secret = Secret::new("'mark'");
         assert!(!format!("{secret} {secret:?} {:?}", secret.remark()).contains("mark"));
         assert!(secret.remark().unwrap().contains("quotes"));
-        assert!(Secret::new("mark ").remark().unwrap().contains("blank"));
+        assert!(Secret::new("mark ").remark().unwrap().contains("whitespace"));
         assert_eq!(Secret::new("a\"b c'").remark(), None);
         for path in ["mark", "ma/rk+mark==", "/mark/a1B2c3D4e5F6g7H8i9J0k="] {
             let error = Secret::read(Path::new(path)).unwrap_err();

@@ -18,7 +18,7 @@ pub enum TextError {
     #[error("the text is UTF-16 without a byte-order mark: save it as UTF-8")]
     UnmarkedUtf16,
     /// UTF-16 that ends within a character, or has half of one.
-    #[error("the text begins as UTF-16 and is damaged: save it as UTF-8")]
+    #[error("the text is invalid UTF-16: save it as UTF-8")]
     DamagedUtf16,
     /// A code page of Windows, or no text at all.
     #[error("line {line} is not UTF-8: save the text as UTF-8")]
@@ -41,7 +41,8 @@ pub enum FileError {
     },
     /// A secret stands where the path of its file belongs, or so it seems: neither the file nor its folder exists.
     #[error(
-        "there is no such file; its name is not shown, as it may be the secret itself: give the path of a file with it"
+        "there is no such file (the name is not shown because it may be the secret itself): specify the \
+         path of a file that contains the secret"
     )]
     NoSecretFile,
     /// It is no text.
@@ -61,7 +62,7 @@ pub enum FileError {
         what: String,
     },
     /// It is larger than settings ever are.
-    #[error("{} is larger than {FILE_BYTES_MAX} bytes: it is no file of settings", path.display())]
+    #[error("{} is larger than {FILE_BYTES_MAX} bytes, the limit for a settings file", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,

@@ -18,23 +18,24 @@ pub enum ValueError {
     #[error("the value has {0}")]
     Lookalike(Lookalike),
     /// A line end or another control character within the value.
-    #[error("the value contains a line end or another control character: leave it out")]
+    #[error("the value contains a line break or another control character: remove that character")]
     Control,
     /// The content of a PEM file where its path belongs.
-    #[error("the value is the text of a PEM file: write the text to a file, and give the path of that")]
+    #[error("the value is the text of a PEM file: save it to a file, and specify that file's path")]
     PemText,
     /// `data # on the fast disk`, as `docker --env-file` and systemd leave it.
     #[error(
-        "the path seems to end in a comment: put the comment on a line of its own, or create the path first if # \
-         belongs to its name"
+        "the path seems to end in a comment: put the comment on a line of its own, or create the path first \
+         if # is part of its name"
     )]
     Comment,
     /// `~` or `$HOME`, and the environment does not say where that is.
-    #[error("the path begins with the home directory, and this process has none: write the path in full")]
+    #[error("the path begins with the home directory, but this process has none: specify the full path")]
     NoHome,
     /// `~name`, `$NAME` or `file://`, which only shells and browsers understand.
     #[error(
-        "the path begins with {prefix}, which only {who} understands: write the path in full, or ./ in front of it"
+        "the path begins with {prefix}, which only {who} understands: specify the full path, or prefix it \
+         with ./"
     )]
     Unexpanded {
         /// What it begins with.
@@ -75,10 +76,13 @@ fn unquoted(value: &str) -> Option<&str> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Remark {
     /// Quotes around it.
-    #[error("is in quotes, and is taken without them: remove them")]
+    #[error("is in quotes, which are ignored: remove them")]
     Quotes,
     /// A comment behind it. Names of earlier releases may contain one, so it stays.
-    #[error("seems to end in a comment, which belongs to the value: put the comment on a line of its own")]
+    #[error(
+        "seems to end in a comment, which is treated as part of the value: put the comment on a line of its \
+         own"
+    )]
     Comment,
 }
 
@@ -150,7 +154,7 @@ fn resolve(
             let home = home.filter(|home| home.is_absolute()).ok_or(ValueError::NoHome)?;
             Ok(if rest.is_empty() { home } else { home.join(rest.trim_start_matches('/')) })
         }
-        None if text.starts_with('~') => unexpanded("~ and a name", "a shell"),
+        None if text.starts_with('~') => unexpanded("~USER", "a shell"),
         None if text.starts_with('$') => unexpanded("$", "a shell"),
         None if text.starts_with("file://") => unexpanded("file://", "a browser"),
         None => Ok(text.into()),
@@ -217,7 +221,7 @@ mod tests {
         assert_eq!(name("\"\""), Err(ValueError::Empty));
         assert_eq!(name("a\nb"), Err(ValueError::Control));
         let curly = name("“ops”").unwrap_err().to_string();
-        assert_eq!(curly, "the value has a curly quote (“): type the straight one, \"");
+        assert_eq!(curly, "the value has a curly quote (“): replace it with a straight quote, \"");
     }
 
     #[test]

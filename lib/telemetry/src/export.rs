@@ -101,7 +101,7 @@ pub enum StartError {
 /// The message of a library that repeats the endpoint, in which some write a login.
 fn without_login(error: &ExporterBuildError) -> String {
     let text = error.to_string();
-    if text.contains('@') { "the address of the collector is refused".to_owned() } else { text }
+    if text.contains('@') { "the collector address is invalid".to_owned() } else { text }
 }
 
 impl Settings {

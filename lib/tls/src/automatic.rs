@@ -68,7 +68,7 @@ impl Automatic {
     ) -> Result<Self, Error> {
         if let Some(name) = names.iter().find(|name| !is_host_name(name)) {
             return Err(Error::Refused(format!(
-                "a certificate cannot name {}",
+                "{} is not a valid name for a certificate",
                 vaylix_settings::shown(name)
             )));
         }

@@ -110,13 +110,13 @@ impl CertInfo {
         let mut doubts = Vec::new();
         if self.is_authority {
             doubts.push(format!(
-                "{certificate} is that of an authority (CA:TRUE), and clients refuse it for a server: issue one with \
-                 CA:FALSE (`openssl req -x509 -addext basicConstraints=critical,CA:FALSE`)"
+                "{certificate} is a CA certificate (CA:TRUE), which clients reject as a server certificate: \
+                 issue one with CA:FALSE (`openssl req -x509 -addext basicConstraints=critical,CA:FALSE`)"
             ));
         }
         if self.is_for_any_purpose {
             doubts.push(format!(
-                "{certificate} is for any purpose, and clients want one that names servers: issue it with \
+                "{certificate} allows any purpose, but clients require serverAuth explicitly: issue it with \
                  extendedKeyUsage=serverAuth,clientAuth"
             ));
         }
@@ -125,8 +125,8 @@ impl CertInfo {
             names.filter(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)));
         if hosts.clone().next().is_none() {
             doubts.push(format!(
-                "{certificate} names no host, and clients refuse it: issue it with \
-                 subjectAltName=DNS:NAME,IP:ADDRESS (the common name does not count)"
+                "{certificate} contains no host name, so clients will reject it: issue it with \
+                 subjectAltName=DNS:NAME,IP:ADDRESS (the common name is ignored)"
             ));
         }
         let address = hosts.find_map(|name| match name {
@@ -135,7 +135,7 @@ impl CertInfo {
         });
         if let Some(address) = address {
             doubts.push(format!(
-                "{certificate} has the address {address} as a DNS name, which clients do not look at: issue it with \
+                "{certificate} has the address {address} as a DNS name, which clients ignore: issue it with \
                  subjectAltName=IP:{address}"
             ));
         }

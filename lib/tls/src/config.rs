@@ -260,7 +260,7 @@ fn authorities(path: &Path, bytes: &[u8], now_ms: u64, found: &mut Findings) -> 
             return Err(Error::NoAuthority { path: path.to_owned(), subject: info.certificate.subject });
         }
         if let Err(error) = info.check_time(now_ms, path) {
-            found.warnings.push(format!("{error} (authority {}, not trusted)", info.certificate.subject));
+            found.warnings.push(format!("{error} (CA {}, not trusted)", info.certificate.subject));
             continue;
         }
         store.add(certificate.der).map_err(|error| FileError::BadCertificate {

@@ -19,8 +19,8 @@ pub enum Error {
     },
     /// A certificate of version 1 or 2, which can name neither hosts nor purposes.
     #[error(
-        "the certificate on line {line} of {} has the old version {version}, which programs refuse: issue it again with \
-         extensions, at least subjectAltName (`openssl x509 -req -extfile FILE`)",
+        "the certificate on line {line} of {} uses the obsolete X.509 version {version}, which clients \
+         reject: reissue it with extensions, at least subjectAltName (`openssl x509 -req -extfile FILE`)",
         path.display()
     )]
     OldVersion {
@@ -48,7 +48,7 @@ pub enum Error {
     },
     /// Key and certificate do not belong together.
     #[error(
-        "the private key in {} does not belong to the first certificate in {}, nor to another one there: use a matching pair",
+        "the private key in {} does not belong to any certificate in {}: use a matching pair",
         key.display(),
         cert.display()
     )]
@@ -76,8 +76,8 @@ pub enum Error {
     },
     /// The certificate is not meant for servers.
     #[error(
-        "the certificate in {} is not for servers: clients would reject it; its extended key usage must include \
-         serverAuth",
+        "the certificate in {} is not valid for servers: clients would reject it; its extended key usage \
+         must include serverAuth",
         path.display()
     )]
     WrongPurpose {
@@ -86,8 +86,8 @@ pub enum Error {
     },
     /// The certificate is not meant for clients.
     #[error(
-        "the certificate in {} is not for clients: servers would reject it; its extended key usage must include \
-         clientAuth",
+        "the certificate in {} is not valid for clients: servers would reject it; its extended key usage \
+         must include clientAuth",
         path.display()
     )]
     NotForClients {
@@ -114,8 +114,8 @@ pub enum Error {
     },
     /// Peers are verified against the authorities of the system, and there are none.
     #[error(
-        "no authority to verify other nodes with ({0}): name a file with --tls-ca or SSL_CERT_FILE, which the server's \
-         user may read"
+        "no CA is available to verify other nodes ({0}): set --tls-ca or SSL_CERT_FILE to a file that the \
+         server's user can read"
     )]
     NoNodeAuthority(String),
     /// Other nodes accept the certificate in force, and would refuse the new one.

@@ -20,8 +20,9 @@ impl TlsConfig {
         let mut doubts = Vec::new();
         if let Some(host) = source.host.as_deref().filter(|host| !self.names(host)) {
             doubts.push(format!(
-                "the certificate does not name {host}, and clients and nodes that connect to that refuse it: issue it with that \
-                 name in subjectAltName, or advertise a name that it has (--replication-advertise-addr)"
+                "the certificate is not valid for {host}, so clients and nodes that connect to that host \
+                 will reject it: add the name to subjectAltName, or advertise a name that the certificate \
+                 contains (--replication-advertise-addr)"
             ));
         }
         if !source.has_peers {
@@ -30,8 +31,8 @@ impl TlsConfig {
         let verified = self.node_authorities().map_err(|error| error.to_string()).and_then(|trusted| {
             self.verify_as_server(&trusted, now_ms).map_err(|error| {
                 format!(
-                    "other nodes refuse the certificate ({error}): its authority must be in --tls-ca, else in \
-                     --tls-client-ca, else among those of the system or in SSL_CERT_FILE"
+                    "other nodes will reject the certificate ({error}): its CA must be in --tls-ca, which \
+                     defaults to --tls-client-ca and then to the system CAs or SSL_CERT_FILE"
                 )
             })
         });
@@ -41,8 +42,8 @@ impl TlsConfig {
             && let Err(error) = verifier.verify_client_cert(own, others, unix_time(now_ms))
         {
             doubts.push(format!(
-                "other nodes refuse the certificate when this node connects to them ({error}): with --tls-client-ca, \
-                 issue it with extendedKeyUsage=serverAuth,clientAuth"
+                "other nodes will reject the certificate when this node connects to them ({error}): with \
+                 --tls-client-ca, issue it with extendedKeyUsage=serverAuth,clientAuth"
             ));
         }
         doubts

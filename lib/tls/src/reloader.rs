@@ -133,8 +133,8 @@ impl CertReloader {
                 if self.source.has_peers && current.authorities().is_some_and(is_unknown) {
                     tracing::warn!(
                         target: "server.tls",
-                        "the certificate has an authority that this node did not trust before: other nodes refuse it \
-                         unless they have that authority too"
+                        "the certificate was issued by a CA that this node did not trust before: other \
+                         nodes will reject the certificate unless they also trust that CA"
                     );
                 }
                 Ok(new)

@@ -155,11 +155,7 @@ fn errors_name_the_file_and_what_is_wrong_with_it() {
             "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
             "server.key contains a private key that cannot be used",
         ),
-        (
-            "server.key",
-            &KeyPair::generate().unwrap().serialize_pem(),
-            "does not belong to the first certificate",
-        ),
+        ("server.key", &KeyPair::generate().unwrap().serialize_pem(), "does not belong to any certificate"),
         ("ca.pem", "", "ca.pem contains no certificate"),
     ] {
         let before = fixture.text(name);
@@ -270,7 +266,7 @@ fn a_certificate_that_clients_refuse_causes_a_warning() {
         warnings(&|params| params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::Any]);
     assert!(any.contains("extendedKeyUsage=serverAuth"), "{any}");
     let (nameless, names, _) = warnings(&|params| params.subject_alt_names.clear());
-    assert!(nameless.contains("names no host") && !names, "{nameless}");
+    assert!(nameless.contains("contains no host name") && !names, "{nameless}");
     let address = |params: &mut CertificateParams| {
         params.subject_alt_names = vec![rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap())];
     };
@@ -339,7 +335,7 @@ fn the_certificate_of_a_client_must_be_valid_now_and_for_clients() {
         match fixture.check_client("ca.pem") {
             Ok(_) => assert!(is_accepted),
             Err(error) => {
-                assert!(!is_accepted && error.to_string().contains("is not for clients"), "{error}")
+                assert!(!is_accepted && error.to_string().contains("is not valid for clients"), "{error}")
             }
         }
     }
@@ -353,7 +349,7 @@ fn a_certificate_only_for_clients_is_rejected_for_a_server() {
     let key = KeyPair::generate().unwrap();
     fixture.put("server.pem", &params.signed_by(&key, &fixture.authority).unwrap().pem());
     fixture.put("server.key", &key.serialize_pem());
-    assert!(fixture.refusal(None).contains("is not for servers"), "{}", fixture.refusal(None));
+    assert!(fixture.refusal(None).contains("is not valid for servers"), "{}", fixture.refusal(None));
 }
 
 #[test]
@@ -476,8 +472,8 @@ fn a_certificate_is_checked_as_peers_check_it() {
     fixture.put("other.pem", &authority(now() - DAY, now() + DAY).pem());
     let doubts = |host, node_ca, client_ca| of_member(&fixture, host, node_ca, client_ca).doubts().join("\n");
     assert_eq!(doubts("node.example", "ca.pem", Some("other.pem")), "");
-    assert!(doubts("other.example", "ca.pem", None).contains("does not name other.example"));
-    assert!(doubts("node.example", "other.pem", None).contains("its authority must be in --tls-ca"));
+    assert!(doubts("other.example", "ca.pem", None).contains("is not valid for other.example"));
+    assert!(doubts("node.example", "other.pem", None).contains("its CA must be in --tls-ca"));
 
     let mut for_servers = params("node", now() - DAY, now() + DAY);
     for_servers.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];

@@ -69,7 +69,8 @@ impl Launcher {
     ) -> io::Result<Exit> {
         // A pipe would keep the child waiting.
         if let Some(file) = self.store.archive_credentials_file.as_ref().filter(|file| !file.is_file()) {
-            let problem = format!("it reads {} again, which is no regular file", file.display());
+            let problem =
+                format!("the archive reader must reopen {}, which is not a regular file", file.display());
             return Err(io::Error::other(problem));
         }
         let free_bytes = vaylix_access::free_memory_bytes();
@@ -88,7 +89,7 @@ impl Launcher {
         let results = child.stdout.take().expect("it is piped");
         if let Err(error) = self.send_keys(input.as_mut().expect("it is piped")) {
             // Its exit status says why.
-            tracing::debug!(%error, "the reader of the archive has exited before it had its keys");
+            tracing::debug!(%error, "the archive reader exited before it received its keys");
         }
         let mut output = Vec::new();
         let (status, last_line) = thread::scope(|scope| {
@@ -130,12 +131,12 @@ pub(crate) fn confine(memory_bytes: u64) -> io::Result<Vec<Kek>> {
     let niceness = rustix::process::getpriority_process(None)?.max(NICENESS);
     rustix::process::setpriority_process(None, niceness)?;
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
-        tracing::debug!(%error, "cannot make this process the first choice of the kernel's OOM killer");
+        tracing::debug!(%error, "cannot raise the OOM score of this process");
     }
     let check_memory = move || {
         if vaylix_access::resident_bytes().is_some_and(|resident| resident > memory_bytes) {
             // The exit status says it too.
-            drop(writeln!(io::stderr(), "the reader of the archive has reached its memory limit"));
+            drop(writeln!(io::stderr(), "the archive reader reached its memory limit"));
             std::process::exit(OUT_OF_MEMORY);
         }
     };

@@ -17,7 +17,7 @@ pub(super) fn in_child_process(launcher: Launcher) -> Driller {
         let arguments = ["verify", &format!("--cluster={}", context.cluster)];
         match launcher.run(&arguments, context.report, context.is_cancelled) {
             Ok(exit) => judge(&exit),
-            Err(error) => (Verdict::Skipped(format!("cannot run the drill: {error}")), None),
+            Err(error) => (Verdict::Skipped(format!("cannot run the restore drill: {error}")), None),
         }
     })
 }
@@ -28,7 +28,8 @@ fn judge(exit: &Exit) -> (Verdict, Option<Inspection>) {
     let number = |key: &str| value(key)?.parse().ok();
     let verdict = if let Some(free_mib) = exit.exceeded_mib() {
         Verdict::Skipped(format!(
-            "it needs more than the {free_mib} MiB of memory that are free: run `vaylix archive verify` elsewhere"
+            "the restore drill needs more than the {free_mib} MiB of free memory: run `vaylix archive \
+             verify` on another machine"
         ))
     } else if let Some((code, cause)) = exit.error() {
         let reason = cause.to_owned();
@@ -46,7 +47,7 @@ fn judge(exit: &Exit) -> (Verdict, Option<Inspection>) {
     {
         Verdict::Passed { base_index, index, keys }
     } else {
-        Verdict::Skipped(format!("the drill has ended with {}: {}", exit.status, exit.last_line))
+        Verdict::Skipped(format!("the restore drill exited with {}: {}", exit.status, exit.last_line))
     };
     (verdict, value(INSPECTION).and_then(Inspection::from_word))
 }

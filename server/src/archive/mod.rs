@@ -30,7 +30,7 @@ pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
     let ArchiveOptions { store, restore_from, restore_at, restore_clock, restore_cluster, .. } =
         &options.archive;
     if restore_from.is_none() && (restore_at.is_some() || restore_cluster.is_some()) {
-        return refuse("--restore-at and --restore-cluster need --restore-from");
+        return refuse("--restore-at and --restore-cluster require --restore-from");
     }
     if restore_at.is_none() && restore_clock.is_some() {
         return refuse("--restore-clock needs --restore-at");
@@ -42,7 +42,9 @@ pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
             .zip(resolved(&options.data_dir))
             .is_some_and(|(archive, data)| archive.starts_with(data))
     {
-        return refuse("--archive is within the data directory, and would be lost with it");
+        return refuse(
+            "--archive is inside the data directory, so the archive would be lost together with the data",
+        );
     }
     Ok(())
 }
@@ -67,7 +69,7 @@ pub(crate) fn open(
     let credentials = match (store.archive_credentials, store.archive_credentials_file.clone()) {
         (None | Some(CredentialSource::Static), file) => Credentials::Static(file),
         (Some(_), Some(_)) => {
-            return refuse("--archive-credentials-file is for --archive-credentials static");
+            return refuse("--archive-credentials-file requires --archive-credentials static");
         }
         (Some(CredentialSource::WebIdentity), None) => Credentials::WebIdentity,
         (Some(CredentialSource::Container), None) => Credentials::Container,
@@ -103,7 +105,7 @@ impl Setup {
         let store = options.store.clone();
         let is_used = store.archive.is_some() || options.restore_from.is_some();
         if !is_used && (!store.archive_key_file.is_empty() || store.archive_endpoint.is_some()) {
-            tracing::warn!("nothing is archived: the settings of an archive are given, but --archive is not");
+            tracing::warn!("nothing is archived: archive options are set, but --archive is not");
         }
         let keys = if is_used { keys(&store)? } else { Vec::new() };
         let open = |location: &Option<Location>| {
@@ -176,10 +178,10 @@ impl Setup {
         feature: &vaylix_access::archive::Archive,
     ) -> Result<Option<Archiver>, ServerError> {
         if self.restore.is_some() && self.restored_from.get().is_none() && node.status().last_index > 0 {
-            tracing::info!("--restore-from has no effect: this node has data");
+            tracing::info!("--restore-from has no effect: this node already has data");
         }
         if self.restore.is_some() && self.archive.is_none() {
-            tracing::warn!("nothing is archived: --restore-from is given, but --archive is not");
+            tracing::warn!("nothing is archived: --restore-from is set, but --archive is not");
         }
         let Some(archive) = self.archive.clone() else { return Ok(None) };
         tracing::info!(location = %archive.location(), "the leader archives the log");

@@ -282,7 +282,7 @@ pub(crate) struct Export {
 fn hours(text: &str) -> Result<u64, String> {
     let with_unit = || match between::<u64>(Milliseconds, 0, DAYS_MAX * 24 * HOUR_MS)(text)? {
         ms if ms % HOUR_MS == 0 => Ok(ms / HOUR_MS),
-        _ => Err("the value is no whole number of hours".to_owned()),
+        _ => Err("the value is not a whole number of hours".to_owned()),
     };
     if text.contains(char::is_alphabetic) { with_unit() } else { between(Count, 0, DAYS_MAX * 24)(text) }
 }
@@ -298,8 +298,8 @@ pub(crate) fn moment(
     let Some(ms) = ms else { return Ok(None) };
     if clock != Some(ClockName::Log) && ms > vaylix_settings::timestamp::now_ms() + CLOCK_OFFSET_MAX_MS {
         return Err(format!(
-            "{name} is in the future: a time without an offset is in UTC; for a time from `vaylix archive list`, \
-             name the clock `log`"
+            "{name} is in the future: times without an offset are in UTC. For a time shown by `vaylix \
+             archive list`, select the `log` clock"
         ));
     }
     let clock = clock.map(|clock| match clock {

@@ -27,12 +27,14 @@ fn read(launcher: &Launcher, choice: &PrefixChoice<'_>) -> Result<Vec<KeyWrite<'
     ];
     let exit = launcher.run(&arguments, &|_| {}, choice.is_cancelled).map_err(|error| failure(&error))?;
     if exit.output.len() as u64 > OUTPUT_BYTES_MAX {
-        return Err(too_large("the prefix is too large for one plan: restore its folders one by one".into()));
+        return Err(too_large(
+            "the prefix is too large for one plan: restore narrower prefixes one at a time".into(),
+        ));
     }
     if let Some(free_mib) = exit.exceeded_mib() {
         return Err(too_large(format!(
-            "reading the archive needs more than the {free_mib} MiB of memory that are free on the leader: \
-             run `vaylix archive export` elsewhere"
+            "reading the archive needs more than the {free_mib} MiB of free memory on the leader: run \
+             `vaylix archive export` on another machine"
         )));
     }
     if let Some((code, cause)) = exit.error() {

@@ -21,7 +21,9 @@ const PATIENCE: Patience = Patience::Limited(Duration::from_secs(120));
 pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<String, ServerError> {
     let open = |store: StoreOptions, keys: Option<Vec<Kek>>| {
         let store = store.or(&server.store);
-        let Some(location) = &store.archive else { return refuse("name the location with --archive") };
+        let Some(location) = &store.archive else {
+            return refuse("specify the archive location with --archive");
+        };
         let keys = keys.map_or_else(|| archive::keys(&store), Ok)?;
         Ok(archive::open(location, &store, keys)?.with_patience(PATIENCE))
     };
@@ -40,7 +42,7 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, problem + "\n").exit()
             });
             if !is_child && to == Path::new("-") {
-                return refuse("--to names a file, not standard output");
+                return refuse("--to must be a file, not standard output");
             }
             // Before the restore, which may take long.
             if !is_child && to.symlink_metadata().is_ok() {
@@ -53,7 +55,7 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
                 let end = shown_time(restored.time_ms);
                 let problem = format!(
                     "the archive ends at {end}, before --at: run `vaylixctl archive flush` if the cluster \
-                     runs, or leave --at out for the newest state"
+                     is running, or omit --at to export the latest state"
                 );
                 return Err(Error::Unavailable(problem).into());
             }
@@ -97,7 +99,7 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
         tracing::warn!("{} has no archive: {hint}", archive.location());
     }
     for folder in archive.baseless(&folders)? {
-        tracing::warn!("the cluster {} has no base, and cannot be restored", folder.cluster());
+        tracing::warn!("cluster {} has no base snapshot and cannot be restored", folder.cluster());
     }
     let mut problem = None;
     let mut is_any_readable = false;
@@ -151,7 +153,8 @@ fn write_prefix(
     let summary = dump::write_prefix(&restored.state, prefix, None, at_ms, sink).map_err(&failure)?;
     // Applied with --prune, the export of a misspelled prefix would delete the live keys.
     if summary.entry_count == 0 {
-        let problem = format!("at {} no key began with {}", shown_time(at_ms), shown(prefix));
+        let problem =
+            format!("at {} there were no keys with the prefix {}", shown_time(at_ms), shown(prefix));
         return Err(Error::Unavailable(problem).into());
     }
     sink.flush().map_err(failure)?;

@@ -19,7 +19,7 @@ pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
     if let Some(torn) = &summary.torn {
         let (line, bytes) = (torn.line, torn.bytes);
         tracing::warn!(
-            "line {line} is incomplete ({bytes} bytes): the next start of the server truncates it"
+            "line {line} is incomplete ({bytes} bytes): the server will truncate it on the next start"
         );
     }
     let mut out = String::new();

@@ -48,7 +48,7 @@ pub(super) fn provide(arguments: &Provision) -> Result<Option<String>, ServerErr
         for host in &arguments.tls_hosts {
             if let Some(file) = missing_file(dir, host)? {
                 return refuse(format!(
-                    "{} is missing, so nothing was renewed: add a host without --renew",
+                    "{} is missing, so nothing was renewed: to add a host, omit --renew",
                     file.display()
                 ));
             }
@@ -58,7 +58,7 @@ pub(super) fn provide(arguments: &Provision) -> Result<Option<String>, ServerErr
         return create_all(arguments).map(|()| None);
     }
     let remedy = format!(
-        "the key of the authority was not kept: to create all certificates again, for all hosts at once, delete {}",
+        "the CA key was not kept: to regenerate the certificates for all hosts, delete {}",
         authority_file(dir).display()
     );
     if !exists(&authority_key_file(dir))? {
@@ -114,9 +114,9 @@ fn kept_issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, ServerError> {
         .into_iter()
         .find(|found| has_key(&found.der));
     match own.and_then(|own| vaylix_tls::not_after_ms(&own.der)) {
-        None => refuse(format!("{} is not the key of {}", key_file.display(), file.display())),
+        None => refuse(format!("{} is not the private key for {}", key_file.display(), file.display())),
         Some(end_ms) if end_ms < now_ms() => refuse(format!(
-            "the authority has expired: to create all certificates again, for all hosts at once, delete {}",
+            "the CA has expired: to regenerate the certificates for all hosts, delete {}",
             file.display()
         )),
         Some(_) => Ok(Issuer::new(authority_params(KEPT_AUTHORITY_VALIDITY)?, key)),
@@ -184,10 +184,10 @@ fn problem_of(arguments: &Provision, host: &str) -> Option<String> {
         Err(error) => return Some(error.to_string()),
     };
     if !config.doubts().is_empty() {
-        return Some(format!("the authority has not issued {file}"));
+        return Some(format!("{file} was not issued by this CA"));
     }
     let mut wanted = arguments.tls_names.iter().map(String::as_str).chain([host]);
-    wanted.find(|name| !config.names(name)).map(|name| format!("{file} does not name {name}"))
+    wanted.find(|name| !config.names(name)).map(|name| format!("{file} is not valid for {name}"))
 }
 
 /// The names in the certificate that is about to be replaced; none if it is missing or damaged.

@@ -22,7 +22,7 @@ pub(crate) fn run(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<()
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let check = async { tokio::time::timeout(Duration::from_millis(ms), probe(kind, &config)).await };
     let answer = runtime.map_err(ServerError::Runtime)?.block_on(check);
-    answer.unwrap_or_else(|_| Err(failed(format!("no answer from {} within {ms} ms", config.address()))))
+    answer.unwrap_or_else(|_| Err(failed(format!("no response from {} within {ms} ms", config.address()))))
 }
 
 fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, ServerError> {
@@ -118,8 +118,8 @@ async fn readiness(connection: &mut Connection, config: &Config) -> Result<(), S
     let entries = match reply {
         Ok(Reply::Entries(entries)) => entries,
         Err(refused) if refused.known_code() == Some(Code::AuthenticationRequired) => {
-            let message = "readiness probe returned status Error: this server wants a login; give --user and --password \
-                           (VAYLIX_HEALTHCHECK_USER, VAYLIX_HEALTHCHECK_PASSWORD)";
+            let message = "readiness probe returned status Error: this server requires authentication; set --user and \
+                 --password (VAYLIX_HEALTHCHECK_USER, VAYLIX_HEALTHCHECK_PASSWORD)";
             return Err(failed(message.to_owned()));
         }
         Ok(_) | Err(_) => return Err(failed("readiness probe returned status Error".to_owned())),
@@ -130,7 +130,7 @@ async fn readiness(connection: &mut Connection, config: &Config) -> Result<(), S
         Some(value) => {
             Err(failed(format!("readiness probe returned ready={}", String::from_utf8_lossy(value))))
         }
-        None => Err(failed("readiness probe returned no field ready".to_owned())),
+        None => Err(failed("readiness probe returned no `ready` field".to_owned())),
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn run(mut command: Command, parsed: &ParsedSettings) -> Result<(), S
         }
         Command::Storage(StorageCommand::Migrate(arguments)) => {
             let found = offline::migrate(&arguments.data_dir, kek(&arguments)?)?;
-            tracing::warn!("nothing to migrate: the files have the current format");
+            tracing::warn!("nothing to migrate: the files already use the current format");
             print(&storage::inspection_report(&found))
         }
         Command::Storage(StorageCommand::RewrapKeys(arguments)) => print(&rewrap::run(&arguments)?),

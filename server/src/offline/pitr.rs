@@ -46,7 +46,9 @@ pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
     if let RecoveryTarget::TimestampMs(wanted_ms) = target
         && wanted_ms > now_ms()
     {
-        tracing::warn!("the time is in the future, so this restores the newest state; check its time zone");
+        tracing::warn!(
+            "the target time is in the future, so the latest state will be restored; check the time zone"
+        );
     }
     let kek = KekSource::current(arguments.kek_file.as_deref()).read()?;
     let restored = offline::restore(

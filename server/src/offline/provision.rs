@@ -163,7 +163,7 @@ fn prepare_archive(dir: &Path, location: &Location) -> Result<PathBuf, ServerErr
         write(&path, &lines)?;
     } else if read(&path)? != lines {
         return refuse(format!(
-            "{} names another archive: edit it and the settings of the nodes",
+            "{} specifies another archive: edit that file and each node's settings",
             path.display()
         ));
     }

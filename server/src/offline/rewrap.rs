@@ -19,7 +19,7 @@ pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
         (None, false) => {
             return refuse("rewrap-keys requires --new-kek-file, VAYLIX_NEW_KEK or --remove-kek");
         }
-        (Some(_), true) => return refuse("give --remove-kek or a new key-encryption key, not both"),
+        (Some(_), true) => return refuse("specify --remove-kek or a new key-encryption key, not both"),
         _ => {}
     }
     let dir = DataDir::open_existing(&arguments.data_dir)?;
@@ -31,8 +31,8 @@ pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
     let keyring = Keyring::open(&dir, new)?;
     if !was_wrapped {
         warn!(
-            "old copies of the unwrapped keyring.bin, also deleted ones that the disk still has, decrypt the data: \
-             destroy them, and run `vaylix storage rotate-key` to protect new data"
+            "old copies of the unwrapped keyring.bin, including deleted copies still on the disk, can \
+             decrypt the data: destroy them, and run `vaylix storage rotate-key` to protect new data"
         );
     }
     let mut out = String::new();

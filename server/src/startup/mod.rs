@@ -71,7 +71,7 @@ impl Config {
             control_plane::host("--flags-bind", "--flags-port", &options.openfeature.flags_bind)?;
         if let Some(password) = parsed.password()? {
             if let Some(remark) = password.remark().filter(|_| !parsed.password_configured) {
-                parsed.warnings.push(format!("the password in the file of --password-file {remark}"));
+                parsed.warnings.push(format!("the password in --password-file {remark}"));
             }
             if parsed.password_configured {
                 // It is not used, so no message names it.
@@ -93,14 +93,16 @@ impl Config {
         } else if parsed.user_configured {
             // With the documented default password, every client could log in as this administrator.
             return refuse(
-                "--user (VAYLIX_USER) needs --password (VAYLIX_PASSWORD) or --password-file (VAYLIX_PASSWORD_FILE)",
+                "--user (VAYLIX_USER) requires --password (VAYLIX_PASSWORD) or --password-file \
+                 (VAYLIX_PASSWORD_FILE)",
             );
         } else if control_plane::is_local(&parsed.options) {
             Credentials::Default
         } else if cluster.is_some() {
             // Every node would generate a different one.
             return refuse(
-                "a cluster on a listener beyond loopback needs --user and --password, the same on every node",
+                "a cluster that listens on a non-loopback address requires the same --user and --password \
+                 on every node",
             );
         } else {
             Credentials::Generated(generate_password()?)
@@ -267,14 +269,14 @@ fn announce(
             if let Some(file) =
                 options.password_file.as_ref().filter(|_| access.users.is_administrator_created())
             {
-                info!("the administrator {} has the password in {}", options.user, file.display());
+                info!("the password for the administrator {} is in {}", options.user, file.display());
             }
         }
         Credentials::Generated(password) if access.users.is_administrator_created() => {
             warn!(
                 target: ALWAYS_LOGGED,
-                "no credentials were configured for a listener beyond loopback: generated the password {} for \
-                 the administrator {}; it is shown only now",
+                "no credentials were configured for a non-loopback listener: generated the password {} for \
+                 the administrator {}; it will not be shown again",
                 password.expose(),
                 options.user
             );
@@ -297,7 +299,7 @@ fn announce(
     }
     if address.ip().is_loopback() && options.bind.parse::<IpAddr>().is_err() && options.bind != "localhost" {
         warn!(
-            "--bind {} resolves to {}, which no other machine reaches: bind to 0.0.0.0",
+            "--bind {} resolves to {}, which other machines cannot reach: bind to 0.0.0.0",
             options.bind,
             address.ip()
         );
@@ -309,7 +311,7 @@ fn announce(
         );
     }
     if let Some(certificate) = certificate {
-        let clients = if options.tls_client_ca.is_some() { "must present a" } else { "need no" };
+        let clients = if options.tls_client_ca.is_some() { "must present a" } else { "do not need a" };
         let (subject, fingerprint) = (&certificate.subject, &certificate.fingerprint);
         info!("TLS with the certificate of {subject} (SHA-256 {fingerprint}); clients {clients} certificate");
     }

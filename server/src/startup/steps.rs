@@ -294,7 +294,7 @@ impl Bound {
             .map(|(source, _)| tls::publish_authority(source, &config.options.data_dir))
         {
             // A full disk must not keep the node from starting.
-            warn!("the CA for clients is missing or outdated: {error}");
+            warn!("the CA certificate for clients is missing or outdated: {error}");
         }
         let server_info = config.server_info(advertised.clone(), cluster_config.as_ref(), &backups);
         let settings = Settings {
@@ -378,8 +378,8 @@ async fn open_for_start(config: &Config) -> Result<(DataDir, audit::Settings), S
                 return ServerError::Audit(error);
             }
             warn!(
-                "audit log {} failed hash chain verification: keep its files as evidence; to start a new log, move all \
-                 of them away (also the closed files and the anchor)",
+                "audit log {} failed hash chain verification: keep its files as evidence; to start a new \
+                 log, move all of them aside (including the rotated files and the anchor)",
                 path.display()
             );
             ServerError::Audit(error)
@@ -396,9 +396,11 @@ async fn transfer_leadership(node: &Node) {
     }
     match tokio::time::timeout(TRANSFER_TIME_MAX, node.transfer_leadership()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => warn!(%error, "stopping as leader without a transfer: an election follows"),
+        Ok(Err(error)) => {
+            warn!(%error, "shutting down without transferring leadership: the remaining nodes will hold an election")
+        }
         Err(_elapsed) => {
-            warn!("leadership transfer timed out, stopping as leader: an election follows")
+            warn!("leadership transfer timed out during shutdown: the remaining nodes will hold an election")
         }
     }
 }

@@ -115,10 +115,10 @@ fn judge(call: Call, head: &Parts, document: &str) -> Result<(), Refusal> {
             if element(document, "IsTruncated").is_some_and(|text| text.trim() == "true")
                 && element(document, "NextContinuationToken").is_none_or(|token| token.is_empty()) =>
         {
-            (false, "listing that can be continued")
+            (false, "paginated listing")
         }
         Call::List => (root.starts_with("ListBucket") || root.starts_with("ListObjects"), "listing"),
-        Call::Read => (false, "range of an object"),
+        Call::Read => (false, "object range"),
         Call::Create | Call::Other => {
             let is_receipt = root.ends_with("Result") || root.ends_with("Response");
             (is_receipt || document.trim().is_empty(), "receipt")
@@ -128,8 +128,10 @@ fn judge(call: Call, head: &Parts, document: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let status = status(head);
-    let reason =
-        format!("the answer has status {status}, but is no {expected}: is --archive-endpoint the API of S3?");
+    let reason = format!(
+        "the response has status {status}, but is not a valid {expected}: check that --archive-endpoint \
+             points to an S3 API"
+    );
     Err(Refusal { kind: Kind::Passing, reason })
 }
 
@@ -222,9 +224,9 @@ impl Refusal {
             return Self { kind, reason };
         }
         // The store does not say which header it means.
-        let need = "the archive needs a store that implements the header If-None-Match";
-        let encryption = "and the encryption of --archive-server-encryption, if that is set";
-        Self { kind, reason: format!("{need}, {encryption}. The store says {reason}") }
+        let need = "the archive requires an object store that supports the If-None-Match header";
+        let encryption = "and the method in --archive-server-encryption, if that option is set";
+        Self { kind, reason: format!("{need}, {encryption}. The object store returned {reason}") }
     }
 }
 

@@ -44,10 +44,10 @@ impl<T: Send + Sync + 'static> Renewed<T> {
                     Ok(None) => {}
                     Ok(Some(value)) => {
                         current.store(Arc::new(value));
-                        tracing::info!(path, "the archive uses the new content of a file");
+                        tracing::info!(path, "reloaded a file for object store access");
                     }
                     Err(error) => {
-                        tracing::warn!(path, %error, "the archive keeps the earlier content of a file");
+                        tracing::warn!(path, %error, "cannot reload a file for object store access; keeping its previous content");
                     }
                 }
             }
@@ -121,7 +121,7 @@ impl<T> File<T> {
 fn fingerprint(path: &Path) -> Fingerprint {
     // A read would empty a pipe, or wait for its writer.
     if !path.is_file() {
-        return Err("it is missing, or is no regular file".to_owned());
+        return Err("the file is missing or is not a regular file".to_owned());
     }
     let content = Zeroizing::new(fs::read(path).map_err(|error| error.to_string())?);
     Ok(Sha256::digest(&*content).into())

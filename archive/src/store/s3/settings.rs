@@ -57,7 +57,7 @@ impl S3Settings {
         match (&self.ca_cert, needs_tls) {
             (Some(path), true) => Renewed::follow(path, |path| trusting(Some(path))).map(Some),
             (None, true) => Ok(Some(Renewed::fixed(trusting(None)?))),
-            (Some(_), false) => refuse("--archive-ca-cert needs an endpoint with https://"),
+            (Some(_), false) => refuse("--archive-ca-cert requires an https:// endpoint"),
             (None, false) => Ok(None),
         }
     }
@@ -119,9 +119,9 @@ fn is_https(endpoint: &str) -> Result<bool> {
     });
     match uri.as_ref().and_then(Uri::scheme_str) {
         Some(scheme @ ("http" | "https")) => Ok(scheme == "https"),
-        _ => {
-            refuse("--archive-endpoint: expected https://HOST[:PORT] or http://HOST[:PORT], without a login")
-        }
+        _ => refuse(
+            "--archive-endpoint: expected https://HOST[:PORT] or http://HOST[:PORT], without credentials",
+        ),
     }
 }
 

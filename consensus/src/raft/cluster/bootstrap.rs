@@ -97,12 +97,13 @@ async fn delete_founding_file(cluster: &Cluster) {
         {
             tracing::warn!(
                 file = %file.display(), %error,
-                "the cluster exists: delete the founding file, or emptied nodes would found a second cluster"
+                "the cluster is bootstrapped: delete the bootstrap file, or nodes with empty disks could \
+                 bootstrap a second cluster"
             );
         }
     };
     if let Err(error) = host::blocking(delete).await {
-        tracing::debug!(%error, "the next start deletes the founding file");
+        tracing::debug!(%error, "the bootstrap file will be deleted on the next start");
     }
 }
 
@@ -146,9 +147,10 @@ impl Cluster {
         {
             let survivor = &caller.name;
             refuse_data(&format!(
-                "SRV-030 {survivor} is left of an earlier cluster of these nodes, and has its data; this cluster has no \
-                 keys. Mount the earlier volume, or empty this data directory and recover from {survivor} as after the \
-                 loss of a majority. To go on with the empty cluster, stop {survivor}"
+                "SRV-030 {survivor} still has the data of an earlier cluster of these nodes, while the \
+                 current cluster has no keys. Mount the original volume, or empty this data directory and \
+                 follow the quorum loss procedure to recover from {survivor}. To keep the empty cluster, \
+                 stop {survivor}"
             ));
         }
     }
@@ -364,7 +366,7 @@ async fn initialize_cluster(cluster: &Cluster, others: &[(Seed, NodeInfo)]) -> R
     let id = adopted.await.map_err(ClusterError::failed)??;
     let formed = origin::form(&cluster.0.raft, &cluster.0.applied_state, members, state).await;
     if let Err(error) = formed {
-        tracing::error!(%error, "cannot form the cluster; will retry");
+        tracing::error!(%error, "cannot bootstrap the cluster; will retry");
         sleep(FORM_RETRY_INTERVAL).await;
         return Err(ClusterError::failed(error));
     }

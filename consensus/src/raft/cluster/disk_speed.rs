@@ -59,7 +59,8 @@ pub(super) async fn run(cluster: Cluster) {
                     tracing::warn!(
                         sync_ms = clock::millis(sync_time),
                         "disk syncs are nearly too slow to elect a leader: set \
-                         --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice as much",
+                         --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice \
+                         that value",
                         election_timeout_min.as_millis()
                     );
                 }

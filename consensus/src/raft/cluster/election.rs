@@ -78,8 +78,8 @@ pub(super) async fn run(cluster: Cluster) {
         let lacks_entries = cluster.lacks_committed_entries(cluster.last_log());
         if lacks_entries && !lacked_entries {
             tracing::warn!(
-                "no leader; not a candidate, because committed entries are missing here: waiting for a node that has \
-                 them"
+                "no leader, and this node cannot be elected because committed entries are missing here: \
+                 waiting for a node that has them"
             );
         }
         lacked_entries = lacks_entries;
@@ -97,7 +97,7 @@ pub(super) async fn run(cluster: Cluster) {
                 && cluster.contact().election_timeout_began() <= last_attempt
         };
         if run_pre_vote(&cluster).await && is_still_due() {
-            tracing::info!("no leader, and the pre-vote was won: starting an election");
+            tracing::info!("no leader, and this node won the pre-vote: starting an election");
             if run_election(&cluster).await.is_err() {
                 return;
             }

@@ -28,15 +28,15 @@ pub(crate) enum ClusterError {
     // Membership changes.
     #[error("the node at {address} is called {found}, not {expected}")]
     OtherName { address: String, found: String, expected: String },
-    #[error("the node at {address} is {name} with another id")]
+    #[error("the node at {address} is {name} but has a different id")]
     OtherId { address: String, name: String },
     #[error("the node at {address} belongs to cluster {cluster}")]
     OtherCluster { address: String, cluster: ClusterId },
-    #[error("no node with the cluster secret answers at {address}: {error}")]
+    #[error("no node with the cluster secret responds at {address}: {error}")]
     NoAnswer { address: String, error: RpcError },
     #[error(
-        "the node at {address} runs a release that supports feature level {supported} only, and the cluster has level \
-         {current}: start it with a newer release"
+        "the node at {address} supports only feature level {supported}, but the cluster is at level \
+         {current}: upgrade that node"
     )]
     TooOld { address: String, supported: FeatureLevel, current: FeatureLevel },
     #[error("there is no member called {0}")]
@@ -44,23 +44,25 @@ pub(crate) enum ClusterError {
     /// `vaylixctl` matches this text.
     #[error("another membership change is in progress")]
     ChangeInProgress,
-    #[error("leadership lost during the change; the next leader finishes or undoes it")]
+    #[error("leadership lost during the change; the next leader will complete it or roll it back")]
     LeadershipLost,
     #[error(
-        "nothing was done: the new leader must first finish an interrupted change that removes this node; retry there"
+        "nothing was done: the new leader must first finish an interrupted change that removes this node; \
+         retry on the new leader"
     )]
     InterruptedChange,
-    #[error("{name} is a member without a vote and still {behind} entries behind; retry later")]
+    #[error("{name} is a non-voting member and is still {behind} entries behind; retry later")]
     StillBehind { name: String, behind: u64 },
-    #[error("it is the only voter")]
+    #[error("the member is the only voter")]
     OnlyVoter,
     #[error(
-        "of the {remaining} remaining voters only {writing} can write: the cluster would stop accepting writes"
+        "only {writing} of the {remaining} remaining voters can write: the cluster would stop accepting \
+         writes"
     )]
     NoQuorumLeft { remaining: usize, writing: usize },
     #[error("a leader cannot remove itself before it has transferred leadership")]
     RemovesItself,
-    #[error("this node leads again")]
+    #[error("this node is the leader again")]
     LeadsAgain,
     #[error("leadership was transferred, but the member was not removed: {0}; retry")]
     NotRemoved(Box<Self>),
@@ -72,7 +74,7 @@ pub(crate) enum ClusterError {
     NoOtherVoter,
     #[error("the transfer target is not a voter")]
     NotVoter,
-    #[error("{0} does not answer")]
+    #[error("{0} is not responding")]
     Unresponsive(String),
     #[error("{0} is too far behind")]
     TooFarBehind(String),
@@ -82,7 +84,7 @@ pub(crate) enum ClusterError {
     TransferRefused { to: String, reason: String },
     #[error("{to}: {error}")]
     TransferCall { to: String, error: RpcError },
-    #[error("{to} may still take over, because it has not answered the request: {error}")]
+    #[error("{to} may still take over, because it has not responded to the request: {error}")]
     TransferUnanswered { to: String, error: RpcError },
     #[error("{0} was not elected")]
     NotElected(String),
@@ -90,65 +92,70 @@ pub(crate) enum ClusterError {
     // Bootstrap and discovery.
     #[error("waiting for {name} at {address}: {error}")]
     SeedAbsent { name: String, address: String, error: RpcError },
-    #[error("{name} was started with another --cluster-peers ({theirs} instead of {own})")]
+    #[error("{name} was started with a different --cluster-peers ({theirs} instead of {own})")]
     OtherSeeds { name: String, theirs: String, own: String },
     #[error("--cluster-peers is not set: add this node with `vaylixctl member add {name} {address}`")]
     NoSeeds { name: String, address: String },
-    #[error("waiting for the first node of --cluster-peers to bootstrap the cluster")]
+    #[error("waiting for the first node in --cluster-peers to bootstrap the cluster")]
     NotFirstSeed,
     #[error(
-        "all nodes of --cluster-peers are empty, and none has a founding file. Mount their volumes and restart them, \
-         recover from a node that has data, or rebuild with --restore-from. To found a new, empty cluster, create the \
-         file {0}"
+        "all nodes in --cluster-peers are empty, and none has a bootstrap file. Mount their volumes and \
+         restart them, recover from a node that has data, or rebuild with --restore-from. To bootstrap a \
+         new, empty cluster, create the file {0}"
     )]
     NoFoundingFile(String),
     #[error(
-        "{0} is left of an earlier cluster of these nodes, and has its data: restore from {0} as after the loss of a \
-         majority, and add this node. To form an empty cluster instead, stop {0} and restart the other nodes"
+        "{0} still has the data of an earlier cluster of these nodes: follow the quorum loss procedure to \
+         restore from {0}, then add this node. To bootstrap an empty cluster instead, stop {0} and restart \
+         the other nodes"
     )]
     Survivor(String),
     #[error(
-        "{0} was started with --restore-from: start this node with it too, because it is the one that restores"
+        "{0} was started with --restore-from: start this node with the same option, because this node \
+         performs the restore"
     )]
     OnlyOtherRestores(String),
     #[error(
-        "{0} was started with --restore-at or --restore-cluster: start this node with it too, because it is the one \
-         that restores"
+        "{0} was started with --restore-at or --restore-cluster: start this node with the same option, \
+         because this node performs the restore"
     )]
     OnlyOtherChooses(String),
     #[error(
-        "--restore-from has no effect, because {0} has data, and its cluster has no leader: if the majority is lost, \
-         rebuild from that node (docs/clustering.md), or move its data directory away"
+        "--restore-from has no effect, because {0} has data, and its cluster has no leader: after quorum \
+         loss, rebuild from that node (docs/recovery.md), or move its data directory aside"
     )]
     NotRestored(String),
     #[error("two nodes have the same id: one of them has a copy of the other's data directory")]
     SameId,
     #[error("added to the cluster; waiting for the log")]
     WaitingForLog,
-    #[error("{leader} did not add this node again: {reason}")]
+    #[error("{leader} did not re-add this node: {reason}")]
     NotRejoined { leader: String, reason: Box<Self> },
-    #[error("the cluster knows {0} under another id, and has no leader to add it again")]
+    #[error("the cluster knows {0} under a different id and has no leader to re-add it")]
     KnownUnderOtherId(String),
-    #[error("there is a cluster already: add this node with `vaylixctl member add {name} {address}`")]
+    #[error("a cluster already exists: add this node with `vaylixctl member add {name} {address}`")]
     NotAdded { name: String, address: String },
     #[error(
-        "the member {name} is at {address}: give this node another --node-id, or replace that member by starting \
-         without --cluster-join"
+        "member {name} already exists at {address}: choose another --node-id for this node, or replace that \
+         member by starting without --cluster-join"
     )]
     NameTaken { name: String, address: String },
     #[error("the member {0} is down: if this host takes its place, join with --replace {0}")]
     MemberDown(String),
-    #[error("{0} has data and is no member")]
+    #[error("{0} has data and is not a member")]
     NotEmpty(String),
     #[error(
-        "{leader} has not added this node yet: {reason}; if that lasts, run `vaylixctl member add {name} {address}`"
+        "{leader} has not added this node yet: {reason}; if this persists, run `vaylixctl member add {name} \
+         {address}`"
     )]
     NotJoined { leader: String, reason: Box<Self>, name: String, address: String },
 
     // Upgrades.
-    #[error("member {0} does not answer: the upgrade can be finalized when all members run the new release")]
+    #[error(
+        "member {0} is not responding: the upgrade can be finalized when all members run the new release"
+    )]
     UnknownRelease(String),
-    #[error("member {name} runs release {release}, which supports feature level {supported} only")]
+    #[error("member {name} runs release {release}, which supports only feature level {supported}")]
     OldRelease { name: String, release: String, supported: FeatureLevel },
     #[error("the feature level was not raised: {0}")]
     NotActivated(ProposeError),
@@ -162,7 +169,7 @@ pub(crate) enum ClusterError {
     RepairInProgress,
     #[error("the leader has no state yet")]
     NoState,
-    #[error("entry {0} is not applied here yet")]
+    #[error("this node has not applied entry {0} yet")]
     NotApplied(u64),
 }
 

@@ -123,7 +123,7 @@ impl Cluster {
             biased;
             response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
             never = self.probe(&leader.peer) => match never {},
-            () = self.wait_until_gone(leader) => Err(Unreachable::new("another node has replaced it")),
+            () = self.wait_until_gone(leader) => Err(Unreachable::new("the leader has changed")),
         };
         if let (Err(_), Some(node)) = (&response, leader.peer.node) {
             self.forget_forward_target(node);
@@ -138,7 +138,8 @@ impl Cluster {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Unreachable> {
-        let peer = self.member(node.get()).ok_or_else(|| Unreachable::new("it is no member"))?.peer();
+        let peer =
+            self.member(node.get()).ok_or_else(|| Unreachable::new("the node is not a member"))?.peer();
         tokio::select! {
             biased;
             response = self.0.peers.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
@@ -165,7 +166,7 @@ impl Cluster {
         loop {
             sleep(self.0.timing.election_min).await;
             if let Err(error) = self.query(peer, self.quorum_timeout()).await {
-                tracing::debug!(%error, "the peer does not answer during a forwarded request");
+                tracing::debug!(%error, "the peer stopped responding during a forwarded request");
             }
         }
     }

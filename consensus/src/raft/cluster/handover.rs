@@ -122,9 +122,9 @@ async fn hand_over(cluster: &Cluster) {
         }
         match leadership_transfer::transfer_leadership_to(cluster, target).await {
             Ok(()) => {
-                return tracing::warn!(reason, "this node is not ready, and has handed its leadership over");
+                return tracing::warn!(reason, "this node is not ready and has transferred leadership");
             }
-            Err(error) => tracing::debug!(reason, %error, "handover failed; will retry"),
+            Err(error) => tracing::debug!(reason, %error, "leadership transfer failed; will retry"),
         }
     }
 }

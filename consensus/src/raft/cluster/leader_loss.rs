@@ -87,7 +87,7 @@ async fn check(cluster: &Cluster) -> bool {
             return false;
         }
         if cluster.contact().last() < refused_at {
-            tracing::info!(leader = %listed.member.name, "the process of the leader has ended");
+            tracing::info!(leader = %listed.member.name, "the leader's process has exited");
             return true;
         }
     }

@@ -291,7 +291,7 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
     {
         return Err(ClusterError::MemberDown(down.member.name));
     }
-    tracing::info!(name = %member.name, address = %member.addr, "adding a node that asks to join");
+    tracing::info!(name = %member.name, address = %member.addr, "adding a node that requested to join");
     cluster.promote_to_voter(node, member, None).await
 }
 
@@ -323,7 +323,7 @@ pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Res
         .inspect_err(|reason| tracing::warn!(name = %member.name, %reason, "a member cannot rejoin"))?;
     tracing::info!(
         name = %member.name, former = former.node, new = node,
-        "member rejoins without data: adding it under a new id"
+        "member is rejoining without data: adding it under a new id"
     );
     cluster.promote_to_voter(node, member, Some(former.node)).await
 }

@@ -16,9 +16,9 @@ use super::rpc_handler::AppendResult;
 use crate::fatal::refuse_data;
 use crate::transport::refused;
 
-const OTHER_HISTORY: &str = "SRV-030 this node has applied writes that its leader lacks: nodes were started on an old \
-    copy of their data. To keep these writes, stop all nodes and recover from this one, as after the loss of a majority. \
-    To discard them, start this node with an empty data directory";
+const OTHER_HISTORY: &str = "SRV-030 this node has applied writes that its leader lacks: nodes were started on an old copy of their \
+     data. To keep these writes, stop all nodes and follow the quorum loss procedure to recover from this \
+     node. To discard them, start this node with an empty data directory";
 
 /// Compares the last applied entry with the entries that a request of a leader names.
 ///
@@ -69,8 +69,8 @@ fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
 pub(super) fn check_heartbeat_answer(answer: &AppendResult) {
     if matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
         refuse_data(
-            "SRV-030 the data directory is an old copy: entries are missing that this node had acknowledged. Start the \
-             node with an empty data directory: it gets its data from the leader",
+            "SRV-030 the data directory is an old copy: it is missing entries that this node had \
+             acknowledged. Start the node with an empty data directory so that it resyncs from the leader",
         );
     }
 }

@@ -104,7 +104,7 @@ impl RpcHandler {
         let own = self.identity();
         own.check_same_cluster(caller)?;
         let Some(cluster) = caller.cluster() else {
-            return Err(refused("the caller belongs to no cluster".to_owned()));
+            return Err(refused("the caller does not belong to a cluster".to_owned()));
         };
         if own.cluster().is_some() {
             return Ok(());
@@ -149,10 +149,10 @@ impl RpcHandler {
             },
             ClusterRequest::FetchState { node } => to_response(state_repair::send_state(cluster, node)),
             ClusterRequest::TimeoutNow { .. } if cluster.is_quarantined() => {
-                ClusterResponse::Rejected("its state diverged: it does not lead".to_owned())
+                ClusterResponse::Rejected("its state diverged, so it cannot become leader".to_owned())
             }
             ClusterRequest::TimeoutNow { .. } if cluster.is_drained() => {
-                ClusterResponse::Rejected("it is drained: it does not lead".to_owned())
+                ClusterResponse::Rejected("it is drained, so it cannot become leader".to_owned())
             }
             ClusterRequest::TimeoutNow { .. } if cluster.lacks_committed_entries(cluster.last_log()) => {
                 ClusterResponse::Rejected("it lacks committed entries".to_owned())

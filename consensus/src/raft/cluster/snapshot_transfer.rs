@@ -429,7 +429,9 @@ impl SnapshotSender<'_> {
                 Ok(Ok(answer)) => return decode(&answer).map_err(broken),
                 Ok(Err(error)) if Instant::now() >= deadline => return Err(unreachable(&error)),
                 Err(_elapsed) if Instant::now() >= deadline => {
-                    return Err(unreachable(&transport::Unreachable::new("no answer in time")));
+                    return Err(unreachable(&transport::Unreachable::new(
+                        "timed out waiting for a response",
+                    )));
                 }
                 Ok(Err(_)) | Err(_) => sleep(SNAPSHOT_RETRY_INTERVAL).await,
             }

@@ -95,7 +95,7 @@ async fn majority_digest(cluster: &Cluster, own: Mark) -> Option<Mark> {
             marked_index = own.at.get(),
             answers = votes.0.len(),
             voters = voters.len(),
-            "state digests differ and no majority agrees: cannot determine the correct state"
+            "state digests differ and no quorum agrees: cannot determine the correct state"
         );
     }
     None

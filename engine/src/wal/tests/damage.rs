@@ -351,7 +351,7 @@ fn a_missing_newest_segment_is_an_error_unless_it_was_not_created_yet() {
         files.remove(Path::new("wal/8-14.wal"));
         assert!(lab.expect_error(&files, "two segments").to_string().contains("1-7.wal"));
         files.remove(Path::new("wal/1-7.wal"));
-        assert!(lab.expect_error(&files, "all segments").to_string().contains("none is found"));
+        assert!(lab.expect_error(&files, "all segments").to_string().contains("no segment was found"));
 
         // A crash during a rotation: the previous segment is closed, its successor has no name yet.
         let mut files = lab.good.clone();

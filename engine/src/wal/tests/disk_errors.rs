@@ -492,7 +492,7 @@ fn a_start_with_little_space_allocates_little() {
     let dir = DataDir::with_probe(fixture.path(), Arc::clone(&disk) as _).unwrap();
     let Err(error) = open(dir, &fixture.config) else { panic!("there is no room for a segment") };
     assert_eq!(error.trouble(), Some(DiskErrorKind::NoSpace));
-    assert!(error.advice().is_some_and(|advice| advice.contains("free space")), "{error}");
+    assert!(error.advice().is_some_and(|advice| advice.contains("free up")), "{error}");
 }
 
 /// Some file systems report a full disk only at the sync.

@@ -59,12 +59,12 @@ impl Invitation {
         let text: String = text.split_whitespace().collect();
         let Some((_, rest)) = text.split_once(BEGINNING) else {
             return refuse(
-                "standard input has no invitation: pipe the output of `vaylix invite` into this command",
+                "no invitation found on standard input: pipe the output of `vaylix invite` into this command",
             );
         };
         match rest.split_once(END).and_then(|(encoded, _)| Self::parse(encoded)) {
             Some(invitation) => Ok(invitation),
-            None => refuse("the invitation is damaged or cut off: run `vaylix invite` again"),
+            None => refuse("the invitation is damaged or truncated: run `vaylix invite` again"),
         }
     }
 

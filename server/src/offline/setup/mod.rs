@@ -69,7 +69,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     let mut node = read_node(&dir, false)?;
     if let Some(name) = EXCLUDED_SETTINGS.into_iter().find(|name| node.settings.contains_key(*name)) {
         return refuse(format!(
-            "{} sets {name}, which automatic TLS excludes: remove it",
+            "{} sets {name}, which conflicts with automatic TLS: remove that setting",
             dir.join(SETTINGS_FILE).display()
         ));
     }
@@ -92,7 +92,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         && !directory.is_dir()
     {
         tracing::warn!(
-            "create {} on each host, writable for the service: the archive needs it",
+            "create {} on each host and make it writable by the service, so that it can store the archive",
             directory.display()
         );
     }
@@ -127,7 +127,7 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     let mut kept = vec![dir.join("cluster-secret")];
     kept.extend(node.files.contains_key("archive-key-file").then(|| dir.join("archive-key")));
     let kept: Vec<_> = kept.iter().map(|path| path.display().to_string()).collect();
-    report += &format!("keep a copy of {}, away from these hosts\n", kept.join(" and "));
+    report += &format!("keep a copy of {} somewhere other than these hosts\n", kept.join(" and "));
     if founders.len() > 1 {
         let first = &arguments.hosts[0].host;
         report += &format!("this host must be {first}: only the first host runs `vaylix init`\n");
@@ -158,15 +158,15 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
     let is_automatic = node.settings.get("tls-auto").and_then(Value::as_bool) == Some(true);
     if peers.is_empty() || !is_automatic || !node.files.contains_key("cluster-secret-file") {
         return refuse(format!(
-            "{} does not have tls-auto, cluster-peers and cluster-secret-file: run `vaylix init` with the hosts of the \
-             cluster first",
+            "{} must set tls-auto, cluster-peers and cluster-secret-file: first run `vaylix init` with the \
+             cluster's hosts",
             dir.join(SETTINGS_FILE).display()
         ));
     }
     if peers.len() == 1 {
         return refuse(
-            "cluster-peers names only one node, which would found a second cluster after losing its disk: list the \
-             new nodes there too",
+            "cluster-peers lists only one node, which would bootstrap a second cluster if it lost its disk: \
+             add the new nodes to the list",
         );
     }
     // All founders may be gone, and a new node must find one member.
@@ -184,8 +184,8 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
         if node.settings.get(name).is_some_and(is_address_of_one_host) {
             node.settings.remove(name);
             tracing::warn!(
-                "the invitation leaves out {name}, which is an address of this host: set it on each node before its \
-                 first start. Without bind and admin-bind, a node listens on all addresses"
+                "the invitation leaves out {name}, which is specific to this host: set it on each node \
+                 before its first start. Without bind and admin-bind, a node listens on all addresses"
             );
         }
     }
@@ -204,13 +204,13 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
     }
     if node.files.get("cluster-secret-file").is_some_and(|secrets| secrets.len() > 1) {
         tracing::warn!(
-            "finish the rotation of the cluster secret before a new host joins: its cluster-secret.2 may \
-             get the old secret"
+            "finish the rotation of the cluster secret before adding a host; otherwise cluster-secret.2 on \
+             the new host may contain the old secret"
         );
     }
     if exists(&dir.join("credentials.env"))? {
         tracing::warn!(
-            "the invitation does not have the variables in {}",
+            "the invitation does not include the variables in {}",
             dir.join("credentials.env").display()
         );
     }
@@ -230,7 +230,7 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
     let mut advice = String::new();
     let (name, role) = match (&arguments.replace, listed) {
         (Some(name), Some(listed)) if *name != listed => {
-            return refuse(format!("{address} is the address of the node {listed}, not of {name}"));
+            return refuse(format!("{address} belongs to node {listed}, not to {name}"));
         }
         (Some(name), _) => {
             cluster::check_name(name).or_else(|reason| refuse(format!("--replace: {reason}")))?;
@@ -242,7 +242,8 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
                 && arguments.host.port.is_none()
             {
                 return refuse(format!(
-                    "the cluster has a node called {} at {}: give that address, or add --replace {0}",
+                    "the cluster already has a node called {} at {}: specify that address, or add --replace \
+                     {0}",
                     meant.name, meant.address
                 ));
             }
@@ -250,11 +251,12 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
             // Nodes with ports of their own may share a host.
             let skipped = if arguments.host.port.is_some() { 2 } else { 0 };
             let Some(name) = names_for(&arguments.host).into_iter().skip(skipped).find(is_free) else {
-                return refuse(format!("the cluster has a node called {address}"));
+                return refuse(format!("the cluster already has a node called {address}"));
             };
             let addresses: Vec<_> = peers.iter().map(|peer| peer.address.as_str()).collect();
             advice = format!(
-                "it is a further node: if this host is one of {}, repeat `vaylix join` with that address\n",
+                "this is an additional node: if this host should be one of {}, rerun `vaylix join` with \
+                 that address\n",
                 addresses.join(", ")
             );
             (name, "joins at its first start")
@@ -279,7 +281,7 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
         let is_invited = shared.contains_key(name) || files.contains_key(name);
         if !is_own && !is_invited && !has_data {
             tracing::warn!(
-                "{name} is removed from the settings of this host, because the invitation lacks it"
+                "{name} is removed from this host's settings because the invitation does not include it"
             );
         }
         is_own
@@ -313,7 +315,8 @@ fn replaced_name(given: &str, peers: &[Seed]) -> String {
         return given.to_owned();
     };
     tracing::warn!(
-        "give {} its new address in cluster-peers on the other hosts too: a rebuild from the archive needs equal lists",
+        "update the address of {} in cluster-peers on the other hosts too: a rebuild from the archive \
+         requires identical lists",
         founder.name
     );
     founder.name.clone()
@@ -323,7 +326,7 @@ fn read_invitation() -> Result<Invitation, ServerError> {
     let input = std::io::stdin();
     if input.is_terminal() {
         return refuse(
-            "the invitation comes on standard input, as in `vaylix invite | ssh HOST vaylix join HOST`",
+            "pass the invitation on standard input, as in `vaylix invite | ssh HOST vaylix join HOST`",
         );
     }
     let mut bytes = Vec::new();
@@ -373,7 +376,7 @@ fn founders(hosts: &[Address]) -> Result<Vec<Seed>, ServerError> {
         names.iter().map(|names| &names[*kind]).collect::<std::collections::BTreeSet<_>>().len()
             == hosts.len()
     };
-    let Some(kind) = (0..names[0].len()).find(are_distinct) else { return refuse("a host is named twice") };
+    let Some(kind) = (0..names[0].len()).find(are_distinct) else { return refuse("a host is listed twice") };
     Ok(hosts
         .iter()
         .zip(&names)
@@ -391,8 +394,8 @@ fn check_ports(hosts: &[Address], metrics_bind: Option<&str>) -> Result<(), Serv
         for port in [Some(port), Some(port + 1), metrics_port].into_iter().flatten() {
             if !taken.insert((&host.host, port)) {
                 return refuse(format!(
-                    "two listeners would use port {port} of {}: each node takes its port, the next one, and that of \
-                     --metrics-bind",
+                    "two listeners would use port {port} on {}: each node uses PORT, PORT+1 and the \
+                     --metrics-bind port",
                     host.host
                 ));
             }

@@ -172,7 +172,7 @@ fn unused_name_for_earlier(path: &Path) -> Result<PathBuf, ServerError> {
 
 /// The authority, and settings with which `vaylix-client` and `vaylixctl` reach the node from its own host.
 fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted; 3], ServerError> {
-    let secret = cluster::secret_from("the file of cluster-secret-file", secret, true)?;
+    let secret = cluster::secret_from("cluster-secret-file", secret, true)?;
     let authority = tls::automatic(&secret, Vec::new())?.authority_pem();
     let file = path_value(&dir.join(tls::AUTHORITY_FILE));
     let mut client = format!("{HEADER}ssl = true\ntls-ca-cert = {file}\nforward = true\n");
@@ -222,8 +222,8 @@ fn readers_of_secrets(dir: &Path) -> Result<Readers, ServerError> {
     match Group::from_name(SERVICE_GROUP).map_err(|error| ServerError::Runtime(error.into()))? {
         Some(group) => Ok(Readers::Group(group.gid.as_raw())),
         None if dir == Path::new(INSTALLED_DIR) => refuse(format!(
-            "there is no group {SERVICE_GROUP}, so the service could not read its secrets: install the package first, \
-             or run systemd-sysusers"
+            "the group {SERVICE_GROUP} does not exist, so the service would be unable to read its secrets: \
+             install the package first, or run systemd-sysusers"
         )),
         None => Ok(Readers::Owner),
     }

@@ -112,7 +112,7 @@ fn host(text: &str) -> Result<Address, String> {
     let Address { host, port } = Address::parse(text).map_err(|error| error.to_string())?;
     let is_everywhere = host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_unspecified());
     if is_everywhere || host.starts_with('*') || !vaylix_tls::is_host_name(&host) {
-        return Err("expected the name or the address under which others reach the host".to_owned());
+        return Err("expected a host name or IP address that other nodes and clients can reach".to_owned());
     }
     if matches!(port, Some(0 | u16::MAX)) {
         return Err("expected a port from 1 to 65534".to_owned());

@@ -41,7 +41,7 @@ pub(super) fn keep_names(nodes: &mut [Seed], present: &Table, has_data: bool) ->
         }
     }
     match nodes.iter().find(|node| nodes.iter().filter(|other| other.name == node.name).count() > 1) {
-        Some(Seed { name, .. }) => refuse(format!("two nodes would be called {name}: name this host first")),
+        Some(Seed { name, .. }) => refuse(format!("two nodes would be called {name}: list this host first")),
         None => Ok(()),
     }
 }
@@ -72,14 +72,15 @@ pub(super) fn describe_changes(before: &Table, after: &Table) -> String {
     let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
     let lines = changed.map(|name| format!("  {name}: {} -> {}\n", shown(name, before), shown(name, after)));
-    format!("this node keeps its data; restart it if it runs\n{}", lines.collect::<String>())
+    format!("this node keeps its data; restart it if it is running\n{}", lines.collect::<String>())
 }
 
 /// Refuses settings and files with which the node in `dir` could no longer use its data.
 pub(super) fn check(dir: &Path, wanted: &Invitation, role: Role) -> Result<(), ServerError> {
     let Some(harm) = harm(dir, wanted, role)? else { return Ok(()) };
     refuse(format!(
-        "{} has data, so nothing was changed: {harm}. To begin anew, stop the server and move its data away",
+        "{} has data, so nothing was changed: {harm}. To start over, stop the server and move its data \
+         directory aside",
         data_dir(dir, &wanted.settings).display()
     ))
 }
@@ -99,21 +100,30 @@ fn harm(dir: &Path, wanted: &Invitation, role: Role) -> Result<Option<String>, S
         present.files.contains_key(setting) && !secrets(present, setting).eq(secrets(wanted, setting))
     });
     Ok(Some(if role == Role::Joins && !is_member {
-        "only an empty node can join. To grow this server, run `vaylix init` here with all hosts".to_owned()
+        "only an empty node can join. To expand this server into a cluster, run `vaylix init` here with all \
+         hosts"
+            .to_owned()
     } else if is_member && !wanted.settings.contains_key("cluster-peers") {
-        "a member cannot become a single server. Name all hosts of its cluster".to_owned()
+        "a member cannot become a single server. List all of the cluster's hosts".to_owned()
     } else if differs("node-id")
         && let Some(name) = present.settings.get("node-id")
     {
-        format!("it belongs to the node {name}. Name this host first")
+        format!("the data belongs to node {name}. List this host first")
     } else if differs("kek-file") || lacks_kek {
-        "the node would get another key-encryption key. docs/operations.md says how to change that".to_owned()
+        "the node would get a different key-encryption key. To change that key, see docs/storage.md"
+            .to_owned()
     } else if has_no_logins && (differs("bind") || differs("admin-bind")) {
-        "with disable-auth, everyone on the network would get that data. Remove the setting".to_owned()
+        "with disable-auth, anyone on the network could access the data. Remove that setting".to_owned()
     } else if let Some((_, file)) = unseen {
-        format!("the node has a secret that its settings do not name. Move that into a file, and set {file}")
+        format!(
+            "the node uses a secret that is not in its settings file. Store the secret in a file, and set \
+             {file}"
+        )
     } else if let Some(setting) = replaced {
-        format!("the node would lose the secret in its {setting}. To replace that, move the file away first")
+        format!(
+            "the node would lose the secret in its {setting}. To replace the secret, move that file aside \
+             first"
+        )
     } else {
         return Ok(None);
     }))

@@ -132,7 +132,10 @@ fn a_missing_object_an_empty_one_and_a_taken_name_are_no_errors() {
 fn a_store_without_conditional_writes_is_told_by_the_header() {
     for status in [501, 400] {
         let error = create(&open(&Mock::always(refusal(status, "NotImplemented")))).unwrap_err();
-        assert!(error.to_string().contains("a store that implements the header If-None-Match"), "{error}");
+        assert!(
+            error.to_string().contains("an object store that supports the If-None-Match header"),
+            "{error}"
+        );
     }
 }
 

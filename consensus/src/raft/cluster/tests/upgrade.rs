@@ -29,10 +29,10 @@ async fn a_new_cluster_begins_at_the_latest_level_and_refuses_earlier_releases()
     let members = trio.node(leader).status().cluster.unwrap().members;
     let address = &members.iter().find(|member| member.name == format!("n{other}")).unwrap().address;
     let refusal = trio.node(leader).join(&format!("n{other}"), address).await.unwrap_err().to_string();
-    assert!(refusal.contains("supports feature level 0 only"), "{refusal}");
+    assert!(refusal.contains("supports only feature level 0"), "{refusal}");
 
     // A member that does not answer may be one of an earlier release.
     trio.cut_off(other);
     let refusal = trio.node(leader).finalize_upgrade().await.unwrap_err().to_string();
-    assert!(refusal.contains(&format!("n{other} does not answer")), "{refusal}");
+    assert!(refusal.contains(&format!("n{other} is not responding")), "{refusal}");
 }
