@@ -99,7 +99,7 @@ fn a_time_of_an_earlier_attempt_to_rebuild_names_that_cluster() {
     attempt.stop();
     rebuild(&site, "c", restore(&site, None, Some(times[1])).unwrap()).stop();
     let error = restore(&site, None, Some(served_ms)).err().unwrap().to_string();
-    assert!(error.contains(&format!("{} had begun", folder.cluster)), "{error}");
+    assert!(error.contains(&format!("{} had started", folder.cluster)), "{error}");
 }
 
 #[test]
