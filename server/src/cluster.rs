@@ -308,7 +308,7 @@ mod tests {
             ("n1=http://a:1", "not of the form"),
             ("n1@http://a:1", "write a:1"),
             ("vaylix://ops:mark@a:1", "node id"),
-            ("n1@a:1,n1@b:1", "names n1 twice"),
+            ("n1@a:1,n1@b:1", "lists n1 twice"),
         ] {
             let error = check(peers).unwrap_err();
             assert!(error.contains(expected) && !error.contains("mark"), "{peers}: {error}");
