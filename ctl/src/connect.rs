@@ -30,11 +30,12 @@ pub(crate) const HTTP_2: &[u8] = b"h2";
 const ALERT: u8 = 0x15;
 
 const WANTS_CERTIFICATE: &str =
-    "the server requires a client certificate that it trusts: --tls-cert and --tls-key";
-const SPEAKS_TLS: &str = "the server speaks TLS: --ssl";
+    "the server requires a client certificate that it trusts: use --tls-cert and --tls-key";
+const SPEAKS_TLS: &str = "the server requires TLS: use --ssl";
 const HANDSHAKE_TIMED_OUT: &str = "TLS handshake timed out";
-const CLOSED_SILENTLY: &str = "the server closed the connection without an answer: is that the control plane? Its port is 9174 by default, and 9173 that of vaylix-client";
-const NO_HTTP_2: &str = "it speaks TLS but not HTTP/2: is that the control plane?";
+const CLOSED_SILENTLY: &str = "the server closed the connection without responding: is that the control \
+              plane? By default, vaylixctl uses port 9174 and vaylix-client uses port 9173";
+const NO_HTTP_2: &str = "the server supports TLS but not HTTP/2: is that the control plane?";
 
 /// The errors of a connection.
 #[derive(Clone, Debug, Default)]
@@ -130,14 +131,14 @@ fn tls_error_message(error: &io::Error) -> String {
         _ if vaylix_tls::is_about_client_certificate(error) => return WANTS_CERTIFICATE.to_owned(),
         // A server without TLS closes the connection, or answers in its own protocol.
         Some(rustls::Error::InvalidMessage(_)) | None => {
-            "perhaps the server does not speak TLS: then without --ssl, or with --ssl=false"
+            "the server may not have TLS enabled; try without --ssl, or with --ssl=false"
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "name the certificate authority of the server: --tls-ca-cert"
+            "specify the server's CA certificate with --tls-ca-cert"
         }
         Some(rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        )) => "use a host name from the server's certificate: --endpoint",
+        )) => "set --endpoint to a host name listed in the server's certificate",
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             return NO_HTTP_2.to_owned();
         }

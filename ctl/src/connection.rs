@@ -52,7 +52,7 @@ const WAITING_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const LEADER_SERVICE: &str = "vaylix.data.leader";
 
 const NO_CONTROL_PLANE: &str =
-    "something else answers there: is that the control plane? Its port is 9174 by default";
+    "unexpected response from this address: is that the control plane? Its port is 9174 by default";
 
 /// The properties of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -385,7 +385,7 @@ impl Client {
             return Err(Error::Unreachable(failures));
         }
         let mut message =
-            "none of the endpoints is the leader; name the control plane of the leader with --endpoint"
+            "none of the endpoints is the leader; pass the leader's control plane address to --endpoint"
                 .to_owned();
         // The name is only a hint: the user may lack the permission for the status, or no node may lead.
         if let Some(mut follower) = follower
@@ -422,7 +422,7 @@ impl Client {
         let status = match response {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => status,
-            Err(_) => return unreachable("it accepts connections but does not answer".to_owned()),
+            Err(_) => return unreachable("the server accepts connections but does not respond".to_owned()),
         };
         match node.interpret_error(&status, Effect::Read) {
             Error::Unreachable(mut failures) => failures.pop().map_or(Ok(()), Err),
@@ -451,8 +451,9 @@ async fn with_waiting_time<T>(answer: impl Future<Output = T>) -> T {
 }
 
 pub(crate) fn sensitive(text: &str) -> Result<MetadataValue<Ascii>, Error> {
-    let mut value: MetadataValue<Ascii> =
-        text.parse().map_err(|_| Error::usage("the login cannot be sent in a header"))?;
+    let mut value: MetadataValue<Ascii> = text.parse().map_err(|_| {
+        Error::usage("the credentials contain characters that cannot be sent in an HTTP header")
+    })?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -18,8 +18,8 @@ pub(crate) fn read(path: &Path) -> Result<Contexts, Error> {
     })?;
     match contexts.unknown_setting() {
         Some(name) => Err(Error::Usage(format!(
-            "{}: unknown setting `{name}`: a context has endpoints, user, password_file, ssl, tls_ca_cert, tls_cert \
-             and tls_key",
+            "{}: unknown setting `{name}`: the valid context settings are endpoints, user, \
+             password_file, ssl, tls_ca_cert, tls_cert and tls_key",
             path.display()
         ))),
         None => Ok(contexts),

@@ -27,7 +27,7 @@ pub(crate) enum Error {
     #[error("{}", unreachable_message(.0))]
     Unreachable(Vec<FailedEndpoint>),
     /// The answer has been printed, but lacks the part of some nodes.
-    #[error("the answer is incomplete: {0}")]
+    #[error("the response is incomplete: {0}")]
     Incomplete(String),
     /// A change was requested, and its outcome is unknown.
     #[error("outcome unknown: {0}; check before retrying")]
@@ -133,7 +133,7 @@ fn unreachable_message(failures: &[FailedEndpoint]) -> String {
     };
     let is_refused = failures.iter().all(|failure| failure.is_refused);
     let advice = match is_refused && !failures.is_empty() {
-        true => "; no server listens there: start one, or name another with --endpoint",
+        true => "; no server is listening there: start one, or specify another address with --endpoint",
         false => "",
     };
     let failures: Vec<_> = failures.iter().map(FailedEndpoint::to_string).collect();
@@ -171,15 +171,16 @@ impl ServerError {
         }
         Some(match Stable::from_code(&self.code)? {
             Stable::AuthenticationRequired => {
-                "log in with --user and --password (VAYLIX_USER, VAYLIX_PASSWORD), or with a certificate that names a user \
-                 (--tls-cert)"
+                "log in with --user and --password (VAYLIX_USER, VAYLIX_PASSWORD), or with a client \
+                 certificate that identifies a user (--tls-cert)"
             }
             Stable::ServerFilesystemIoFailure if self.status == Code::NotFound => {
-                "each node has its own backups, and a restore uses one of the leader's: see `vaylixctl backup upload`, and \
-                 --file of `vaylixctl backup restore`"
+                "each node has its own backups, and a restore reads from the leader; use `vaylixctl \
+                 backup upload` or `vaylixctl backup restore --file`"
             }
             Stable::AuthenticationFailed => {
-                "check --user and the password (quotes in VAYLIX_PASSWORD belong to it), or have it asked for: --ask-password"
+                "check --user and the password (any quotes in VAYLIX_PASSWORD are part of the password), \
+                 or enter it interactively with --ask-password"
             }
             Stable::UnsupportedRemoteCommand => {
                 "the server or the leader runs an earlier release than vaylixctl"
@@ -189,11 +190,13 @@ impl ServerError {
             }
             Stable::PermissionDenied => "`vaylixctl whoami` shows your permissions",
             Stable::AuthenticationLocked => {
-                "wait until the lockout expires, or have an administrator give the user a new password: `vaylixctl user password`"
+                "wait until the lockout expires, or ask an administrator to reset the password with \
+                 `vaylixctl user password`"
             }
             Stable::EngineWorkerClosed => "another endpoint or a later attempt may succeed",
             Stable::FollowerWriteRejected if self.leader.is_none() => {
-                "no control plane of a leader is known: name it with --endpoint, or there is no leader because a majority is missing"
+                "the leader's control plane address is unknown; specify it with --endpoint, or check \
+                 whether the cluster has lost quorum"
             }
             Stable::FollowerWriteRejected => "the leader has changed; try again",
             Stable::MaintenanceModeEnabled => "see `vaylixctl maintenance status`",
@@ -400,10 +403,13 @@ mod tests {
         let failure = |reason: &str| FailedEndpoint::unreachable("a:1", reason.to_owned());
         let refused = || failure("any words").caused_by(&io::Error::from(io::ErrorKind::ConnectionRefused));
         let message = |failures| Error::Unreachable(failures).to_string();
-        assert!(message(vec![refused(), refused()]).ends_with("start one, or name another with --endpoint"));
         assert!(
-            message(vec![refused(), failure("it accepts connections but does not answer")])
-                .ends_with("answer")
+            message(vec![refused(), refused()])
+                .ends_with("start one, or specify another address with --endpoint")
+        );
+        assert!(
+            message(vec![refused(), failure("the server accepts connections but does not respond")])
+                .ends_with("respond")
         );
     }
 

@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Command, FromArgMatches as _};
 
+use crate::examples;
 use crate::options::Options;
+use crate::render::{escaped, quoted};
 
 /// Every command is in one group.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -15,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster", &["member", "leader", "drain", "maintenance", "upgrade", "snapshot", "storage"]),
     ("Recovery", &["backup", "archive", "import"]),
     ("Access", &["app", "token", "user", "role", "grant", "whoami", "session", "audit"]),
-    ("This program", &["context", "completions", "man"]),
+    ("Setup", &["context", "completions", "man"]),
 ];
 
 const EXAMPLES: &str = "\
@@ -26,11 +28,20 @@ Examples:
 
 const GLOBAL_OPTIONS: &str = "`vaylixctl --help` lists the global options, such as --endpoint and --output.";
 
-/// Commands of etcdctl and Consul, and ours for the same job. The first match counts.
-const POINTERS: [(&str, &str); 42] = [
+/// Commands that users try, mostly from etcdctl and Consul, and ours for the same job. The first match counts.
+const POINTERS: [(&str, &str); 50] = [
     ("get", "key get KEY, or key list --prefix PREFIX --values"),
     ("put", "key put KEY VALUE"),
     ("del", "key delete KEY"),
+    ("set", "key put KEY VALUE"),
+    ("delete", "key delete KEY"),
+    ("apply", "key apply FILE --prefix PREFIX"),
+    ("diff", "key diff FILE --prefix PREFIX"),
+    ("export", "key export --prefix PREFIX"),
+    ("history", "key history"),
+    ("undo", "key undo REVISION"),
+    ("rollback", "key rollback --prefix PREFIX --to TIME"),
+    ("version", "--version, or upgrade status for the server versions"),
     ("txn", "key txn"),
     ("kv get", "key get KEY, or key list --prefix PREFIX --values"),
     ("kv put", "key put KEY VALUE"),
@@ -39,7 +50,7 @@ const POINTERS: [(&str, &str); 42] = [
     ("kv import", "key apply FILE"),
     ("kv", "key"),
     ("member list", "members"),
-    ("member promote", "member add, which promotes the node when it has caught up"),
+    ("member promote", "member add, which promotes the node once it has caught up"),
     ("endpoint health", "health"),
     ("endpoint hashkv", "storage verify"),
     ("endpoint", "top --once"),
@@ -57,8 +68,7 @@ const POINTERS: [(&str, &str); 42] = [
     ("snapshot restore", "backup restore --file FILE, or import etcd --snapshot FILE"),
     ("snapshot status", "backup verify"),
     ("snapshot inspect", "backup verify"),
-    ("defrag", "snapshot, which frees the log; there is no file to defragment"),
-    ("lease revoke", "lease end ID"),
+    ("defrag", "snapshot, which compacts the log; Vaylix does not need defragmentation"),
     ("lease timetolive", "lease list"),
     ("flag enable", "flag on NAME, or flag resume NAME"),
     ("flag disable", "flag pause NAME"),
@@ -78,17 +88,25 @@ const TIPS: [(&str, &str); 12] = [
     ("archive restore", RESTORES),
     (
         "archive list",
-        "`vaylix archive list` reads the archive, and `vaylixctl archive status` asks the cluster",
+        "use `vaylix archive list` to list the contents of the archive, or `vaylixctl archive status` to \
+         check its health",
     ),
     ("member replace", "on the new host, use: vaylix join HOST --replace NAME"),
-    ("auth", "logins are always on; `vaylixctl user` and `vaylixctl role` manage them"),
-    ("lease grant", "programs take leases; `vaylix-client lock` holds one for a command"),
+    (
+        "auth",
+        "authentication is enabled by default; manage access with `vaylixctl user` and `vaylixctl role`",
+    ),
+    (
+        "lease grant",
+        "applications create leases through a client library; use `vaylix-client lock` to \
+                  hold one while a command runs",
+    ),
     ("import consul", "in Vaylix, use: vaylixctl key apply FILE --format consul"),
-    ("--prefix", "`vaylixctl key list --prefix PREFIX --values` reads the keys with a prefix"),
-    ("--cacert", "use --tls-ca-cert; for the source of an import, --from-ca-cert"),
-    ("--cert", "use --tls-cert; for the source of an import, --from-cert"),
+    ("--prefix", "to read all keys with a prefix, use `vaylixctl key list --prefix PREFIX --values`"),
+    ("--cacert", "use --tls-ca-cert, or --from-ca-cert for the source of an import"),
+    ("--cert", "use --tls-cert, or --from-cert for the source of an import"),
     ("--write-out", "in Vaylix, use: --output"),
-    ("--endpoints", "use --endpoint, with port 9174; an import takes the URL of etcd as its argument"),
+    ("--endpoints", "use --endpoint with port 9174; for an import, pass the etcd URL as an argument"),
 ];
 
 const RESTORES: &str = "`vaylixctl backup restore` restores a backup, `vaylix --restore-from` rebuilds a cluster from \
@@ -109,13 +127,18 @@ pub(crate) fn parse_or_exit() -> Options {
             error.remove(ContextKind::SuggestedArg);
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
+        if error.kind() == ErrorKind::MissingRequiredArgument && has_words(&arguments, "flag", &["describe"])
+        {
+            let tip = "`flag describe` sets a description; to show a flag, use: vaylixctl flag get NAME";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
         error.format(&mut command).exit()
     })
 }
 
 /// The command line with groups in its first page of help. Only that page has the global options.
 fn command() -> Command {
-    let whole = Options::command();
+    let whole = examples::command();
     let mut template = "{about}\n\nUsage: vaylixctl [OPTIONS] <COMMAND>\n\nCommands:\n".to_owned();
     for (title, names) in GROUPS {
         writeln!(template, " {title}").expect("a string takes all text");
@@ -148,9 +171,24 @@ fn tip(error: &clap::Error, command: &Command, arguments: &[OsString]) -> Option
     {
         return Some((*tip).to_owned());
     }
+    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg)
+        && !word.starts_with('-')
+        && has_words(arguments, "key", &["list", "ls"])
+    {
+        let option = if word.contains(['*', '?']) { "--glob" } else { "--prefix" };
+        return Some(escaped(&format!(
+            "to filter the keys, use: vaylixctl key list {option} {}",
+            quoted(word)
+        )));
+    }
     let of_commands: Vec<_> = TIPS.into_iter().filter(|(words, _)| !words.starts_with('-')).collect();
     let ours = pointer(&POINTERS, command, arguments).map(|ours| format!("in Vaylix, use: vaylixctl {ours}"));
     ours.or_else(|| pointer(&of_commands, command, arguments).map(str::to_owned))
+}
+
+/// Whether the arguments contain a command that is followed by one of these verbs.
+fn has_words(arguments: &[OsString], command: &str, verbs: &[&str]) -> bool {
+    arguments.windows(2).any(|pair| pair[0] == command && verbs.iter().any(|verb| pair[1] == *verb))
 }
 
 /// What a table has for the command in these arguments.
@@ -184,7 +222,7 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group() {
         let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-        let whole = Options::command();
+        let whole = examples::command();
         let mut all: Vec<_> = whole.get_subcommands().map(Command::get_name).collect();
         grouped.sort_unstable();
         all.sort_unstable();

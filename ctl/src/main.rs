@@ -5,6 +5,7 @@ mod connect;
 mod connection;
 mod contexts;
 mod error;
+mod examples;
 mod files;
 mod help;
 mod interruption;

@@ -12,19 +12,20 @@ use vaylix_settings::Unit;
 
 use crate::commands::configuration::{ConfigurationVerb, Moment, PrefixVerb, message};
 
-/// Administers a Vaylix server or cluster through its control plane
+/// Manage a Vaylix server or cluster through its control plane
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylixctl",
     version,
     propagate_version = true,
-    after_help = "Options win over the context that --context names, that over the environment, the environment \
-                  over the current context, and that over the defaults.\n\
-                  Without an endpoint, the hosts of VAYLIX_URL or VAYLIX_HOST are used, with port 9174. While they \
-                  name a server that the current context does not have, --context or --endpoint must choose.\n\
-                  SSL_CERT_FILE names a PEM bundle to trust instead of the authorities of the system.\n\
-                  Exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 no endpoint can be reached, 4 the \
-                  outcome is unknown."
+    after_help = "Connection settings are taken from these sources, in order of precedence: command-line \
+                  options, the context selected with --context, environment variables, the current context, and \
+                  the defaults.\nIf no endpoint is set, vaylixctl connects to port 9174 on the hosts in \
+                  VAYLIX_URL or VAYLIX_HOST. If those variables point to a server outside the current context, \
+                  you must choose a cluster with --context or --endpoint.\nSet SSL_CERT_FILE to trust a PEM \
+                  bundle instead of the system's certificate authorities.\nThe subcommand names delete, remove, \
+                  drop and rm are interchangeable.\nExit status: 0 success, 1 rejected or failed, 2 usage error, \
+                  3 no endpoint reachable, 4 outcome unknown."
 )]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -37,78 +38,80 @@ pub(crate) struct Options {
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// Control plane endpoints, tried in order; https:// in front means TLS [default: 127.0.0.1:9174]
+    /// Control plane endpoints, tried in order. An https:// prefix enables TLS [default: 127.0.0.1:9174]
     /// [env: VAYLIXCTL_ENDPOINTS]
     #[arg(long, global = true, value_name = "HOST:PORT", value_delimiter = ',', alias = "host")]
     pub(crate) endpoint: Vec<String>,
-    /// Connection string of vaylix-client: its hosts, login and TLS, with port 9174
+    /// Take the hosts, credentials and TLS settings from a vaylix:// connection URL, and connect to port 9174
     /// [env: VAYLIX_URL]
     #[arg(long, global = true, value_name = "URL", conflicts_with = "endpoint")]
     pub(crate) url: Option<String>,
     /// User to log in as [default: vaylix] [env: VAYLIX_USER]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Password or API token; visible to other users of this machine: prefer the environment, a file or the
-    /// prompt [default: that of the installed server, or vaylix on loopback] [env: VAYLIX_PASSWORD]
+    /// Password or API token. Other local users can see command-line arguments, so prefer the environment
+    /// variable, a file or the prompt [default: the locally installed server's password, or vaylix on
+    /// loopback] [env: VAYLIX_PASSWORD]
     #[arg(long, global = true, value_name = "PASSWORD")]
     pub(crate) password: Option<String>,
-    /// File whose first line is the password [env: VAYLIX_PASSWORD_FILE]
+    /// Read the password from the first line of this file [env: VAYLIX_PASSWORD_FILE]
     #[arg(long, global = true, value_name = "FILE", conflicts_with = "password")]
     pub(crate) password_file: Option<PathBuf>,
     /// Read the password from the first line of standard input
     #[arg(long, global = true, conflicts_with_all = ["password", "password_file"])]
     pub(crate) password_stdin: bool,
-    /// Ask for the password at the terminal
+    /// Prompt for the password
     #[arg(long, global = true, conflicts_with_all = ["password", "password_file", "password_stdin"])]
     pub(crate) ask_password: bool,
-    /// Do not log in
+    /// Connect without authenticating
     #[arg(long, global = true)]
     pub(crate) disable_auth: bool,
     /// Use TLS [env: VAYLIX_SSL]
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
-          value_name = "true|false", value_parser = |value: &str| vaylix_settings::boolean(value))]
+          value_name = "true|false", value_parser = |value: &str| vaylix_settings::boolean(value),
+          visible_alias = "tls")]
     pub(crate) ssl: Option<bool>,
     /// PEM bundle of certificate authorities to trust instead of the system's
     /// [env: VAYLIX_TLS_CA_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_ca_cert: Option<PathBuf>,
-    /// PEM client certificate; needs --tls-key [env: VAYLIX_TLS_CLIENT_CERT]
+    /// PEM client certificate for mTLS. Requires --tls-key [env: VAYLIX_TLS_CLIENT_CERT]
     #[arg(long, global = true, value_name = "FILE", alias = "tls-client-cert")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// PEM key of the client certificate [env: VAYLIX_TLS_CLIENT_KEY]
+    /// PEM private key for the client certificate [env: VAYLIX_TLS_CLIENT_KEY]
     #[arg(long, global = true, value_name = "FILE", alias = "tls-client-key")]
     pub(crate) tls_key: Option<PathBuf>,
     /// Context to use instead of the current one [env: VAYLIX_CONTEXT]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
-    /// File with the contexts [default: $XDG_CONFIG_HOME/vaylix/ctl.toml]
+    /// Path to the contexts file [default: $XDG_CONFIG_HOME/vaylix/ctl.toml]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Output,
-    /// The same as --output json
+    /// Shorthand for --output json
     #[arg(long, global = true, conflicts_with = "output")]
     pub(crate) json: bool,
-    /// Request timeout, in seconds or with a unit [default: slightly longer than that of the server]
+    /// Request timeout, in seconds or with a unit [default: slightly longer than the server's timeout]
     #[arg(long, global = true, value_name = "SECONDS",
           value_parser = seconds(86_400))]
     pub(crate) timeout: Option<u64>,
     /// Skip confirmation prompts
-    #[arg(long, global = true)]
+    #[arg(short, long, global = true)]
     pub(crate) yes: bool,
 }
 
 /// The output formats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Text for people
+    /// Human-readable text
     #[default]
     #[value(alias = "plain")]
     Table,
-    /// JSON form of the protocol's messages
+    /// The API response as JSON
     Json,
-    /// The same in YAML
+    /// The API response as YAML
     Yaml,
 }
 
@@ -117,106 +120,110 @@ pub(crate) enum Output {
 pub(crate) enum Command {
     /// Show node status
     Status {
-        /// Watch for changes of role, term, leader, members and readiness
+        /// Watch for changes in role, term, leader, membership and readiness
         #[arg(long)]
         watch: bool,
     },
-    /// Check health without login (exit status 0: ready, 1: not ready, 3: unreachable)
+    /// Check health without logging in (exit status 0: ready, 1: not ready, 3: unreachable)
     Health,
-    /// List members
+    /// List cluster members
     Members,
-    /// Change the membership
+    /// Add or remove cluster members
     #[command(subcommand)]
     Member(MemberVerb),
     /// Manage leadership
     #[command(subcommand)]
     Leader(LeaderVerb),
-    /// Finish an upgrade of all nodes
+    /// Check and finalize a cluster upgrade
     #[command(subcommand)]
     Upgrade(UpgradeVerb),
-    /// Maintenance (read-only) mode
+    /// Show, enable or disable maintenance (read-only) mode
     Maintenance {
-        /// Action
+        /// Action to perform
         #[arg(value_enum, default_value_t)]
         action: MaintenanceAction,
     },
     /// Take a snapshot on the leader
     Snapshot,
-    /// Drain the node: fail readiness and transfer leadership
+    /// Drain a node: mark it as not ready and move leadership to another node
     Drain {
-        /// on or off
+        /// Whether to start or stop draining
         #[arg(value_enum)]
         state: Switch,
     },
-    /// Show effective settings and their source
+    /// Show the node's effective settings and where each one was set
     #[command(
-        after_help = "The source is default, flag, environment or file. Secrets are (hidden). --output json also explains \
-                            each setting."
+        after_help = "A setting's source is `default`, `flag`, `environment` or `file`. Secret values \
+                      are shown as (hidden). With --output json, the output includes a description of each \
+                      setting."
     )]
     Settings {
-        /// Only non-default settings
-        #[arg(long)]
+        /// Show only settings that were set explicitly
+        #[arg(long, visible_alias = "non-default")]
         chosen: bool,
     },
-    /// Storage: verify, rotate keys
+    /// Verify storage or rotate the encryption key
     #[command(subcommand)]
     Storage(StorageVerb),
     /// Manage keys and their values
     #[command(subcommand)]
     Key(KeyVerb),
-    /// Switch, roll out and evaluate feature flags
+    /// Create, roll out and evaluate feature flags
     #[command(subcommand)]
     Flag(crate::commands::feature_flags::FlagVerb),
-    /// Manage the history, the secrets and the quotas of prefixes
+    /// Configure history, secret masking and quotas for key prefixes
     #[command(subcommand)]
     Prefix(PrefixVerb),
-    /// Show bytes and keys by prefix, and sessions, watches and leases by user
+    /// Show storage usage per prefix, and sessions, watches and leases per user
     #[command(
-        after_help = "Lists each prefix that has a quota, is managed, or is the subject of a write grant. Without inspect, \
-                      you see the prefixes that you may read, and yourself."
+        after_help = "The output lists every prefix that has a quota, is managed, or appears in a write \
+                      grant. Without the `inspect` permission, you see only your own usage and the prefixes that \
+                      you can read."
     )]
     Usage {
-        /// Only this prefix, whichever it is; needs read on it
+        /// Show usage for this prefix only, even if it is not normally listed. Requires the `read` permission
+        /// on the prefix
         #[arg(long, value_parser = crate::commands::configuration::literal_prefix)]
         prefix: Option<String>,
     },
-    /// Print the keys that match a pattern, and then every change of them
+    /// Print the keys that match a pattern, then stream changes to them
     #[command(
-        after_help = "Needs read permission on all keys that the pattern can match. Continues at the next endpoint when one is \
-                            lost, and gives up after a minute without any."
+        after_help = "A watch requires the `read` permission on all keys that the pattern can match. If \
+                      the connection is lost, the watch resumes on the next endpoint. The command exits if no \
+                      endpoint is available for one minute."
     )]
     Watch(WatchChoice),
-    /// Show and break locks: keys that end with a lease
+    /// List and forcibly release distributed locks
     #[command(subcommand)]
     Lock(LockVerb),
-    /// Show and end leases
+    /// List and revoke leases
     #[command(subcommand)]
     Lease(LeaseVerb),
-    /// Save and restore logical backups, and manage those on a node
+    /// Save, restore and manage logical backups
     #[command(subcommand)]
     Backup(BackupVerb),
-    /// Show, flush and drill the continuous archive
+    /// Inspect, flush and test the continuous archive
     #[command(subcommand)]
     Archive(crate::commands::ArchiveVerb),
-    /// Copy the keys of another store into an empty cluster
+    /// Import keys from another store into an empty cluster
     #[command(subcommand)]
     Import(ImportVerb),
-    /// Give an application access
+    /// Create credentials and permissions for an application
     #[command(subcommand)]
     App(AppVerb),
-    /// Manage API tokens: credentials for applications
+    /// Manage API tokens for applications
     #[command(subcommand)]
     Token(TokenVerb),
     /// Manage users
     #[command(subcommand)]
     User(UserVerb),
-    /// Manage roles and their members
+    /// Manage RBAC roles and assign them to users
     #[command(subcommand)]
     Role(RoleVerb),
     /// Manage permissions
     #[command(subcommand)]
     Grant(GrantVerb),
-    /// Show current user and permissions
+    /// Show the current user and their permissions
     Whoami,
     /// List and terminate sessions
     #[command(subcommand)]
@@ -224,10 +231,10 @@ pub(crate) enum Command {
     /// Read and verify the audit logs
     #[command(subcommand)]
     Audit(AuditVerb),
-    /// Live dashboard of all endpoints
+    /// Show a live dashboard of all endpoints
     #[command(
-        after_help = "LAG is the number of log entries that the node knows and has not applied. Fails only if no endpoint answers \
-                            or accepts the login."
+        after_help = "LAG is the number of log entries that a node knows about but has not yet applied. \
+                      The command fails only if every endpoint is unreachable or rejects the credentials."
     )]
     Top {
         /// Print once and exit
@@ -239,13 +246,13 @@ pub(crate) enum Command {
     Context(ContextVerb),
     /// Print shell completions
     Completions {
-        /// Shell
+        /// Shell to generate completions for
         #[arg(value_enum)]
         shell: Shell,
     },
-    /// Write manual pages
+    /// Generate man pages
     Man {
-        /// Directory for the manual pages
+        /// Output directory for the man pages
         dir: PathBuf,
     },
 }
@@ -253,50 +260,51 @@ pub(crate) enum Command {
 /// The verbs of `import`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportVerb {
-    /// Copy the keys and leases of a running etcd, or of a snapshot; stop its clients first
+    /// Import keys and leases from a running etcd cluster or an etcd snapshot. Stop all etcd clients first
     Etcd(EtcdImport),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdImport {
-    /// A member of etcd: http://HOST:PORT or https://HOST:PORT
+    /// URL of an etcd member: http://HOST:PORT or https://HOST:PORT
     #[arg(id = "source", value_name = "URL", required_unless_present = "snapshot")]
     pub(crate) url: Option<String>,
-    /// A file of `etcdctl snapshot save`, or the file member/snap/db of a stopped member
+    /// Import a file created by `etcdctl snapshot save`, or a stopped member's member/snap/db file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "from_user", "from_ca_cert", "from_cert"])]
     pub(crate) snapshot: Option<PathBuf>,
-    /// Accept a snapshot without a checksum, such as the file of a member
+    /// Accept a snapshot without a checksum, such as a member/snap/db file
     #[arg(long, requires = "snapshot")]
     pub(crate) skip_hash_check: bool,
-    /// Only the keys with this prefix; may be repeated
+    /// Import only keys with this prefix. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Vec<String>,
-    /// Show what would be imported, and what cannot be; change nothing
+    /// Show what can and cannot be imported without changing anything
     #[arg(long, visible_alias = "dry-run")]
     pub(crate) plan: bool,
-    /// Import although some keys cannot come along
-    #[arg(long)]
+    /// Skip keys that cannot be imported instead of failing
+    #[arg(long, visible_alias = "skip-unsupported")]
     pub(crate) leave_out: bool,
-    /// User who owns the leases, and so can renew them; with PREFIX, those whose first key has it. Needs
-    /// write permission on their keys; may be repeated [default: you]
+    /// User who will own and renew the imported leases. PREFIX=USER applies only to leases whose first key
+    /// starts with PREFIX. The owner must have the `write` permission on the leased keys. Can be repeated
+    /// [default: you]
     #[arg(long, value_name = "[PREFIX=]USER")]
     pub(crate) lease_owner: Vec<String>,
-    /// Has no effect; earlier releases need it
+    /// Ignored; accepted for compatibility with earlier releases
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) to: Option<String>,
-    /// User of etcd
+    /// User name for authenticating to etcd
     #[arg(long, value_name = "NAME")]
     pub(crate) from_user: Option<String>,
-    /// File with the password of that user [default: ask at the terminal]
+    /// File containing the etcd user's password [default: prompt for it]
     #[arg(long, value_name = "FILE", requires = "from_user")]
     pub(crate) from_password_file: Option<PathBuf>,
-    /// PEM bundle of the certificate authorities of etcd
+    /// PEM CA bundle for verifying the etcd server
     #[arg(long, value_name = "FILE")]
     pub(crate) from_ca_cert: Option<PathBuf>,
     /// PEM client certificate for etcd
     #[arg(long, value_name = "FILE", requires = "from_key")]
     pub(crate) from_cert: Option<PathBuf>,
-    /// PEM key of that certificate
+    /// PEM private key for the etcd client certificate
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub(crate) from_key: Option<PathBuf>,
 }
@@ -320,22 +328,23 @@ pub(crate) enum MaintenanceAction {
 /// The commands that change the membership.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MemberVerb {
-    /// Add a running node as voter
+    /// Add a running node to the cluster as a voting member
     Add {
         /// Node name (--node-id)
         name: String,
         /// Data plane address of the node, host[:port]
         address: String,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
-    /// Remove a member
+    /// Remove a member from the cluster
+    #[command(aliases = ["delete", "drop", "rm"])]
     Remove {
         /// Member name
         name: String,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
 }
@@ -353,12 +362,12 @@ pub(crate) enum LeaderVerb {
 /// The commands for upgrades.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeVerb {
-    /// Show the release of each node and the feature level of the cluster
+    /// Show each node's version and the cluster's feature level
     Status,
-    /// Activate the features of the new release; no node can go back to the old one afterwards
+    /// Activate the features of the new release. Nodes cannot be downgraded afterwards
     Finalize {
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
 }
@@ -366,78 +375,81 @@ pub(crate) enum UpgradeVerb {
 /// The commands for the files of a node.
 #[derive(Debug, Subcommand)]
 pub(crate) enum StorageVerb {
-    /// Verify all files online
-    #[command(
-        after_help = "Exit status: 1 with findings, 3 if the verification was interrupted. Only a summary at the end means that \
-                            everything was read."
-    )]
+    /// Verify the node's data files while it is running
+    #[command(after_help = "The exit status is 1 if problems are found, and 3 if the verification is \
+                      interrupted. The verification is complete only if the output ends with a summary.")]
     Verify,
-    /// Rotate the storage key
+    /// Rotate the node's encryption key
     RotateKey,
 }
 
 /// The commands for keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyVerb {
-    /// List keys in order
+    /// List keys in sorted order
+    #[command(alias = "ls")]
     List(KeyChoice),
     /// Show a key and its value
     Get {
-        /// Key
+        /// Key name
         key: String,
-        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        /// Interpret \xNN in the key name as a byte. Use this for keys that are not valid UTF-8
         #[arg(long)]
         escaped: bool,
         /// Print the raw value only
         #[arg(long)]
         raw: bool,
     },
-    /// Set a key
+    /// Set the value of a key
     // Without this, clap shows the key after the value.
     #[command(override_usage = "vaylixctl key put [OPTIONS] <KEY> <VALUE|--file <FILE>|--stdin>")]
+    #[command(visible_alias = "set")]
     Put(KeyChange),
     /// Delete a key, or all keys with a prefix
+    #[command(aliases = ["remove", "drop", "rm"])]
     Delete {
-        /// Key
+        /// Key name
         #[arg(required_unless_present = "prefix")]
         key: Option<String>,
-        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        /// Interpret \xNN in the key name as a byte. Use this for keys that are not valid UTF-8
         #[arg(long, conflicts_with = "prefix")]
         escaped: bool,
         /// Delete all keys with this prefix
         #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "expected_version", "expected_revision"])]
         prefix: Option<String>,
-        /// With --prefix: only count the keys
-        #[arg(long, requires = "prefix", conflicts_with_all = ["key", "expected_version", "expected_revision"])]
+        /// With --prefix, count the matching keys without deleting them
+        #[arg(long, requires = "prefix", conflicts_with_all = ["key", "expected_version", "expected_revision"],
+              visible_alias = "dry-run")]
         plan: bool,
-        /// Only if the key has this version
+        /// Delete the key only if it has this version
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         expected_version: Option<u64>,
-        /// Only if the key was last changed at this revision
+        /// Delete the key only if it was last modified at this revision
         #[arg(long, value_name = "N", conflicts_with = "expected_version",
               value_parser = clap::value_parser!(u64).range(1..))]
         expected_revision: Option<u64>,
-        /// Why; the history keeps the first 1,024 bytes
+        /// Reason for the change. The first 1,024 bytes are stored in the history
         #[arg(short, long, value_name = "TEXT", value_parser = message, default_value = "", hide_default_value = true)]
         message: String,
     },
-    /// Execute a transaction from a file (exit status 0: the conditions held, 1: they did not)
+    /// Execute a transaction from a file (exit status 0: conditions met, 1: conditions not met)
     #[command(after_help = TXN_HELP)]
     Txn {
-        /// File with the lines between txn and commit, as at the prompt of vaylix-client; - is standard input
+        /// File containing the transaction's conditions and commands in vaylix-client syntax, or - for
+        /// standard input
         file: PathBuf,
     },
-    /// Set a TTL
+    /// Set a key's time to live (TTL)
     Expire {
-        /// Key
+        /// Key name
         key: String,
         /// TTL, in seconds or with a unit: 90s, 1h
         #[arg(value_parser = seconds(SECONDS_MAX))]
         seconds: u64,
     },
-    /// Remove the TTL
+    /// Remove a key's TTL
     Persist {
-        /// Key
+        /// Key name
         key: String,
     },
     #[command(flatten)]
@@ -448,8 +460,9 @@ pub(crate) enum KeyVerb {
 }
 
 /// An example of a transaction.
-const TXN_HELP: &str = "Example:\n  if version stock 4\n  if missing order/17\n  set stock 9\n  set order/17 open\n  else\n  get stock\n\n\
-                        Steps: get, mget, exists, set (with ex, px or keepttl), mset, del, delrange, incr, decr, expire, persist, rename";
+const TXN_HELP: &str = "Example transaction file:\n  if version stock 4\n  if missing order/17\n  set \
+              stock 9\n  set order/17 open\n  else\n  get stock\n\nSupported commands: get, mget, exists, set \
+              (with ex, px or keepttl), mset, del, delrange, incr, decr, expire, persist, rename";
 
 /// The longest time that the protocol can represent in milliseconds.
 const SECONDS_MAX: u64 = u64::MAX / 1000;
@@ -465,31 +478,32 @@ fn seconds(max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
 /// Selects keys.
 #[derive(Debug, Args)]
 pub(crate) struct KeyChoice {
-    /// Only keys with this prefix
+    /// List only keys with this prefix
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Only keys that match: * is any run of characters, ? exactly one
+    /// List only keys that match this pattern, where * matches any sequence of characters and ? matches one
+    /// character
     #[arg(long, value_name = "PATTERN", default_value = "", hide_default_value = true)]
     pub(crate) glob: String,
-    /// Continue from a cursor
+    /// Continue from the cursor printed by a previous listing
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     pub(crate) after: String,
     /// Maximum number of keys
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: u64,
-    /// Show the values too
+    /// Include values in the output
     #[arg(long)]
     pub(crate) values: bool,
-    /// Only count the keys
+    /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["values", "limit"])]
     pub(crate) count: bool,
-    /// The keys with history as they were then: a revision, 2026-01-31T08:00:00Z, or 1h (ago)
+    /// Read keys from the history as of a revision, a time (2026-01-31T08:00:00Z) or a duration ago (1h)
     #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
     pub(crate) at: Option<Moment>,
-    /// With --at: leave out the keys whose old values are gone
+    /// With --at, skip keys whose old values are no longer in the history
     #[arg(long, requires = "at")]
     pub(crate) skip_gaps: bool,
-    /// Show the values, those of secrets too; this is audited
+    /// Show all values, including secrets. This is recorded in the audit log
     #[arg(long, conflicts_with = "count")]
     pub(crate) reveal: bool,
 }
@@ -497,22 +511,22 @@ pub(crate) struct KeyChoice {
 /// Selects changes of keys.
 #[derive(Debug, Args)]
 pub(crate) struct WatchChoice {
-    /// Pattern of the keys: * is any run of characters, ? exactly one
+    /// Key pattern, where * matches any sequence of characters and ? matches one character
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) pattern: String,
-    /// Resume after this token of an earlier watch, from any node
+    /// Resume a previous watch from this token. Tokens are valid on every node
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     pub(crate) after: String,
-    /// Only changes: leave out the present keys
+    /// Print only changes, without listing the existing keys first
     #[arg(long)]
     pub(crate) changes: bool,
-    /// Leave out the values
+    /// Omit values from the output
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// Also the value before each change (in JSON and YAML)
+    /// Include the previous value with each change (JSON and YAML output only)
     #[arg(long)]
     pub(crate) previous: bool,
-    /// Show the values of secrets; this is audited
+    /// Show secret values. This is recorded in the audit log
     #[arg(long, conflicts_with = "keys_only")]
     pub(crate) reveal: bool,
 }
@@ -520,22 +534,23 @@ pub(crate) struct WatchChoice {
 /// The commands for locks.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockVerb {
-    /// List locks, their holders and who waits for them
+    /// List locks with their holders and waiters
+    #[command(alias = "ls")]
     List,
-    /// List the leases that wait for a lock, the next one first
+    /// List the leases waiting for a lock, in queue order
     Queue {
-        /// Key
+        /// Key name
         key: String,
     },
-    /// Delete the key of a lock: the next lease that waits gets it
+    /// Forcibly release a lock by deleting its key. The next waiter acquires the lock
     Break {
-        /// Key
+        /// Key name
         key: String,
-        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        /// Interpret \xNN in the key name as a byte. Use this for keys that are not valid UTF-8
         #[arg(long)]
         escaped: bool,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
 }
@@ -544,16 +559,18 @@ pub(crate) enum LockVerb {
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseVerb {
     /// List leases
+    #[command(alias = "ls")]
     List,
-    /// List what each user holds: leases, places in queues, writers
+    /// Show the number of leases, lock queue entries and writers per user
     Usage,
-    /// End a lease and delete its keys
+    /// Revoke a lease and delete its keys
+    #[command(visible_alias = "revoke", aliases = ["delete", "remove", "drop", "rm"])]
     End {
-        /// Lease id, as in the list or as etcdctl prints it
+        /// Lease ID, as shown by `lease list` or etcdctl
         #[arg(value_parser = crate::commands::lease_id)]
         id: u64,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
 }
@@ -561,14 +578,15 @@ pub(crate) enum LeaseVerb {
 /// The new state of a key.
 #[derive(Debug, Args)]
 pub(crate) struct KeyChange {
-    /// Key
+    /// Key name
     pub(crate) key: String,
     #[command(flatten)]
     pub(crate) value: NewValue,
-    /// Only if the key has this version; 0: only if there is no such key
+    /// Write only if the key has this version. Use 0 to write only if the key does not exist
     #[arg(long, value_name = "N")]
     pub(crate) expected_version: Option<u64>,
-    /// Only if the key was last changed at this revision; 0: only if there is no such key
+    /// Write only if the key was last modified at this revision. Use 0 to write only if the key does not
+    /// exist
     #[arg(long, value_name = "N", conflicts_with = "expected_version")]
     pub(crate) expected_revision: Option<u64>,
     /// TTL, in seconds or with a unit: 90s, 1h [default: none]
@@ -578,10 +596,10 @@ pub(crate) struct KeyChange {
     /// Keep the current TTL
     #[arg(long)]
     pub(crate) keep_ttl: bool,
-    /// Remove one final line end from the value
+    /// Strip one trailing newline from the value
     #[arg(long)]
     pub(crate) trim: bool,
-    /// Why; the history keeps the first 1,024 bytes
+    /// Reason for the change. The first 1,024 bytes are stored in the history
     #[arg(short, long, value_name = "TEXT", value_parser = message, default_value = "", hide_default_value = true)]
     pub(crate) message: String,
 }
@@ -590,13 +608,13 @@ pub(crate) struct KeyChange {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct NewValue {
-    /// Value, as text; at most --max-value-bytes of the server, and 1 MiB
+    /// Value to store. The size limit is 1 MiB or the server's --max-value-bytes, whichever is lower
     #[arg(allow_negative_numbers = true)]
     pub(crate) value: Option<String>,
-    /// Read the value from this file, unchanged; - is standard input
+    /// Read the value verbatim from this file, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// Read the value from standard input, unchanged
+    /// Read the value verbatim from standard input
     #[arg(long)]
     pub(crate) stdin: bool,
 }
@@ -604,10 +622,11 @@ pub(crate) struct NewValue {
 /// What a new backup has beside the keys.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct BackupContent {
-    /// Add users, roles and API tokens, as hashes, and the settings of prefixes; needs admin
+    /// Include users, roles, API tokens and prefix settings. Passwords and tokens are stored as hashes.
+    /// Requires the `admin` permission
     #[arg(long)]
     pub(crate) with_users: bool,
-    /// Add the settings of prefixes: secrets, flag sets and limits of the history
+    /// Include prefix settings, such as secret patterns, flag sets and history limits
     #[arg(long)]
     pub(crate) with_prefixes: bool,
 }
@@ -615,14 +634,14 @@ pub(crate) struct BackupContent {
 /// A backup to this machine.
 #[derive(Debug, Args)]
 pub(crate) struct SaveBackup {
-    /// Target file; - is standard output
+    /// Output file, or - for standard output
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) content: BackupContent,
-    /// Replace the target file if it exists
+    /// Overwrite the output file if it exists
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Take the state of a node that has no majority; it may lack acknowledged writes
+    /// Allow a backup from a node that has lost quorum. The backup may be missing acknowledged writes
     #[arg(long)]
     pub(crate) stale: bool,
 }
@@ -630,7 +649,7 @@ pub(crate) struct SaveBackup {
 /// The commands for backups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupVerb {
-    /// Save a current, verified backup on this machine; no node keeps a file
+    /// Stream an up-to-date backup to this machine and verify it. No file is left on the server
     Save(SaveBackup),
     /// Create a backup in the node's backup directory
     Create {
@@ -639,58 +658,60 @@ pub(crate) enum BackupVerb {
         #[command(flatten)]
         content: BackupContent,
     },
-    /// List backups
+    /// List the backups stored on the node
+    #[command(alias = "ls")]
     List,
-    /// Verify a backup of the node against its manifest, or check a local file
+    /// Verify a backup stored on the node, or a local backup file
     #[command(override_usage = "vaylixctl backup verify [OPTIONS] <NAME|--file <LOCAL>>")]
     Verify {
         /// Name of a backup on the node
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// Local backup file, checked without a server; - is standard input
+        /// Local backup file to verify without contacting a server, or - for standard input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
     },
-    /// Restore a backup: replaces all keys of the cluster
+    /// Restore a backup, replacing all keys in the cluster
     // Without this, the usage of clap does not show the alternative.
     #[command(override_usage = "vaylixctl backup restore [OPTIONS] <NAME|--file <LOCAL>>")]
     Restore {
         /// Name of a backup on the leader
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// Local backup file, uploaded for the restore and deleted from the server afterwards; - is standard
-        /// input
+        /// Local backup file, or - for standard input. The file is uploaded for the restore and then deleted
+        /// from the server
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
-        /// Also replace all users, roles and API tokens by those of the backup, and restore its prefixes; you keep your
-        /// password
+        /// Also replace all users, roles and API tokens with those in the backup, and restore its prefix
+        /// settings. Your own password does not change
         #[arg(long)]
         with_users: bool,
-        /// Also give the prefixes of the backup their settings; needs admin
+        /// Also restore the prefix settings in the backup. Requires the `admin` permission
         #[arg(long)]
         with_prefixes: bool,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
-    /// Delete a backup
+    /// Delete a backup from the node
+    #[command(aliases = ["remove", "drop", "rm"])]
     Delete {
         /// Backup name
         name: String,
     },
-    /// Download a backup
+    /// Download a backup from the node
     Download {
         /// Backup name
         name: String,
-        /// Target file; - is standard output
+        /// Output file, or - for standard output
         file: PathBuf,
-        /// Replace the target file if it exists
+        /// Overwrite the output file if it exists
         #[arg(long)]
         replace: bool,
     },
-    /// Upload a backup, and replace the one of that name
+    /// Upload a backup to the node, replacing any backup with the same name
     Upload {
-        /// Backup file; - is standard input
+        /// Backup file, or - for standard input
         file: PathBuf,
         /// Backup name
         name: String,
@@ -700,13 +721,13 @@ pub(crate) enum BackupVerb {
 /// The source of a new password, if it is not a prompt.
 #[derive(Debug, Default, Args)]
 pub(crate) struct NewPassword {
-    /// New password; visible to other users of this machine
+    /// New password. Other local users can see command-line arguments, so prefer --new-password-stdin
     #[arg(long, value_name = "PASSWORD", conflicts_with = "new_password_stdin")]
     pub(crate) new_password: Option<String>,
     /// Read the new password from the first line of standard input
     #[arg(long)]
     pub(crate) new_password_stdin: bool,
-    /// No password: the user logs in with API tokens or certificates only
+    /// Disable password authentication. The user can log in only with an API token or a client certificate
     #[arg(long, conflicts_with_all = ["new_password", "new_password_stdin"])]
     pub(crate) no_password: bool,
 }
@@ -714,16 +735,16 @@ pub(crate) struct NewPassword {
 /// The commands for applications.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AppVerb {
-    /// Create a user, a role with grants on prefixes and an API token, and print the URL for clients
+    /// Create a user, a role and an API token for an application, and print its connection URL
     Create {
-        /// Name of the user and of the role
+        /// Application name, used for both the user and the role
         name: String,
         #[command(flatten)]
         prefixes: Prefixes,
-        /// Life of the token, with a unit: 12h, 90d [default: for ever]
+        /// Token lifetime, such as 12h or 90d [default: never expires]
         #[arg(long, value_name = "DURATION", value_parser = life)]
         expires: Option<u64>,
-        /// Give each prefix of --write this quota, such as 100MiB; needs admin
+        /// Set this quota, such as 100MiB, on each --write prefix. Requires the `admin` permission
         #[arg(long, value_name = "SIZE", requires = "write", value_parser = quota_bytes)]
         quota: Option<u64>,
         /// Print the token instead of the URL
@@ -736,13 +757,14 @@ pub(crate) enum AppVerb {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Prefixes {
-    /// It may read the keys with this prefix; * is every key. Can be repeated
+    /// Allow the application to read keys with this prefix, or * for all keys. Can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
     pub(crate) read: Vec<String>,
-    /// It may read and write the keys with this prefix. Can be repeated
+    /// Allow the application to read and write keys with this prefix. Can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
     pub(crate) write: Vec<String>,
-    /// It may evaluate the feature flags with this prefix, and sees no rules and no keys. Can be repeated
+    /// Allow the application to evaluate feature flags under this prefix without seeing their rules or keys.
+    /// Can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
     pub(crate) evaluate: Vec<String>,
 }
@@ -751,8 +773,10 @@ pub(crate) struct Prefixes {
 fn prefix_pattern(text: &str) -> Result<String, &'static str> {
     match text.strip_suffix('*').unwrap_or(text) {
         // An empty variable in a script must not grant everything.
-        _ if text.is_empty() => Err("it is empty; * is every key"),
-        prefix if prefix.contains(['*', '?']) => Err("a prefix is literal text; `grant add` takes patterns"),
+        _ if text.is_empty() => Err("the prefix must not be empty; use * for all keys"),
+        prefix if prefix.contains(['*', '?']) => {
+            Err("a prefix cannot contain wildcards; use `grant add` for patterns")
+        }
         prefix => Ok(format!("{prefix}*")),
     }
 }
@@ -760,7 +784,10 @@ fn prefix_pattern(text: &str) -> Result<String, &'static str> {
 /// Reads a quota. 0 could mean no bytes or no quota.
 pub(crate) fn quota_bytes(text: &str) -> Result<u64, String> {
     match vaylix_settings::number(text, vaylix_settings::Unit::Bytes).map_err(|error| error.to_string())? {
-        0 => Err("a quota has at least one byte; `prefix set --quota off` removes one".to_owned()),
+        0 => {
+            Err("a quota must be at least one byte; to remove a quota, use `prefix set --quota off`"
+                .to_owned())
+        }
         bytes => Ok(bytes),
     }
 }
@@ -777,29 +804,32 @@ pub(crate) fn life(text: &str) -> Result<u64, String> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
     /// List API tokens
+    #[command(alias = "ls")]
     List {
-        /// Only those of this user [default: all, or without user_admin your own]
+        /// List only this user's tokens [default: all tokens if you have the `user_admin` permission,
+        /// otherwise your own]
         #[arg(value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
         holder: Option<String>,
     },
-    /// Create an API token with the rights of a user, and print it
+    /// Create and print an API token that has the same permissions as a user
     Create {
         /// User name
         #[arg(value_name = "USER")]
         holder: String,
-        /// What the token is for
+        /// Label that describes the token's purpose
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         name: String,
-        /// Life of the token, with a unit: 12h, 90d [default: for ever]
+        /// Token lifetime, such as 12h or 90d [default: never expires]
         #[arg(long, value_name = "DURATION", value_parser = life)]
         expires: Option<u64>,
-        /// Print the URL for clients instead of the token alone
+        /// Print a connection URL that includes the token
         #[arg(long)]
         print_url: bool,
     },
-    /// Revoke an API token: its sessions and watches end on all nodes
+    /// Revoke an API token and terminate its sessions and watches on all nodes
+    #[command(aliases = ["delete", "remove", "drop", "rm"])]
     Revoke {
-        /// Its id, as in the list, or the token itself
+        /// Token ID as shown by `token list`, or the token itself
         id: String,
     },
 }
@@ -808,8 +838,9 @@ pub(crate) enum TokenVerb {
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
     /// List users and their roles
+    #[command(alias = "ls")]
     List,
-    /// Create a user without roles
+    /// Create a user. New users have no roles
     Create {
         /// User name
         name: String,
@@ -818,17 +849,19 @@ pub(crate) enum UserVerb {
     },
     /// Change a user's password
     Password {
-        /// User name [default: who logs in]
+        /// User name [default: the current user]
         name: Option<String>,
         #[command(flatten)]
         new_password: NewPassword,
     },
     /// Delete a user
+    #[command(aliases = ["delete", "remove", "rm"])]
     Drop {
         /// User name
         name: String,
     },
-    /// Show the permissions of a user, or check one of them (exit status 0: allowed, 1: denied)
+    /// List a user's permissions, or check a single permission (exit status 0: allowed, 1: denied)
+    #[command(visible_alias = "permissions")]
     Rights {
         /// User name
         name: String,
@@ -845,13 +878,15 @@ pub(crate) enum UserVerb {
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleVerb {
     /// List roles and their permissions
+    #[command(alias = "ls")]
     List,
-    /// Create a role without permissions
+    /// Create a role. New roles have no permissions
     Create {
         /// Role name
         name: String,
     },
     /// Delete a role
+    #[command(aliases = ["delete", "remove", "rm"])]
     Drop {
         /// Role name
         name: String,
@@ -880,6 +915,7 @@ pub(crate) enum GrantVerb {
     /// Grant a permission to a role
     Add(GrantOf),
     /// Revoke a permission from a role
+    #[command(aliases = ["delete", "drop", "rm"])]
     Remove(GrantOf),
 }
 
@@ -888,7 +924,7 @@ pub(crate) enum GrantVerb {
 pub(crate) struct GrantOf {
     /// Permission: read, write, …
     pub(crate) permission: String,
-    /// Key pattern; * is every key
+    /// Key pattern, or * for all keys
     pub(crate) pattern: String,
     /// Role name
     pub(crate) role: String,
@@ -897,23 +933,25 @@ pub(crate) struct GrantOf {
 /// The commands for sessions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SessionVerb {
-    /// List the sessions and login tokens of all members
+    /// List sessions and login tokens on all nodes
+    #[command(alias = "ls")]
     List {
-        /// Only on the node that is asked, for example while another one is down
+        /// Limit the command to the connected node, for example while another node is down
         #[arg(long)]
         local: bool,
     },
-    /// Terminate sessions: they have to log in again
+    /// Terminate sessions, forcing their clients to log in again
     // As above.
     #[command(override_usage = "vaylixctl session end [OPTIONS] <ID|--of-user <NAME>>")]
+    #[command(visible_alias = "terminate", aliases = ["delete", "remove", "drop", "rm"])]
     End {
-        /// Session id, as in the list
+        /// Session ID, as shown by `session list`
         #[arg(required_unless_present = "of_user")]
         id: Option<String>,
-        /// All sessions of this user
-        #[arg(long, value_name = "NAME", conflicts_with = "id")]
+        /// Terminate all sessions that belong to this user
+        #[arg(long, value_name = "NAME", conflicts_with = "id", visible_alias = "for-user")]
         of_user: Option<String>,
-        /// Only on the node that is asked, for example while another one is down
+        /// Limit the command to the connected node, for example while another node is down
         #[arg(long)]
         local: bool,
     },
@@ -922,17 +960,17 @@ pub(crate) enum SessionVerb {
 /// Selects audit events.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct EventFilter {
-    /// Only events of this user, and those about it, such as failed logins
-    #[arg(long, value_name = "NAME")]
+    /// Show only events caused by or concerning this user, including failed logins
+    #[arg(long, value_name = "NAME", visible_alias = "for-user")]
     pub(crate) of_user: Option<String>,
-    /// Only events of this type, for example auth
+    /// Show only events of this type, such as auth
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
-    /// Only events about this key, or about this prefix if it ends with / or *. Requests of clients have events
-    /// under audited prefixes, or with --audit-commands on the server
+    /// Show only events for this key, or for a prefix if the argument ends with / or *. Client requests are
+    /// recorded for audited prefixes, or for all keys if the server runs with --audit-commands
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
-    /// Only events with this status
+    /// Show only events with this status
     #[arg(long, value_name = "STATUS", value_parser = ["ok", "error", "not_found"])]
     pub(crate) status: Option<String>,
 }
@@ -940,7 +978,7 @@ pub(crate) struct EventFilter {
 /// The commands for the audit log.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditVerb {
-    /// Show the last events of one node
+    /// Show the most recent audit events on one node
     Tail {
         /// Number of events
         #[arg(short = 'n', long, value_name = "N", default_value_t = 10,
@@ -952,21 +990,22 @@ pub(crate) enum AuditVerb {
         #[command(flatten)]
         filter: EventFilter,
     },
-    /// List the events of all nodes, oldest first; the exit status is 3 if a node is missing
+    /// List audit events from all nodes, oldest first. Exits with status 3 if a node is unavailable
+    #[command(alias = "ls")]
     List {
-        /// Only the log of the node that answers
+        /// Read only the connected node's audit log
         #[arg(long)]
         local: bool,
-        /// After this event number of the node that answers; implies --local
+        /// Start after this sequence number in the connected node's audit log. Implies --local
         #[arg(long, value_name = "SEQUENCE")]
         after: Option<u64>,
-        /// Continue an earlier list where it has ended
+        /// Continue from the position printed by a previous listing
         #[arg(long, value_name = "POSITION", conflicts_with_all = ["local", "after"])]
         from: Option<String>,
         /// Maximum number of events
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: u64,
-        /// Start time: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 1h (ago)
+        /// Start time: a timestamp (2026-01-31T08:00:00Z), a UTC date (2026-01-31) or a duration ago (1h)
         #[arg(long, value_name = "TIME", value_parser = crate::render::time::parse)]
         since: Option<u64>,
         /// End time, exclusive
@@ -983,25 +1022,30 @@ pub(crate) enum AuditVerb {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextVerb {
     /// List contexts; * marks the current one
+    #[command(alias = "ls")]
     List,
-    /// Switch context
+    /// Switch to another context
     Use {
         /// Context name
         name: String,
     },
-    /// Save --endpoint, --user, --password-file, --ssl and --tls-… as a context; without --endpoint, change only those
+    /// Create a context from --endpoint, --user, --password-file and the TLS options. Without --endpoint,
+    /// update only the specified settings of an existing context
     Set {
         /// Context name
         name: String,
     },
-    /// Print the endpoints and the CA of the cluster, without a secret
+    /// Print the cluster's endpoints and CA certificate for `context import`. The output contains no
+    /// credentials
     Export,
-    /// Save the export on standard input as a context, with --user, --password-file, --tls-cert and --tls-key
+    /// Create a context from `context export` output on standard input. Add credentials with --user,
+    /// --password-file, --tls-cert and --tls-key
     Import {
         /// Context name
         name: String,
     },
     /// Delete a context
+    #[command(aliases = ["delete", "drop", "rm"])]
     Remove {
         /// Context name
         name: String,
@@ -1085,6 +1129,40 @@ mod tests {
         assert_eq!(parse("token create shop --expires 90").unwrap_err(), ErrorKind::ValueValidation);
         assert_eq!(parse("watch").unwrap_err(), ErrorKind::MissingRequiredArgument);
         assert_eq!(parse("lease end one").unwrap_err(), ErrorKind::ValueValidation);
+    }
+
+    #[test]
+    fn every_delete_command_accepts_all_the_usual_verbs() {
+        fn check(command: &clap::Command) -> usize {
+            let found = ["delete", "remove", "drop", "rm"]
+                .map(|verb| command.find_subcommand(verb).map(clap::Command::get_name));
+            assert!(found.iter().all(|name| *name == found[0]), "{}: {found:?}", command.get_name());
+            usize::from(found[0].is_some()) + command.get_subcommands().map(check).sum::<usize>()
+        }
+        assert!(check(&Options::command()) >= 13);
+    }
+
+    #[test]
+    fn an_alias_means_the_same_as_the_released_name() {
+        for (alias, released) in [
+            ("key set k v", "key put k v"),
+            ("key rm k -y", "key delete k --yes"),
+            ("key ls --tls", "key list --ssl"),
+            ("role delete r", "role drop r"),
+            ("member rm n --dry-run", "member remove n --plan"),
+            ("lease revoke 7", "lease end 7"),
+            ("session terminate --for-user u", "session end --of-user u"),
+            ("user permissions u", "user rights u"),
+            ("flag set-description f text", "flag describe f text"),
+            ("settings --non-default", "settings --chosen"),
+            ("import etcd e --skip-unsupported", "import etcd e --leave-out"),
+            ("prefix set p/ --common-secrets", "prefix set p/ --usual-secrets"),
+            ("key export --prefix p/ --template f", "key export --prefix p/ --like f"),
+            ("key apply f --strip-prefix p/", "key apply f --strip p/"),
+        ] {
+            let [alias, released] = [alias, released].map(|line| format!("{:?}", parse(line).unwrap()));
+            assert_eq!(alias, released);
+        }
     }
 
     #[test]

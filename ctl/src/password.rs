@@ -127,14 +127,14 @@ pub(crate) fn new_password(given: &NewPassword, user: &str) -> Result<String, Er
         return from_input();
     }
     if !io::stdin().is_terminal() {
-        let message = "a new password is needed: use --new-password-stdin where there is no terminal";
+        let message = "a new password is required: use --new-password-stdin when not running in a terminal";
         return Err(Error::usage(message));
     }
-    let password = ask(&format!("New password of {user}: "))?;
+    let password = ask(&format!("New password for {user}: "))?;
     if ask("Repeat the password: ")? == password {
         Ok(password)
     } else {
-        Err(Error::Local("the two passwords differ".to_owned()))
+        Err(Error::Local("the passwords do not match".to_owned()))
     }
 }
 

@@ -143,8 +143,7 @@ impl Settings {
                 .map_err(|error| Error::Usage(format!("VAYLIX_SSL: {error}")))?;
         }
         if options.ssl == Some(false) && asks_for_tls {
-            let message =
-                "the endpoint asks for TLS, and --ssl=false for a connection without it: leave one out";
+            let message = "the endpoint specifies TLS, which conflicts with --ssl=false";
             return Err(Error::usage(message));
         }
         let ssl = options.ssl.unwrap_or(ssl);
@@ -217,9 +216,9 @@ impl Settings {
 
     fn ask(&self) -> Result<String, Error> {
         if std::io::stdin().is_terminal() {
-            return password::ask(&format!("Password of {}: ", self.user));
+            return password::ask(&format!("Password for {}: ", self.user));
         }
-        let message = "a password is needed: set VAYLIX_PASSWORD, or name a file with --password-file";
+        let message = "a password is required: set VAYLIX_PASSWORD or use --password-file";
         Err(Error::usage(message))
     }
 }
@@ -255,8 +254,8 @@ fn check_same_cluster(
         }
     }
     Err(Error::Usage(format!(
-        "{name} seems to name no server of the current context {context} ({}): say which cluster you mean, with \
-         --context {context} or with --endpoint",
+        "{name} does not appear to match any server in the current context {context} ({}); choose a \
+         cluster with --context {context} or with --endpoint",
         endpoints.join(",")
     )))
 }
@@ -306,7 +305,7 @@ impl Target {
             let given = endpoints_of(&url);
             warn_of_port(&url)?;
             if given.is_empty() {
-                return Err(Error::usage("--url names no host"));
+                return Err(Error::usage("--url does not contain a host"));
             }
             return Ok(Self { given, url, is_from_context: false });
         }
@@ -342,11 +341,9 @@ pub(crate) fn config_path(
     options: &Global,
     variable: &impl Fn(&str) -> Option<String>,
 ) -> Result<PathBuf, Error> {
-    options
-        .config
-        .clone()
-        .or_else(|| vaylix_settings::user_file(variable, Contexts::FILE))
-        .ok_or_else(|| Error::usage("there is no home directory; name the contexts file with --config"))
+    options.config.clone().or_else(|| vaylix_settings::user_file(variable, Contexts::FILE)).ok_or_else(|| {
+        Error::usage("cannot find the home directory; specify the contexts file with --config")
+    })
 }
 
 /// The current context and its name.
@@ -379,17 +376,19 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
         if matches!(scheme.to_ascii_lowercase().as_str(), "http" | "https" | "grpc") {
             text = rest.strip_suffix('/').unwrap_or(rest);
         } else if scheme.to_ascii_lowercase().starts_with("vaylix") {
-            let message = "an endpoint is the address of a control plane, and vaylix:// begins that of a data plane: give it as --url";
+            let message = "an endpoint must be a control plane address; pass a vaylix:// connection URL \
+                          with --url instead";
             return Err(Error::usage(message));
         }
     }
     let wrong = |error: &dyn std::fmt::Display| {
-        Error::Usage(format!("{} is not an endpoint: {error}", vaylix_settings::shown(endpoint)))
+        Error::Usage(format!("{} is not a valid endpoint: {error}", vaylix_settings::shown(endpoint)))
     };
     let Address { host, port } = Address::parse(&with_host(text, LOOPBACK)).map_err(|error| match error {
         // What stands before the @ may be a password with anything in it.
         AddressError::Login | AddressError::Path if text.contains('@') => Error::usage(
-            "an endpoint holds no login: write HOST:PORT, and the login as --user and --password-file",
+            "an endpoint must not contain credentials; use HOST:PORT, and pass the credentials with \
+             --user and --password-file",
         ),
         error => wrong(&error),
     })?;
@@ -419,7 +418,8 @@ fn warn_of_port(url: &ConnectionUrl) -> Result<(), Error> {
     let unusual = url.servers.iter().filter_map(|(_, port)| *port).find(|port| *port != DATA_PORT);
     let Some(port) = unusual.filter(|_| !url.scheme.starts_with("http")) else { return Ok(()) };
     Ok(crate::output::print_status(&format!(
-        "warning: the URL has port {port}, and vaylixctl asks port {DEFAULT_PORT}; --endpoint names another"
+        "warning: the URL has port {port}, but vaylixctl connects to port {DEFAULT_PORT}; use --endpoint \
+         to choose another port"
     ))?)
 }
 
@@ -449,7 +449,7 @@ fn tls(
     let identity = match (cert, key) {
         (None, None) => None,
         (Some(cert), Some(key)) => Some((cert, key)),
-        _ => return wrong("--tls-cert and --tls-key must be given together"),
+        _ => return wrong("--tls-cert and --tls-key must be specified together"),
     };
     Ok(Some(ClientFiles { ca: ca_cert, identity }))
 }

@@ -118,6 +118,20 @@ fn bash_offers_what_fits() {
 }
 
 #[test]
+fn common_mistakes_get_a_hint() {
+    for (line, hint) in [
+        ("key list shop/", "vaylixctl key list --prefix 'shop/'"),
+        ("key ls shop/* --values", "vaylixctl key list --glob 'shop/*'"),
+        ("key list --value", "--values"),
+        ("apply shop.yaml", "vaylixctl key apply FILE"),
+        ("version", "vaylixctl --version"),
+        ("flag describe checkout", "vaylixctl flag get NAME"),
+    ] {
+        refused(&run(Path::new("/nonexistent/ctl.toml"), &line.split(' ').collect::<Vec<_>>()), hint);
+    }
+}
+
+#[test]
 fn wrong_usage_has_its_own_exit_status() {
     let config = Path::new("/nonexistent/ctl.toml");
     refused(&run(config, &["no-such-verb"]), "no-such-verb");
@@ -130,5 +144,5 @@ fn wrong_usage_has_its_own_exit_status() {
     refused(&run(&empty, &["status", "--password-file", "/nonexistent/password"]), "/nonexistent/password");
     refused(&run(&empty, &["drain", "on", "--password", "x"]), "--yes");
     let help = done(&run(config, &["--help"]));
-    assert!(help.contains("Exit status: 0 done"), "{help}");
+    assert!(help.contains("Exit status: 0 success"), "{help}");
 }

@@ -54,11 +54,12 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
         }
         UserVerb::Drop { name } => {
             let leases = match unless_denied(session.earlier_release().await)?.flatten() {
-                Some(release) => format!("release {release} keeps its leases until their TTL is over"),
-                None => "its leases end with their keys and locks".to_owned(),
+                Some(release) => format!("release {release} keeps the user's leases until they expire"),
+                None => "the user's leases will be revoked, which deletes their keys and locks".to_owned(),
             };
             let effect = format!(
-                "user {name} is deleted with its API tokens: its sessions lose all permissions, {leases}"
+                "user {name} and their API tokens will be deleted; open sessions will lose all \
+                 permissions, and {leases}"
             );
             session.confirm(&effect, &format!("Drop user {name}")).await?;
             session.change(DropUserRequest { name: name.clone() }, &format!("user {name} dropped")).await
@@ -107,7 +108,7 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
             session.change(CreateRoleRequest { name: name.clone() }, &format!("role {name} created")).await
         }
         RoleVerb::Drop { name } => {
-            let mut effect = format!("role {name} is deleted, and revoked from all its users");
+            let mut effect = format!("role {name} will be deleted and revoked from all its users");
             let plan = PlanRevocationRequest { role: name.clone(), ..Default::default() };
             if let Some(lost) = lost_keys::plan(&mut session, plan).await? {
                 effect = format!("{effect}\n{}", lost_keys::describe(&lost));
@@ -218,7 +219,9 @@ pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<
     let is_one = user.is_empty();
     let what = if is_one { format!("session {id}") } else { format!("all sessions of {user}") };
     let place = if local || is_one && !id.contains('@') { " on this node" } else { "" };
-    session.confirm(&format!("{what}{place} will have to log in again"), &format!("End {what}")).await?;
+    session
+        .confirm(&format!("{what}{place} will have to log in again"), &format!("Terminate {what}"))
+        .await?;
     if !local && !is_one {
         warn_of_one_node(&mut session).await?;
     }
@@ -251,7 +254,8 @@ async fn warn_of_one_node(session: &mut Session) -> Result<(), Error> {
     let status = answer.and_then(|answer| answer.status).unwrap_or_default();
     if status.members.len() > 1 && status.supported_feature_level < CLUSTER_SESSIONS_LEVEL {
         print_status(
-            "warning: this node runs an earlier release, and knows only its own sessions: ask every node",
+            "warning: this node runs an earlier release and knows only its own sessions; run the command \
+             against every node",
         )?;
     }
     Ok(())

@@ -19,11 +19,12 @@ const DAMAGE_SHOWN_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub(crate) enum ArchiveVerb {
-    /// Show the lag, the times that can be restored and the last drill; fails unless the leader archives
+    /// Show the archive lag, the restorable time ranges and the last restore drill. Fails if the leader is
+    /// not archiving
     Status,
-    /// Wait until the archive can restore every acknowledged write
+    /// Wait until every acknowledged write is in the archive
     Flush,
-    /// Have the leader restore the archive in memory, and wait for the result
+    /// Run a restore drill: the leader restores the archive in memory and reports the result
     Drill,
 }
 
@@ -74,18 +75,22 @@ async fn drill(mut session: Session) -> Result<(), Error> {
         if status.drill_progress.is_empty() {
             let drill = status.last_drill.filter(|drill| drill.ended_at_ms >= after_ms);
             let drill = drill.ok_or_else(|| match &*status.error {
-                "" => Error::Local("the drill has ended with its leader: retry".to_owned()),
-                error => Error::Local(format!("the drill has not begun: {error}")),
+                "" => Error::Local(
+                    "the restore drill was interrupted by a leader change or restart; try again".to_owned(),
+                ),
+                error => Error::Local(format!("the restore drill did not start: {error}")),
             })?;
             if !is_flushed
                 && drill.outcome() == DrillOutcome::Passed
                 && let Err(error) = flush(&mut session).await
             {
-                return Err(Error::Local(format!("the drill has restored only an earlier state: {error}")));
+                return Err(Error::Local(format!(
+                    "the restore drill did not cover the latest writes: {error}"
+                )));
             }
             // Damage fails only the drill that finds it.
             for problem in status.damage.iter().take(DAMAGE_SHOWN_MAX) {
-                print_status(&format!("warning: some earlier times cannot be restored: {problem}"))?;
+                print_status(&format!("warning: some earlier points in time cannot be restored: {problem}"))?;
             }
             session.ui.show(&drill, &format!("the drill {}", outcome(&drill)))?;
             return if drill.outcome() == DrillOutcome::Passed { Ok(()) } else { Err(Error::Negative) };

@@ -190,7 +190,7 @@ fn check_type(filter: &AuditFilter, is_empty: bool) -> Result<(), Error> {
         return Ok(());
     }
     let message = format!(
-        "there are no events of the type {name:?}, which is unknown; the types are {}",
+        "unknown event type {name:?}; the types are {}",
         Vec::from_iter(TYPES.iter().map(|(name, _)| *name)).join(", ")
     );
     Err(Error::Usage(message))
@@ -244,7 +244,8 @@ async fn list_of_earlier_release(mut session: Session, limit: u64, filter: Audit
     list_local(&mut session, 0, limit, filter).await?;
     let Some(node) = node_of_cluster(&mut session).await? else { return Ok(()) };
     Err(Error::Incomplete(format!(
-        "node {node} runs an earlier release, so this is its log only; ask each node with --local --endpoint"
+        "node {node} runs an earlier release, so only its own log is shown; query each node with --local \
+         --endpoint"
     )))
 }
 
@@ -304,7 +305,8 @@ impl Listing {
     fn remark_on_deleted_files(&self, complete_since_ms: u64, filter: &AuditFilter) -> Result<(), Error> {
         if self.layout.is_none() && filter.since_ms < complete_since_ms {
             print_status(&format!(
-                "note: the log is complete from {} on; of the deleted files before that, only some events are kept",
+                "note: the log is complete from {} onwards; older log files were deleted, and only some \
+                 of their events were kept",
                 time::timestamp_millis(complete_since_ms)
             ))?;
         }
@@ -336,7 +338,7 @@ async fn node_of_cluster(session: &mut Session) -> Result<Option<String>, Error>
 async fn remark_on_other_nodes(session: &mut Session) -> Result<(), Error> {
     let Some(node) = node_of_cluster(session).await? else { return Ok(()) };
     Ok(print_status(&format!(
-        "note: this is the log of node {node} only; `vaylixctl audit list` asks all nodes"
+        "note: showing the log of node {node} only; use `vaylixctl audit list` to query all nodes"
     ))?)
 }
 
@@ -347,7 +349,7 @@ async fn check_key_filter(session: &mut Session, filter: &AuditFilter) -> Result
     }
     if let Some(version) = session.earlier_release().await? {
         return Err(Error::Local(format!(
-            "--key needs a node of release 0.12 or later; this one runs {version}"
+            "--key requires release 0.12 or later, but this node runs {version}"
         )));
     }
     Ok(())

@@ -74,13 +74,13 @@ pub(super) fn import(name: &str, folder: &Path) -> Result<Context, Error> {
     let export = serde_json::Deserializer::from_str(export).into_iter::<Export>().next().and_then(Result::ok);
     let Some(Export { endpoints, ssl, authority }) = export.filter(|export| !export.endpoints.is_empty())
     else {
-        return Err(Error::Usage(format!("standard input has no context: {advice}")));
+        return Err(Error::Usage(format!("standard input does not contain a context: {advice}")));
     };
     let endpoints = endpoints.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
     let mut context = Context { endpoints, ssl, ..Context::default() };
     if let Some(authority) = authority {
         pem::certificates(authority.as_bytes())
-            .map_err(|error| Error::Usage(format!("the authority {error}")))?;
+            .map_err(|error| Error::Usage(format!("the CA certificate {error}")))?;
         let file =
             std::path::absolute(folder.join(format!("{}.ca.pem", super::tokens::percent_encoded(name))))?;
         std::fs::create_dir_all(folder).map_err(file_error(folder))?;

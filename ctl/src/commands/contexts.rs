@@ -53,7 +53,7 @@ pub(super) fn run(
             if let Some(other) = contexts.contexts.get(name).filter(|present| !shares_node(present)) {
                 let endpoints = other.endpoints.join(",");
                 print_status(&format!(
-                    "warning: this replaces the context {name} of {endpoints}, and its login"
+                    "warning: this replaces the context {name} ({endpoints}), including its credentials"
                 ))?;
             }
             let present = contexts.contexts.get(name).filter(shares_node).cloned().unwrap_or_default();
@@ -86,7 +86,8 @@ fn save(contexts: &mut Contexts, name: &str, context: Context) -> String {
 /// A context with the changes that the options name.
 fn with_options(mut base: Context, options: &Global) -> Result<Context, Error> {
     if options.password.is_some() {
-        let message = "a context stores no password, only the path of a password file: --password-file";
+        let message =
+            "a context cannot store a password; use --password-file to store the path to a password file";
         return Err(Error::usage(message));
     }
     if !options.endpoint.is_empty() {
@@ -94,7 +95,7 @@ fn with_options(mut base: Context, options: &Global) -> Result<Context, Error> {
             options.endpoint.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
     }
     if base.endpoints.is_empty() {
-        return Err(Error::usage("a context needs --endpoint"));
+        return Err(Error::usage("a context requires --endpoint"));
     }
     if options.ssl == Some(false) {
         (base.tls_ca_cert, base.tls_cert, base.tls_key) = (None, None, None);

@@ -47,7 +47,8 @@ pub(super) fn warn_of_escapes(prefix: &str) -> Result<(), Error> {
         && unescape(prefix).is_ok()
     {
         print_status(&render::escaped(&format!(
-            "warning: {prefix} is taken as text, and matches no escaped key; the shorter prefix '{start}' does"
+            "warning: escapes in {prefix} are not interpreted, so it matches no escaped key; use the \
+             shorter prefix '{start}' instead"
         )))?;
     }
     Ok(())
@@ -61,7 +62,7 @@ pub(super) async fn check_server(session: &mut Session) -> Result<(), Error> {
         Err(error) if error.is_about("escaped") => Ok(()),
         Err(error) if !error.is_missing() && !error.is(Code::PermissionDenied) => Err(error),
         _ => Err(Error::Local(
-            "the server runs a release before 0.13, which has only keys that are UTF-8".to_owned(),
+            "the server runs a release before 0.13, which supports only UTF-8 keys".to_owned(),
         )),
     }
 }

@@ -1,8 +1,11 @@
 //! Keys and their values.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _};
+use std::time::Duration;
 
+use tokio::time::timeout;
+use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::txn_condition::Operand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
@@ -19,6 +22,8 @@ use crate::render::{self, bytes, escaped, keys, quoted, time};
 
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
+/// How long `key put` waits to learn the revision of its write.
+const HINT_TIME_MAX: Duration = Duration::from_secs(3);
 /// Stands for a masked value.
 pub(super) const SECRET: &str = "(secret)";
 
@@ -47,7 +52,7 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
                 return session.ui.show(&answer, &done);
             }
             if expected_version.or(*expected_revision).is_none() {
-                let effect = format!("key {name} is deleted, even if its value has changed");
+                let effect = format!("key {name} will be deleted regardless of its current value");
                 session.confirm(&effect, &format!("Delete {name}")).await?;
             }
             let request = DeleteKeyRequest {
@@ -108,8 +113,8 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
         };
         let page = prefixes::list_keys(&mut session, message).await?;
         if is_incomplete(&page, choice) {
-            let problem =
-                "the server runs an earlier release than vaylixctl: it returns neither values nor a count";
+            let problem = "the server runs an earlier release than vaylixctl and does not support --values or \
+                 --count";
             return Err(Error::Local(problem.to_owned()));
         }
         left = left.saturating_sub(page.keys.len() as u64);
@@ -222,6 +227,8 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         let answer = at_revision(&mut session, key, revision, step, &change.message).await?;
         return session.ui.show(&answer, &format!("key {key} is written at revision {}", answer.revision));
     }
+    // Only for people: a script should not pay for a second request.
+    let written = if session.ui.is_table() && io::stderr().is_terminal() { value.clone() } else { None };
     let message = PutKeyRequest {
         key: key.clone(),
         value,
@@ -236,7 +243,32 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         0 => format!("key {} is written", change.key),
         version => format!("key {} is written and has version {version}", change.key),
     };
-    session.ui.show(&answer, &text)
+    session.ui.show(&answer, &text)?;
+    if let Some(value) = written
+        && let Ok(Some(hint)) = timeout(HINT_TIME_MAX, undo_hint(&mut session, key, &value)).await
+    {
+        print_status(&hint)?;
+    }
+    Ok(())
+}
+
+/// How to undo a write. `PutKey` returns no revision, so it comes from the history, which an undo requires
+/// anyway. The write has succeeded, so a failure here only means that there is no hint.
+async fn undo_hint(session: &mut Session, key: &str, value: &[u8]) -> Option<String> {
+    let page = Some(PageRequest { size: 1, token: String::new() });
+    let request = ListHistoryRequest { key: key.to_owned(), page, ..Default::default() };
+    let history = session.client.call(Kind::READ, request).await.ok()?;
+    let HistoryChange { revision, after, .. } = history.changes.into_iter().next()?;
+    // The newest change can be another client's, or an older one if this node lags.
+    let has_value = match after.and_then(|after| after.content) {
+        Some(Content::Text(text)) => text.as_bytes() == value,
+        Some(Content::Value(content)) => content == value,
+        None => false,
+    };
+    Some(match has_value {
+        true => format!("written at revision {revision}; to undo this change: vaylixctl key undo {revision}"),
+        false => escaped(&format!("to see the revision: vaylixctl key history {}", quoted(key))),
+    })
 }
 
 /// Executes a step if the key was last changed at `revision`. It is a transaction, because servers up to 0.11
@@ -259,9 +291,10 @@ async fn at_revision(
     let answer = session.client.call(Kind::CHANGE, request).await?;
     match (answer.succeeded(), revision) {
         (true, _) => Ok(answer),
-        (false, 0) => Err(Error::Local(format!("key {key} already exists; nothing is changed"))),
+        (false, 0) => Err(Error::Local(format!("key {key} already exists; nothing was changed"))),
         (false, _) => Err(Error::Local(format!(
-            "key {key} was not last changed at revision {revision}, or is gone; read it again first"
+            "key {key} was not last changed at revision {revision}, or no longer exists; read it again \
+             first"
         ))),
     }
 }
@@ -271,11 +304,13 @@ async fn at_revision(
 pub(super) fn check_value(value: &str) -> Result<(), Error> {
     let problem = match value {
         _ if std::env::args_os().any(|argument| argument == "--") => return Ok(()),
-        "{" | "[" => "put a document in single quotes",
-        "-" if vaylix_settings::has_piped_input() => "write --stdin to read standard input",
+        "{" | "[" => "enclose the whole document in single quotes",
+        "-" if vaylix_settings::has_piped_input() => "use --stdin to read standard input",
         _ => return Ok(()),
     };
-    Err(Error::Usage(format!("the value would be the text {value}: {problem}, or put -- before the value")))
+    Err(Error::Usage(format!(
+        "the value would be the literal text {value}; {problem}, or put -- before the value"
+    )))
 }
 
 fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
@@ -289,9 +324,7 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
         io::stdin().lock().take(limit).read_to_end(&mut bytes)?;
     }
     if bytes.len() as u64 > VALUE_BYTES_MAX {
-        return Err(Error::Local(
-            "the value is longer than 1 MiB, the maximum of the control plane".to_owned(),
-        ));
+        return Err(Error::Local("the value exceeds the control plane's limit of 1 MiB".to_owned()));
     }
     Ok(bytes)
 }

@@ -98,7 +98,8 @@ pub(super) async fn break_lock(
     {
         let id = lease.id;
         return Err(Error::Local(format!(
-            "this is a lock of etcd's API, and its client would go on: end its lease with `vaylixctl lease end {id}`"
+            "this lock is held by an etcd client, which would not notice losing it; revoke its lease \
+             with `vaylixctl lease end {id}`"
         )));
     }
     let what = lock_text(&lock);
@@ -133,9 +134,10 @@ fn lock_text(lock: &Lock) -> String {
 
 /// Reads the id of a lease. Decimal digits alone are a decimal number, and anything else is hexadecimal as in etcdctl.
 pub(crate) fn lease_id(text: &str) -> Result<u64, &'static str> {
-    text.parse()
-        .or_else(|_| u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16))
-        .map_err(|_| "a lease id is a decimal or hexadecimal number; write 0x before a hexadecimal one without letters")
+    text.parse().or_else(|_| u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)).map_err(|_| {
+        "expected a decimal or hexadecimal lease ID; add the 0x prefix to a hexadecimal ID \
+                      that contains only digits"
+    })
 }
 
 /// Ends a lease with its keys.
@@ -146,7 +148,7 @@ pub(super) async fn end_lease(mut session: Session, id: u64, only_plan: bool) ->
     if only_plan {
         return session.show_plan(&planning, &what);
     }
-    session.confirm(&what, &format!("End lease {id}")).await?;
+    session.confirm(&what, &format!("Revoke lease {id}")).await?;
     session.change(EndLeaseRequest { id, validate_only: false }, &format!("lease {id} ended")).await
 }
 

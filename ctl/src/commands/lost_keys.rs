@@ -20,7 +20,7 @@ pub(super) async fn plan(
         // The change needs the same permission, and its refusal belongs into the audit log.
         Err(error) if error.is(Code::PermissionDenied) => Ok(None),
         Err(error) if error.is(Code::UnsupportedRemoteCommand) => {
-            print_status("warning: this server cannot tell which keys would end with their leases")?;
+            print_status("warning: this server cannot report which leased keys this change would delete")?;
             Ok(None)
         }
         Err(error) => Err(error),
@@ -39,7 +39,8 @@ pub(super) async fn confirm(session: &mut Session, request: PlanRevocationReques
 
 pub(super) fn describe(lost: &PlanRevocationResponse) -> String {
     let mut lines = vec![format!(
-        "this deletes {}: a lease ends with all its keys when its user may no longer write one of them",
+        "this deletes {}: when a lease's owner loses write access to one of its keys, the lease is \
+         revoked and all its keys are deleted",
         counted(lost.key_count, "key")
     )];
     lines.extend(lost.keys.iter().map(|key| format!("  {}", escaped(key))));

@@ -16,7 +16,8 @@ pub(super) async fn mode(mut session: Session, action: MaintenanceAction) -> Res
         return session.ui.show(&answer, &mode_text(answer.enabled));
     }
     if action == MaintenanceAction::On {
-        let effect = "all nodes reject writes until `vaylixctl maintenance off`; to service one machine, see `vaylixctl drain`";
+        let effect = "all nodes will reject writes until you run `vaylixctl maintenance off`; to service \
+                      one machine, see `vaylixctl drain`";
         session.confirm(effect, "Turn maintenance mode on").await?;
     }
     let enabled = Some(action == MaintenanceAction::On);
@@ -34,8 +35,10 @@ pub(super) async fn drain(mut session: Session, state: Switch) -> Result<(), Err
     if state == Switch::On {
         let status = super::cluster::get_status(&mut session.client).await?;
         let name = node(status.header.as_ref());
-        let effect =
-            format!("{name} fails readiness, transfers leadership, and does not become leader again");
+        let effect = format!(
+            "{name} will fail readiness checks, hand over leadership, and not become leader \
+                     while it is draining"
+        );
         session.confirm(&effect, &format!("Drain {name}")).await?;
     }
     let answer = session.client.call(Kind::CHANGE, message).await?;

@@ -83,7 +83,7 @@ impl Session {
 
     /// Prints what an operation would do; `text` is its form for people.
     fn show_plan(&self, plan: &impl Serialize, text: &str) -> Result<(), Error> {
-        print_status(&format!("at {}; nothing is changed:", self.cluster()))?;
+        print_status(&format!("dry run at {}; nothing was changed:", self.cluster()))?;
         self.ui.show(plan, text)
     }
 
@@ -163,7 +163,7 @@ async fn accepts(mut client: Client, login: &settings::Login) -> Result<bool, Er
 fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
     match command {
         Command::Key(KeyVerb::Get { raw: true, .. }) if !ui.is_table() => {
-            Err(Error::usage("--raw and --output exclude each other"))
+            Err(Error::usage("--raw cannot be combined with --output"))
         }
         Command::Key(KeyVerb::Put(change)) => {
             change.value.value.as_deref().map_or(Ok(()), keys::check_value)?;
@@ -184,7 +184,7 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         Command::Leader(LeaderVerb::Transfer { .. }) => ui.check_can_confirm("leader transfer"),
         Command::Upgrade(UpgradeVerb::Finalize { plan: false }) => ui.check_can_confirm("upgrade finalize"),
         Command::Backup(BackupVerb::Create { name, .. }) => {
-            backup::check_name(name, "use backup save, or backup download afterwards")
+            backup::check_name(name, "use backup save to write a local file")
         }
         Command::Backup(BackupVerb::Verify { name: Some(name), .. }) => {
             backup::check_name(name, "use --file")
@@ -196,7 +196,7 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         }
         Command::Backup(BackupVerb::Upload { file, .. }) => check_readable(file),
         Command::Backup(BackupVerb::Delete { name }) => {
-            backup::check_name(name, "use rm")?;
+            backup::check_name(name, "use rm to delete a local file")?;
             ui.check_can_confirm("backup delete")
         }
         Command::Import(ImportVerb::Etcd(import)) if !import.plan => ui.check_can_confirm("import etcd"),

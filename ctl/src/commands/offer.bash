@@ -5,7 +5,7 @@ _vaylixctl_offer() {
     local word words=() before="" names
     if (( COMP_CWORD > 2 )); then before="${COMP_WORDS[COMP_CWORD - 2]}"; fi
     case "$before $3" in
-    *" --context" | "context use" | "context remove")
+    *" --context" | "context use" | "context remove" | "context delete" | "context drop" | "context rm")
         names="$(vaylixctl context list 2>/dev/null | sed -e 1d -e 's/^[* ]*//' -e 's/ .*//')"
         COMPREPLY=()
         while read -r word; do

@@ -23,5 +23,5 @@ pub(super) fn completions(shell: Shell) -> Result<(), Error> {
 
 pub(super) fn man(dir: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(file_error(dir))?;
-    clap_mangen::generate_to(Options::command(), dir).map_err(file_error(dir))
+    clap_mangen::generate_to(crate::examples::command(), dir).map_err(file_error(dir))
 }

@@ -39,9 +39,7 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
         TokenVerb::Revoke { id } => {
             let id = api_token::id_of(id).unwrap_or(id);
             if !api_token::is_id(id) {
-                return Err(Error::usage(
-                    "this takes the id of a token, as in `token list`, or a whole token",
-                ));
+                return Err(Error::usage("expected a token ID as shown by `token list`, or a whole token"));
             }
             let tokens =
                 tokens(&mut session, ListTokensRequest { without_last_use: true, ..Default::default() })
@@ -49,11 +47,15 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
                     .tokens;
             // The server refuses an unknown id, and audits the attempt.
             if let Some(token) = tokens.iter().find(|token| token.id == id) {
-                let effect =
-                    format!("{} will be revoked: its sessions and watches end on all nodes", describe(token));
+                let effect = format!(
+                    "{} will be revoked, and its sessions and watches will be terminated on all nodes",
+                    describe(token)
+                );
                 session.confirm(&effect, &format!("Revoke token {id}")).await?;
             } else {
-                session.confirm(&format!("token {id} is not in the list"), "Revoke it all the same").await?;
+                session
+                    .confirm(&format!("token {id} was not found in the token list"), "Revoke it anyway")
+                    .await?;
             }
             session.change(RevokeTokenRequest { id: id.to_owned() }, &format!("token {id} revoked")).await
         }
@@ -73,8 +75,8 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
             let present = usage::plan_quota(&mut session, prefix, quota_bytes).await?.previous_quota_bytes;
             if present != 0 && present != quota_bytes {
                 return Err(Error::Local(format!(
-                    "{} has a quota of {} already; nothing was done: leave out --quota, or change it with \
-                     `vaylixctl prefix set --quota`",
+                    "{} already has a quota of {}, so nothing was changed; omit --quota, or change the \
+                     quota with `vaylixctl prefix set --quota`",
                     escaped(prefix),
                     bytes(present)
                 )));
@@ -97,8 +99,8 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     let answer = session.client.call(Kind::CHANGE, message).await;
     if answer.as_ref().is_err_and(|error| error.is(Code::RoleAlreadyExists)) {
         print_status(&format!(
-            "note: `user drop` keeps the role of an application. If `vaylixctl user list` shows no user with \
-             this role, delete it: `vaylixctl role drop {name}`"
+            "note: `user drop` does not delete an application's role. If `vaylixctl user list` shows no \
+             user with this role, delete the role with `vaylixctl role drop {name}`"
         ))?;
     }
     let CreateApplicationResponse { header, token, info, data_plane } = answer?;
@@ -107,7 +109,8 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
         if let Err(error) = usage::set_quota(&mut session, prefix, quota_bytes).await {
             // A script must not start the application without its quota.
             print_status(
-                "its token is not shown: run `vaylixctl prefix set --quota`, and then `token create`",
+                "the quota could not be set, so the application's token is not shown; run `vaylixctl \
+                 prefix set --quota`, and then `token create`",
             )?;
             return Err(error);
         }
@@ -130,7 +133,7 @@ fn show_new(session: &Session, response: &CreateTokenResponse, as_url: bool) -> 
     };
     print_status(&format!("{} is valid until {until}; it cannot be shown again", describe(&info)))?;
     if as_url && session.has_private_authority && data_plane.authority.is_none() {
-        print_status("note: clients also need the CA of the server: add ?ca_cert=FILE to the URL")?;
+        print_status("note: clients also need the server's CA certificate: add ?ca_cert=FILE to the URL")?;
     }
     session.ui.show(&WithUrl { response, url }, if as_url { url } else { &response.token })
 }
@@ -187,11 +190,11 @@ async fn list(mut session: Session, user: String) -> Result<(), Error> {
     // The list has all tokens, so the exit status stays 0.
     if !all.missing.is_empty() {
         print_status(&format!(
-            "warning: tokens may have been used later: {}",
+            "warning: tokens may have been used more recently than shown: {}",
             describe_missing(&all.missing)
         ))?;
     } else if all.uses_known_since_ms == 0 && !all.tokens.is_empty() {
-        print_status("note: the node runs an earlier release, which does not know when tokens were used")?;
+        print_status("note: the node runs an earlier release, which does not track when tokens were used")?;
     }
     Ok(())
 }

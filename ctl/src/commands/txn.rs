@@ -45,7 +45,7 @@ fn read(file: &Path) -> Result<TxnRequest, Error> {
     let mut bytes = Vec::new();
     open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(file_error(file))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(Error::file(file, "it is longer than 1 MiB, the maximum of the control plane"));
+        return Err(Error::file(file, "the file exceeds the control plane's limit of 1 MiB"));
     }
     let text = vaylix_settings::decode(&bytes).map_err(|error| Error::file(file, error))?;
     parse(&text).map_err(|problem| Error::file(file, problem))
@@ -72,7 +72,7 @@ fn parse(text: &str) -> Result<TxnRequest, String> {
     for (number, line) in commands(text) {
         let at_line = |problem: &dyn std::fmt::Display| format!("line {number}: {problem}");
         if is_complete {
-            return Err(at_line(&"the transaction ended with commit"));
+            return Err(at_line(&"unexpected command after commit"));
         }
         let is_first = request == TxnRequest::default() && !is_otherwise;
         if is_first && line.eq_ignore_ascii_case("txn") {
@@ -84,14 +84,15 @@ fn parse(text: &str) -> Result<TxnRequest, String> {
                 let branch = if is_otherwise { &mut request.otherwise } else { &mut request.then };
                 let steps = steps(command).ok_or_else(|| {
                     at_line(&format_args!(
-                        "the control plane does not execute this in a transaction; vaylix-client does: {line}"
+                        "the control plane does not support this command in a transaction; use \
+                         vaylix-client instead: {line}"
                     ))
                 })?;
                 branch.extend(steps);
             }
             TxnLine::Else => is_otherwise = true,
             TxnLine::Commit => is_complete = true,
-            TxnLine::Discard => return Err(at_line(&"the transaction is discarded")),
+            TxnLine::Discard => return Err(at_line(&"the transaction was cancelled by discard")),
         }
     }
     Ok(request)
@@ -205,12 +206,15 @@ mod tests {
     fn what_cannot_be_executed_is_named_with_its_line() {
         for (text, expected) in [
             ("set a 1\nfly", "line 2: "),
-            ("set a 1\nset a 1 nx", "line 2: the control plane does not execute this in a transaction"),
+            (
+                "set a 1\nset a 1 nx",
+                "line 2: the control plane does not support this command in a transaction",
+            ),
             ("set a 1 ex 0", "line 1: the control plane does not"),
             ("expire a 0", "line 1: the control plane does not"),
             ("delrange a* limit 5", "line 1: the control plane does not"),
-            ("set a 1\ndiscard", "line 2: the transaction is discarded"),
-            ("commit\nset a 1", "line 2: the transaction ended with commit"),
+            ("set a 1\ndiscard", "line 2: the transaction was cancelled by discard"),
+            ("commit\nset a 1", "line 2: unexpected command after commit"),
             ("set a 1\ntxn", "line 2: "),
             ("set a {\n\n}\ndel old # note", "line 4: # looks like a comment"),
             ("set a 1\nset b [\n1,", "line 2: the JSON document"),

@@ -21,16 +21,16 @@ pub(super) async fn finalize(mut session: Session, only_plan: bool) -> Result<()
     let planning = session.client.call(Kind::READ, FinalizeUpgradeRequest { validate_only: true }).await?;
     let upgrade = planning.upgrade.clone().unwrap_or_default();
     if !only_plan && is_leader_behind(&upgrade) {
-        return Err(Error::Local(format!("nothing is finalized: {LEADER_BEHIND}")));
+        return Err(Error::Local(format!("the upgrade was not finalized: {LEADER_BEHIND}")));
     }
     if only_plan || upgrade.feature_level == upgrade.next_feature_level {
         return session.show_plan(&planning, &text(&upgrade));
     }
-    let question = "No node can go back to an earlier release afterwards. Finalize the upgrade";
+    let question = "Nodes cannot be downgraded afterwards. Finalize the upgrade";
     let (members, from, to) =
         (member_table(&upgrade.members), upgrade.feature_level, upgrade.next_feature_level);
     let effect = match upgrade.obstacle.is_empty() {
-        true => format!("{members}\n\nThe cluster goes from feature level {from} to {to}."),
+        true => format!("{members}\n\nThe cluster will move from feature level {from} to {to}."),
         false => text(&upgrade),
     };
     session.confirm(&effect, question).await?;

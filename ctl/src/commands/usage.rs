@@ -49,9 +49,7 @@ pub(super) async fn plan_quota(
         SetQuotaRequest { prefix: prefix.to_owned(), quota_bytes: Some(quota_bytes), validate_only: true };
     let plan = match session.client.call(Kind::READ, request).await {
         Err(error) if error.is(Code::UnsupportedRemoteCommand) => {
-            print_status(
-                "note: quotas need this release on all nodes, and then `vaylixctl upgrade finalize`",
-            )?;
+            print_status("note: to use quotas, upgrade all nodes and then run `vaylixctl upgrade finalize`")?;
             return Err(error);
         }
         answer => answer?,
@@ -59,7 +57,8 @@ pub(super) async fn plan_quota(
     let used_bytes = plan.usage.as_ref().map_or(0, |usage| usage.used_bytes);
     if quota_bytes > 0 && used_bytes > quota_bytes {
         print_status(&format!(
-            "warning: {} has {} already, so only writes that add nothing will work",
+            "warning: {} already uses {}, which exceeds the quota; writes that increase its size will be \
+             rejected",
             escaped(prefix),
             bytes(used_bytes)
         ))?;
@@ -81,6 +80,10 @@ pub(super) async fn set_quota(
         _ => format!("a quota of {}", bytes(quota_bytes)),
     };
     let before = describe(answer.previous_quota_bytes);
-    print_status(&format!("{} has {}; it had {before}", escaped(prefix), describe(quota_bytes)))?;
+    print_status(&format!(
+        "{} now has {}; previously it had {before}",
+        escaped(prefix),
+        describe(quota_bytes)
+    ))?;
     Ok(answer)
 }

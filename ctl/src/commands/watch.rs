@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::options::WatchChoice;
 use crate::output::{print, print_status};
 use crate::render::table::line;
+use crate::render::{escaped, quoted};
 
 /// Headings and fixed widths: changes are printed as they arrive, so the widest cell is unknown.
 const HEADS: [&str; 5] = ["REVISION", "CHANGE", "VERSION", "KEY", "VALUE"];
@@ -42,8 +43,15 @@ enum End {
 }
 
 pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<(), Error> {
+    let pattern = &choice.pattern;
+    if pattern.ends_with(['/', ':']) && !pattern.contains(['*', '?']) {
+        print_status(&escaped(&format!(
+            "note: {pattern} matches only the key with exactly that name; to watch the whole prefix, use {}",
+            quoted(&format!("{pattern}*"))
+        )))?;
+    }
     let request = WatchRequest {
-        pattern: choice.pattern.clone(),
+        pattern: pattern.clone(),
         after: choice.after.clone(),
         previous: choice.previous,
         keys_only: choice.keys_only,
@@ -56,7 +64,7 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
         let reason = match watch.follow(&mut session).await {
             Ok(End::Endpoint(reason)) => reason.to_owned(),
             Ok(End::Session) => {
-                print_status("the server has ended the session; the watch logs in again")?;
+                print_status("the server terminated the session; logging in again to resume the watch")?;
                 sleep(RETRY_PAUSE).await;
                 continue;
             }
@@ -69,7 +77,9 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
             Err(error) => return Err(error),
         };
         if let Some(address) = session.client.leave_node() {
-            print_status(&format!("{address} is lost ({reason}); the watch goes on at the next endpoint"))?;
+            print_status(&format!(
+                "lost the connection to {address} ({reason}); resuming the watch on the next endpoint"
+            ))?;
         }
         sleep(RETRY_PAUSE).await;
     }
@@ -85,10 +95,10 @@ impl Watch {
         loop {
             let response = match timeout(SILENCE_TIME_MAX, stream.next()).await {
                 Ok(Ok(Some(response))) => response,
-                Ok(Ok(None)) => return Ok(End::Endpoint("the stream has ended")),
+                Ok(Ok(None)) => return Ok(End::Endpoint("the stream was closed")),
                 Ok(Err(error)) if error.is(Stable::AuthenticationRequired) => return Ok(End::Session),
                 Ok(Err(error)) => return Err(error),
-                Err(_elapsed) => return Ok(End::Endpoint("it is silent")),
+                Err(_elapsed) => return Ok(End::Endpoint("timed out")),
             };
             self.silent_since = None;
             if !response.token.is_empty() {
@@ -104,7 +114,10 @@ fn show(session: &Session, response: &WatchResponse, reveal: bool) -> Result<(),
         return session.ui.show_next(response, "");
     }
     if response.kind == "resync" {
-        print_status(&format!("changes are missing ({}): the present keys follow", response.reason))?;
+        print_status(&format!(
+            "the watch missed some changes ({}); listing the current keys again",
+            response.reason
+        ))?;
     }
     rows(response, reveal).iter().try_for_each(|row| print(&line(&WIDTHS, row)))
 }

@@ -32,14 +32,14 @@ fn walk(folders: &mut Vec<PathBuf>, path: &str, found: &mut Found<'_>) -> Result
         if file.file_name().to_str().is_none() {
             return Err(problem("the name is not UTF-8"));
         } else if !real.starts_with(&folders[0]) {
-            return Err(problem("the symbolic link leads out of the directory"));
+            return Err(problem("the symbolic link points outside the directory"));
         } else if real.is_file() {
             let content = read_bytes(&real).map_err(|error| problem(&error))?;
             found.add(&name, 0, if found.reading.trim { trimmed(&content) } else { &content })?;
         } else if !real.is_dir() {
-            return Err(problem("it is neither a file nor a directory"));
+            return Err(problem("not a regular file or directory"));
         } else if folders.contains(&real) {
-            return Err(problem("the symbolic link leads in a circle"));
+            return Err(problem("the symbolic link forms a loop"));
         } else if folders.len() == NESTING_MAX {
             return Err(problem(&format!("directories are nested more than {NESTING_MAX} deep")));
         } else {

@@ -51,13 +51,15 @@ pub(super) fn choose(documents: &[Document], choice: Choice<'_>) -> Result<Chose
         indexes = (0..count).filter(|index| !documents[*index].is_empty()).collect();
         if let Some(second) = indexes.get(1) {
             return Err(format!(
-                "it has {count} documents, and another one begins in line {}: choose with --document N or --profile NAME",
+                "the file has {count} documents, and the next one begins on line {}: choose with \
+                 --document N or --profile NAME",
                 documents[*second].line
             ));
         }
     }
     let part = |index: usize| {
-        let missing = || format!("--document {}: it has only {count}", index + 1);
+        let missing =
+            || format!("--document {} is out of range: the last document is number {count}", index + 1);
         let root = documents.get(index).ok_or_else(missing)?.root.clone()?;
         Ok(Part { index, root, condition: None })
     };
@@ -101,7 +103,7 @@ fn by_profiles(documents: &[Document], active: &[String]) -> Result<Chosen, Stri
         let settings = settings(&root, &[]);
         let unclear = || {
             format!(
-                "the document in line {} has a condition that --profile cannot judge: use --document",
+                "the document on line {} has a condition that --profile cannot evaluate: use --document",
                 document.line
             )
         };
@@ -117,7 +119,9 @@ fn by_profiles(documents: &[Document], active: &[String]) -> Result<Chosen, Stri
             }
             let is_group = |profile: &String| *name == format!("spring.profiles.group.{}", relaxed(profile));
             if name == "spring.profiles.include" || active.iter().any(is_group) {
-                chosen.warnings.push(format!("{name} is not followed: name its profiles in --profile too"));
+                chosen
+                    .warnings
+                    .push(format!("{name} is not expanded; add the profiles that it lists to --profile"));
             }
         }
         let condition = condition.map(|condition| condition.path.clone());
@@ -127,7 +131,7 @@ fn by_profiles(documents: &[Document], active: &[String]) -> Result<Chosen, Stri
     if documents.len() > 1 {
         let unknown = active.iter().filter(|profile| !named.contains(profile));
         chosen.unknown_profiles =
-            unknown.map(|profile| format!("no document names the profile {profile}")).collect();
+            unknown.map(|profile| format!("no document uses the profile {profile}")).collect();
     }
     Ok(chosen)
 }

@@ -43,7 +43,7 @@ pub(super) fn consul(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
             continue;
         }
         if is_set(item, "flags") {
-            found.warn(name, "has flags of Consul, which are not kept");
+            found.warn(name, "has Consul flags, which are not imported");
         }
         found.add(name, key.line, value)?;
     }
@@ -62,7 +62,9 @@ pub(super) fn etcd(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
         return Err("the output is incomplete, as \"more\" is true: run etcdctl without --limit".to_owned());
     }
     if root.get("count").and_then(Node::text).is_some_and(|count| count != items.len().to_string()) {
-        return Err("the output is incomplete, as \"count\" is not the number of its keys".to_owned());
+        return Err(
+            "the etcdctl output is incomplete: \"count\" does not match the number of keys".to_owned()
+        );
     }
     if !items.is_empty() && items.iter().all(|item| item.get("value").is_none()) {
         return Err("no key has a value: run etcdctl without --keys-only".to_owned());
@@ -139,6 +141,6 @@ fn read_backup(mut source: impl Read + Seek, found: &mut Found<'_>) -> Result<()
     outcome?;
     match measured.map_err(|error| error.to_string())? {
         Some((_, sha256)) if sha256 == summary.sha256 => Ok(()),
-        _ => Err("the file changed while it was read".to_owned()),
+        _ => Err("the file changed while it was being read".to_owned()),
     }
 }

@@ -13,7 +13,11 @@ const ESCAPES: [(char, char); 5] = [('n', '\n'), ('r', '\r'), ('t', '\t'), ('"',
 pub(super) fn read(text: &str, found: &mut Found<'_>) -> Result<(), String> {
     for Statement { name, value, line, value_span, .. } in parse(text)?.statements {
         if value.contains("${") && !text[value_span].starts_with('\'') {
-            found.warn(&name, "has ${...}, which is stored as text; single quotes say that this is meant");
+            found.warn(
+                &name,
+                "contains ${...}, which is stored literally; put the value in single \
+                          quotes to silence this warning",
+            );
         }
         found.add(&name, line, value)?;
     }
@@ -34,7 +38,7 @@ pub(super) fn parse(text: &str) -> Result<Section, String> {
         }
         if first.contains('\r') {
             return Err(format!(
-                "line {line} has a carriage return: save the file with one kind of line end"
+                "line {line} has a carriage return; save the file with consistent line endings"
             ));
         }
         if first.starts_with('#') {
@@ -63,7 +67,7 @@ fn name(left: &str, line: usize) -> Result<&str, String> {
     match vaylix_settings::Lookalike::find(name) {
         Some(found) => Err(format!("line {line} has {found}")),
         None if is_name(name) => Ok(name),
-        None => Err(format!("line {line}: a name has only letters, digits and _ . - / :")),
+        None => Err(format!("line {line}: a name may contain only letters, digits and _ . - / :")),
     }
 }
 
@@ -87,12 +91,12 @@ fn value(text: &str, at: usize, line: usize) -> Result<(String, Range<usize>), S
             return Ok((value.to_owned(), start..start + value.len()));
         }
     };
-    let (value, rest) = quoted.ok_or_else(|| format!("the quote in line {line} has no end"))?;
+    let (value, rest) = quoted.ok_or_else(|| format!("unterminated quote on line {line}"))?;
     let (behind, _) = split_line(rest.trim_start_matches(BLANKS));
     if behind.is_empty() || behind.starts_with('#') && rest.starts_with(BLANKS) {
         return Ok((value, start..text.len() - rest.len()));
     }
-    Err(format!("the quote in line {line} has no end, or text follows its end"))
+    Err(format!("unterminated quote on line {line}, or unexpected text after the closing quote"))
 }
 
 /// The text up to the closing quote, and the text behind it. An unknown escape stays as it is.

@@ -66,7 +66,7 @@ impl<'a> Target<'a> {
         may_replace: bool,
     ) -> Result<Self, Error> {
         if !is_standard_stream(path) && path.exists() && !path.is_file() && !path.is_dir() {
-            return Err(Error::file(path, "it is no regular file; - is standard output"));
+            return Err(Error::file(path, "not a regular file; use - for standard output"));
         }
         let is_folder = path.is_dir() || path.to_string_lossy().ends_with('/');
         let format = match (format, Format::of_name(path)) {
@@ -74,28 +74,33 @@ impl<'a> Target<'a> {
             _ if is_standard_stream(path) => Format::Yaml,
             (None, Some(format)) if !is_folder => format,
             _ if is_folder || path.extension().is_none() => Format::Directory,
-            _ => return Err(Error::usage("the name does not tell the format: add --format")),
+            _ => return Err(Error::usage("cannot infer the format from the file name: add --format")),
         };
         let target = Self { path, format, separator, may_replace, model: None, warning: None };
         match format {
-            Format::Consul | Format::Etcd | Format::Backup => {
-                Err(Error::usage("export writes json, yaml, toml, env, properties, flagd or a directory"))
-            }
+            Format::Consul | Format::Etcd | Format::Backup => Err(Error::usage(
+                "the export format must be json, yaml, toml, env, properties, flagd or directory",
+            )),
             Format::Directory if is_standard_stream(path) => {
-                Err(Error::usage("name the directory with --to"))
+                Err(Error::usage("specify the output directory with --to"))
             }
             Format::Directory
                 if fs::read_dir(path).map_or(path.exists(), |mut files| files.next().is_some()) =>
             {
                 Err(Error::file(
                     path,
-                    "it exists, and an export deletes no files: remove it first, or name a new or empty directory",
+                    "already exists, and an export never deletes files; remove it first, or specify a \
+                     new or empty directory",
                 ))
             }
             Format::Directory => Ok(target),
             _ if is_standard_stream(path) => Ok(target),
-            _ if is_folder => Err(Error::Usage(format!("--format {format} needs a file, not a directory"))),
-            _ if path.exists() && !may_replace => Err(Error::file(path, "it exists: add --replace")),
+            _ if is_folder => {
+                Err(Error::Usage(format!("--format {format} requires a file, not a directory")))
+            }
+            _ if path.exists() && !may_replace => {
+                Err(Error::file(path, "already exists; add --replace to overwrite it"))
+            }
             _ => Ok(target),
         }
     }
@@ -105,11 +110,11 @@ impl<'a> Target<'a> {
     pub(crate) fn like(mut self, like: &[PathBuf], choice: Choice<'_>) -> Result<Self, Error> {
         let is_possible = !matches!(self.format, Format::Directory | Format::Flagd);
         if !like.is_empty() && !is_possible {
-            return Err(Error::usage("--like is for json, yaml, toml, env and properties"));
+            return Err(Error::usage("--like supports only json, yaml, toml, env and properties"));
         }
         if like.iter().any(|path| Format::of_name(path).is_some_and(|format| format != self.format)) {
             return Err(Error::Usage(format!(
-                "--like needs a file in the format of the export, {}",
+                "--like requires a file in the same format as the export ({})",
                 self.format
             )));
         }
@@ -117,7 +122,8 @@ impl<'a> Target<'a> {
         // A file that cannot be read fails below.
         let old = replaced.as_ref().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
         if old.contains("sops") && old.contains("ENC[") {
-            let problem = "sops has encrypted it, and the export would be plain text: export to another file";
+            let problem = "the file is encrypted with sops and would be overwritten with plain text; \
+                          export to another file";
             return Err(Error::Usage(escaped(&format!("{}: {problem}", self.path.display()))));
         }
         let syntax = match (self.format, Format::of_name(self.path)) {
@@ -136,7 +142,9 @@ impl<'a> Target<'a> {
             match Model::read(path, syntax, choice, self.model.take()) {
                 Ok(model) => self.model = model,
                 Err(Unusable::Unreadable(problem)) if !needs_model => {
-                    self.warning = Some(in_file(&format!("nothing of the old file is kept: {problem}")));
+                    self.warning = Some(in_file(&format!(
+                        "the existing file's layout and comments cannot be preserved: {problem}"
+                    )));
                 }
                 Err(Unusable::Unreadable(problem) | Unusable::Documents(problem)) => {
                     return Err(Error::Usage(in_file(&problem)));
@@ -205,7 +213,9 @@ impl<'a> Target<'a> {
         let mut remarks: Vec<_> = warnings.iter().map(|text| format!("warning: {}", escaped(text))).collect();
         if self.model.is_none() && matches!(self.format, Format::Json | Format::Yaml | Format::Toml) {
             remarks.push(
-                "note: all values are written as strings; --like FILE keeps the types of a file".to_owned(),
+                "note: all values are written as strings; use --like FILE to take the types from an \
+                 existing file"
+                    .to_owned(),
             );
         }
         Ok(remarks)
@@ -281,7 +291,7 @@ fn files<'a>(values: &'a Values, separator: &str) -> Result<Vec<(PathBuf, &'a [u
 }
 
 pub(super) fn cannot_carry(format: Format, what: &str, name: &str) -> String {
-    format!("the format {format} cannot carry {what} \"{name}\": export as yaml")
+    format!("the {format} format cannot represent {what} \"{name}\": export as yaml")
 }
 
 fn document(values: &Values, format: Format, separator: &str) -> Result<String, String> {

@@ -29,7 +29,7 @@ pub(super) fn flags_of(root: &Node) -> Result<Vec<Member>, String> {
         Some(Member { value: Node::List(flags), line, .. }) => {
             flags.iter().map(|flag| named(flag, *line)).collect()
         }
-        _ => Err("expected definitions for flagd: a map with the map or list \"flags\"".to_owned()),
+        _ => Err("expected a flagd file with a top-level \"flags\" map or list".to_owned()),
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) fn read(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
         Vec::from_iter(PARTS.iter().filter_map(|(part, name)| Some((*name, root.member(part)?.clone()))));
     match found.reading.flag_set_id.as_deref() {
         Some(chosen) if !sets.contains(chosen) => {
-            return Err(format!("no flag has the {SET_ID} {chosen:?}; they have {listed}"));
+            return Err(format!("no flag has the {SET_ID} {chosen:?}; the file uses {listed}"));
         }
         Some(chosen) => {
             flags.retain(|flag| set_of(flag) == chosen);
@@ -58,7 +58,8 @@ pub(super) fn read(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
         }
         None if sets.iter().any(|set| set != own_set) && (sets.len() > 1 || !own_set.is_empty()) => {
             let problem = format!(
-                "its flags have the {SET_ID} {listed}, and every client of the prefix would get all of them: choose one with --flag-set-id"
+                "the flags in this file have the {SET_ID} {listed}, and clients that use the prefix \
+                 would receive all of them; choose one with --flag-set-id"
             );
             // Release 0.12 has read all flags of a map.
             if matches!(root.get("flags"), Some(Node::List(_))) {
@@ -96,7 +97,10 @@ pub(super) fn merge_rules(earlier: &[u8], later: &mut Vec<u8>) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, rule) in earlier {
         if rules.get(&name).is_some_and(|own| own.get() != rule.get()) {
-            warnings.push(format!("its shared rule {name} also replaces that of the flags of earlier files"));
+            warnings.push(format!(
+                "the shared rule {name} overrides the rule of the same name in earlier \
+                          files, which also affects their flags"
+            ));
         }
         rules.entry(name).or_insert(rule);
     }
@@ -111,7 +115,7 @@ fn named(flag: &Node, line: usize) -> Result<Member, String> {
     let key = flag.member("key").and_then(|key| Some((key.value.text()?, key.line)));
     let line = flag.members().first().map_or(line, |first| first.line);
     let (name, line) =
-        key.ok_or_else(|| format!("line {line}: each flag of a list must be a map with a \"key\""))?;
+        key.ok_or_else(|| format!("line {line}: each flag in a list must be a map with a \"key\""))?;
     Ok(Member { name: name.into(), line, value: without(flag, "key") })
 }
 

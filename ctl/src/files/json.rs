@@ -73,10 +73,12 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
     let rest = line.get(line.floor_char_boundary(error.column().saturating_sub(1))..).unwrap_or_default();
     match rest.chars().next().and_then(Lookalike::of) {
         Some(found) => format!("line {} has {found}", error.line()),
-        None if rest.starts_with("/*") => format!("the comment in line {} has no end", error.line()),
-        None if rest.starts_with('#') => format!("line {}: a comment of JSON begins with //", error.line()),
+        None if rest.starts_with("/*") => format!("unterminated comment on line {}", error.line()),
+        None if rest.starts_with('#') => {
+            format!("line {}: comments in JSON files must begin with //", error.line())
+        }
         None if rest.starts_with(|c: char| c == '\'' || c.is_ascii_uppercase()) && error.is_syntax() => {
-            format!("line {}: {}; text needs double quotes", error.line(), without_place(error))
+            format!("line {}: {}; strings require double quotes", error.line(), without_place(error))
         }
         None => format!("line {}: {}", error.line(), without_place(error)),
     }

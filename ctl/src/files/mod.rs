@@ -47,20 +47,20 @@ pub(crate) enum Format {
     #[value(alias = "yml")]
     Yaml,
     Toml,
-    /// Lines of NAME=value
+    /// NAME=value lines, as in a .env file
     Env,
-    /// The .properties of Java
+    /// A Java .properties file
     Properties,
-    /// One file for each key
+    /// A directory with one file per key
     #[value(alias = "dir")]
     Directory,
     /// The output of `consul kv export`
     Consul,
     /// The output of `etcdctl get --prefix P -w json`
     Etcd,
-    /// A backup of Vaylix
+    /// A Vaylix backup
     Backup,
-    /// Feature flags as flagd defines them
+    /// A flagd feature flag file
     Flagd,
 }
 
@@ -126,36 +126,45 @@ impl fmt::Display for Format {
 
 /// How files become keys.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Reading of files")]
+#[command(next_help_heading = "Input options")]
 pub(crate) struct Reading {
-    /// Format of the files [default: by extension, for json, yaml, toml, env, properties and vdbk]
+    /// Input format [default: inferred from the extension for json, yaml, toml, env, properties and vdbk
+    /// files]
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
-    /// Joins the names of nested maps and of directories
+    /// Separator used to join nested map or directory names into key names
     #[arg(long, value_name = "TEXT", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) separator: String,
-    /// Remove this from the front of each name, and skip names without it
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    /// Strip this prefix from each input name, and skip names that do not start with it
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "",
+        hide_default_value = true,
+        visible_alias = "strip-prefix"
+    )]
     pub(crate) strip: String,
-    /// Store each map at this depth as one key with JSON
+    /// Store each map at this nesting depth as JSON in a single key
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) depth: Option<u16>,
-    /// Which of several documents in a file to read, counted from 1. Of several, the later one wins
+    /// Documents to read from a multi-document file, numbered from 1. Later documents override earlier ones
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) document: Vec<u16>,
-    /// Read the documents that Spring reads with these profiles
+    /// Read the documents that are active for these Spring profiles
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "document")]
     pub(crate) profile: Vec<String>,
-    /// Of a file of flagd, read only the flags with this flagSetId; an empty one means those without
+    /// Read only the flags with this flagSetId from a flagd file. An empty ID selects flags that have no
+    /// flagSetId
     #[arg(long, value_name = "ID")]
     pub(crate) flag_set_id: Option<String>,
-    /// As in Helm, a later value replaces an earlier map, a later map an earlier value, and null removes a key
+    /// Merge files as Helm does: a later file can replace a map with a value or a value with a map, and null
+    /// removes a key
     #[arg(long)]
     pub(crate) replace_subtrees: bool,
-    /// Remove one final line end from the text files of a directory
+    /// When reading a directory, strip one trailing newline from each text file
     #[arg(long)]
     pub(crate) trim: bool,
-    /// Accept input without keys
+    /// Accept input that contains no keys
     #[arg(long)]
     pub(crate) allow_empty: bool,
 }
@@ -220,7 +229,7 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
             strip => format!(" that begin with {}", escaped(strip)),
         };
         return Err(Error::Usage(format!(
-            "the input has no keys{which}: if that is right, add --allow-empty"
+            "the input has no keys{which}; if that is intended, add --allow-empty"
         )));
     }
     Ok(input)
@@ -236,17 +245,19 @@ fn read_one(path: &Path, found: &mut Found<'_>) -> Result<(), String> {
     if !is_standard_stream(path) && path.metadata().map_err(|error| error.to_string())?.is_dir() {
         return match chosen {
             None | Some(Format::Directory) => directory::read(path, found),
-            Some(format) => {
-                Err(format!("each file of a directory is one key: to read files as {format}, name them"))
-            }
+            Some(format) => Err(format!(
+                "each file in a directory is stored as one key; to parse the files as \
+                             {format}, list them individually"
+            )),
         };
     }
     let named = Format::of_name(path);
     let format = chosen.or(named).ok_or(
-        "the name does not tell the format: add --format with json, yaml, toml, env, properties, consul, etcd, backup or flagd",
+        "cannot infer the format from the file name: add --format with json, yaml, toml, env, \
+         properties, consul, etcd, backup or flagd",
     )?;
     let syntax = match format {
-        Format::Directory => return Err("it is not a directory".to_owned()),
+        Format::Directory => return Err("not a directory".to_owned()),
         Format::Backup => return dump::backup(path, found),
         Format::Flagd if named == Some(Format::Yaml) => Format::Yaml,
         _ => format,
@@ -254,9 +265,10 @@ fn read_one(path: &Path, found: &mut Found<'_>) -> Result<(), String> {
     let text = syntax.decode(&read_bytes(path)?)?;
     if format == Format::Env {
         if named == Some(Format::Properties) {
-            found
-                .warnings
-                .push("quotes, # and \\ mean something else in .properties: leave out --format".to_owned());
+            found.warnings.push(
+                "quotes, # and \\ have a different meaning in .properties files: leave out --format"
+                    .to_owned(),
+            );
         }
         return env::read(&text, found);
     }
@@ -279,10 +291,11 @@ fn read_document(root: &tree::Node, format: Format, found: &mut Found<'_>) -> Re
         (Format::Consul, _) => dump::consul(root, found),
         (Format::Etcd, _) => dump::etcd(root, found),
         (Format::Flagd, _) => flagd::read(root, found),
-        _ if found.reading.flag_set_id.is_some() => Err("--flag-set-id needs --format flagd".to_owned()),
-        (_, Some(shape)) => {
-            Err(format!("it looks like another format: add --format {shape}, or else --format {format}"))
-        }
+        _ if found.reading.flag_set_id.is_some() => Err("--flag-set-id requires --format flagd".to_owned()),
+        (_, Some(shape)) => Err(format!(
+            "the content looks like another format: add --format {shape}, or confirm the \
+                         current format with --format {format}"
+        )),
         (_, None) => tree::flatten(root, found),
     }
 }
@@ -300,7 +313,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     source.take(INPUT_BYTES_MAX as u64 + 1).read_to_end(&mut content).map_err(|error| error.to_string())?;
     if content.len() > INPUT_BYTES_MAX {
-        return Err(format!("it is larger than {}", bytes(INPUT_BYTES_MAX as u64)));
+        return Err(format!("the input is larger than {}", bytes(INPUT_BYTES_MAX as u64)));
     }
     Ok(content)
 }
@@ -308,15 +321,17 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
 fn text_of(content: &[u8]) -> Result<String, String> {
     let text = vaylix_settings::decode(content).map_err(|error| error.to_string())?;
     if text.trim_start().starts_with("```") {
-        return Err("it begins with ```: remove the fence of Markdown around the text".to_owned());
+        return Err("the file begins with ```; remove the Markdown code fence".to_owned());
     }
     let start = text.trim_start().chars().take(14).collect::<String>().to_ascii_lowercase();
     if start.starts_with("<html") || start == "<!doctype html" {
-        return Err("it is a web page: its download has probably failed".to_owned());
+        return Err("the file contains a web page, probably from a failed download".to_owned());
     }
     // The parser of YAML takes a zero byte for the end, and `--prune` would delete the keys behind it.
     match text.find('\0') {
-        Some(at) => Err(format!("line {} has a zero byte", vaylix_settings::line_of(text.as_bytes(), at))),
+        Some(at) => {
+            Err(format!("line {} contains a NUL byte", vaylix_settings::line_of(text.as_bytes(), at)))
+        }
         None => Ok(text),
     }
 }
@@ -369,7 +384,7 @@ impl<'a> Found<'a> {
         if name.starts_with("sops") && name.ends_with("mac") && entry.value.starts_with(b"ENC[") {
             let advice =
                 "apply the output of `sops --decrypt` with --keys-only, or to a prefix with --secret '*'";
-            return Err(format!("sops has encrypted it: {advice}"));
+            return Err(format!("the file is encrypted with sops: {advice}"));
         }
         self.count(name.len() + entry.value.len())?;
         match self.insert(name, line, entry)? {
@@ -390,7 +405,7 @@ impl<'a> Found<'a> {
     /// Returns the line of the entry that it replaces.
     fn insert(&mut self, name: &str, line: usize, entry: Entry) -> Result<Option<usize>, String> {
         match self.key(name) {
-            Some(key) if key.is_empty() => Err("a name gives the empty key: add --prefix".to_owned()),
+            Some(key) if key.is_empty() => Err("an entry would have an empty key: add --prefix".to_owned()),
             Some(key) => {
                 let earlier = self.entries.insert(key, Definition { entry, line, is_null: false });
                 Ok(earlier.map(|earlier| earlier.line))
@@ -402,7 +417,7 @@ impl<'a> Found<'a> {
     fn count(&mut self, size_bytes: usize) -> Result<(), String> {
         self.size_bytes += size_bytes + KEY_OVERHEAD_BYTES;
         if self.size_bytes > INPUT_BYTES_MAX {
-            return Err(format!("its keys and values take more than {}", bytes(INPUT_BYTES_MAX as u64)));
+            return Err(format!("the keys and values take more than {}", bytes(INPUT_BYTES_MAX as u64)));
         }
         Ok(())
     }
@@ -445,7 +460,7 @@ fn check_unquoted(text: &str, line: usize) -> Result<(), String> {
     };
     let found = match vaylix_settings::Lookalike::of(found) {
         Some(known) => known.to_string(),
-        None => format!("an unusual space (U+{:04X}): type a plain one", u32::from(found)),
+        None => format!("an unusual space (U+{:04X}): replace it with a regular space", u32::from(found)),
     };
-    Err(format!("line {line} has {found}; if it is meant, put the text in straight quotes"))
+    Err(format!("line {line} has {found}; if it is intentional, put the text in straight quotes"))
 }

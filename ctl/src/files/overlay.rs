@@ -77,7 +77,9 @@ fn other_spellings(entries: &BTreeMap<String, Entry>, layer: &Layer, separator: 
     let earlier: HashMap<_, _> = left.map(|key| (dotted(key), key)).collect();
     let warning = |key: &String| {
         let other = earlier.get(&dotted(key))?;
-        Some(format!("{key} does not replace the earlier {other}: add --separator . for that"))
+        Some(format!(
+            "{key} does not replace the earlier {other}; add --separator . to treat them as the same key"
+        ))
     };
     layer.keys().filter_map(warning).collect()
 }
@@ -95,7 +97,7 @@ impl Conflict {
             count => format!(" and {} more", count - 1),
         };
         format!(
-            "{} does not replace the earlier {}{more}: add --replace-subtrees for that",
+            "{} does not replace the earlier {}{more}; add --replace-subtrees if it should",
             self.later, self.earlier[0]
         )
     }

@@ -21,7 +21,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Section>, String> {
     let lines = Lines::of(text);
     if let Some(at) = text.find('\r') {
         return Err(format!(
-            "line {} has a carriage return: save the file with one kind of line end",
+            "line {} has a carriage return; save the file with consistent line endings",
             lines.at(at)
         ));
     }
@@ -89,7 +89,10 @@ impl Cursor<'_> {
 
     fn unescaped(&mut self, is_end: impl Fn(char) -> bool, line: usize) -> Result<String, String> {
         let malformed = || {
-            format!("line {line}: \\u needs the four hexadecimal digits of a character; a backslash is \\\\")
+            format!(
+                "line {line}: \\u must be followed by the four hexadecimal digits of a character; \
+                     write \\\\ for a literal backslash"
+            )
         };
         // Escapes give the halves of a character one by one.
         let mut units = Vec::new();

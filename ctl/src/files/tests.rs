@@ -174,19 +174,19 @@ fn each_format_keeps_the_text_of_its_values() {
 fn a_refusal_names_the_line_and_no_value() {
     for (line, content, expected) in [
         ("a.yaml", "a: 1\nb: [hunter2", "line 3"),
-        ("a.yaml", "a: 1\n\0b: hunter2", "line 2 has a zero byte"),
+        ("a.yaml", "a: 1\n\0b: hunter2", "line 2 contains a NUL byte"),
         ("a.yaml", "a:\n\u{a0}\u{a0}b: hunter2", "line 2 has a no-break space"),
         ("a.yaml", "a: \u{201c}hunter2\u{201d}", "line 1 has a curly quote"),
         ("a.yaml", "a:\n  b:\u{a0}hunter2", "line 2 has a no-break space"),
         ("a.yaml", "a:\n  b:\u{a0}hunter2\n  c: 1", "line 2 has a no-break space"),
         ("a.env", "A=hunter2\u{a0}# why", "line 1 has a no-break space"),
-        ("a.toml", "```toml\na = 1\n```", "the fence of Markdown"),
-        ("a.json", "{\"a\": NaN}", "text needs double quotes"),
+        ("a.toml", "```toml\na = 1\n```", "the Markdown code fence"),
+        ("a.json", "{\"a\": NaN}", "strings require double quotes"),
         ("a.yaml", "a: !hunter2", "begins with ! needs quotes"),
         ("a.yaml", "a: &hunter2", "begins with & needs quotes"),
         ("a.yaml", "a:\n\u{2003}b: hunter2", "line 2 has an unusual space (U+2003)"),
         ("a.yaml", "<<: {a: 1}\n<<: {a: 2}", "<< is defined twice, in lines 1 and 2"),
-        ("a.env", "A=\"hunter2\nB=\"#fff\"", "the quote in line 1"),
+        ("a.env", "A=\"hunter2\nB=\"#fff\"", "unterminated quote on line 1"),
         ("a.env", "# why\rA=hunter2\nB=2", "line 1 has a carriage return"),
         ("a.env", "A=\u{201c}hunter2 #b\u{201d}", "line 1 has a curly quote"),
         ("a.json --format etcd", r#"{"header": {}, "count": 5}"#, "incomplete"),
@@ -196,24 +196,24 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.yaml", "a:\n- b: 1\n  b: 2", "b is defined twice, in lines 2 and 3"),
         ("a.yaml", "a:\n  b: 1\na:\n  c: 2", "a is defined twice, in lines 1 and 3"),
         ("a.yaml", "a: [!!binary MQ==]", "cannot hold !!binary"),
-        ("a.yaml", "a: !!int hunter2", "does not fit its tag !!int"),
-        ("a.yaml", "a: !!map [hunter2]", "does not fit its tag !!map"),
+        ("a.yaml", "a: !!int hunter2", "does not match its tag !!int"),
+        ("a.yaml", "a: !!map [hunter2]", "does not match its tag !!map"),
         ("a.yaml", "a: !!hunter2", "begins with ! needs quotes"),
         ("a.yaml", "a: 1\n---\nb: 2", "line 3: choose with --document N or --profile NAME"),
-        ("a.yaml --profile a", "spring.profiles: (a | b) & c", "cannot judge"),
-        ("a.yaml --profile a", "spring.config.activate.on-cloud-platform: kubernetes", "cannot judge"),
-        ("a.properties", "a=1\nb=C:\\users\\hunter2", "line 2: \\u needs"),
-        ("a.properties", "a=hunter2\\ud800", "line 1: \\u needs"),
+        ("a.yaml --profile a", "spring.profiles: (a | b) & c", "cannot evaluate"),
+        ("a.yaml --profile a", "spring.config.activate.on-cloud-platform: kubernetes", "cannot evaluate"),
+        ("a.properties", "a=1\nb=C:\\users\\hunter2", "line 2: \\u must be followed by"),
+        ("a.properties", "a=hunter2\\ud800", "line 1: \\u must be followed by"),
         ("a.properties", "a=1\na=hunter2", "a is defined twice, in lines 1 and 2"),
         ("a.properties", "a\u{a0}= hunter2", "line 1 has a no-break space"),
         ("a.yaml", "- hunter2", "must be a map"),
         ("a.yaml", "\"\\e[2J\": 1\n\"\\e[2J\": 2", "\\u{1b}[2J is defined twice"),
-        ("a.yaml --document 2", "a: 1", "it has only 1"),
+        ("a.yaml --document 2", "a: 1", "the last document is number 1"),
         ("a.yaml --strip b/", "a: 1", "no keys that begin with b/"),
-        ("a.yaml --strip a", "a: 1", "the empty key"),
+        ("a.yaml --strip a", "a: 1", "an empty key"),
         ("a.json", "{\n\"a\": hunter2}", "line 2: expected value"),
-        ("a.json", "{\n# hunter2\n}", "line 2: a comment of JSON begins with //"),
-        ("a.json", "{\n/* hunter2\n}", "the comment in line 2 has no end"),
+        ("a.json", "{\n# hunter2\n}", "line 2: comments in JSON files must begin with //"),
+        ("a.json", "{\n/* hunter2\n}", "unterminated comment on line 2"),
         ("a.json", "{/*\n*/\"a\": [,]}", "line 2: expected value"),
         ("a.json", "{\n\u{201c}a\u{201d}: 1}", "line 2 has a curly quote"),
         ("a.json", "{\n\"a\": \"hunter2\\ud800\"}", "line 2"),
@@ -222,7 +222,7 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.toml", "a = 1\na = 2", "line 2: duplicate key"),
         ("a.env", "A=1\nhunter2", "line 2 has no ="),
         ("a.env", "A=1\n\nA=2", "A is defined twice, in lines 1 and 3"),
-        ("a.env", "A=\"hunter2\nB=\"2\"", "the quote in line 1"),
+        ("a.env", "A=\"hunter2\nB=\"2\"", "unterminated quote on line 1"),
         ("a.env", "set A=hunter2", "line 1: a name"),
         ("a.txt", "a: 1", "add --format"),
         ("a.json --format consul", r#"[{"key": "a", "value": "hunter2!"}]"#, "\"value\" is not base64"),
@@ -233,7 +233,7 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.json --format flagd", r#"{"flags": [{"state": "ENABLED"}]}"#, "a map with a \"key\""),
         ("a.json --format flagd", TWO_SETS, r#"flagSetId "internal", "shop", and every client"#),
         ("a.json --format flagd --flag-set-id shopp", TWO_SETS, "no flag has the flagSetId"),
-        ("a.json --flag-set-id shop", "{}", "needs --format flagd"),
+        ("a.json --flag-set-id shop", "{}", "requires --format flagd"),
         ("a.json", r#"{"source_engine_version": 3, "entries": []}"#, "--format backup"),
     ] {
         let problem = keys_of(line, content).unwrap_err();
@@ -270,7 +270,7 @@ fn what_another_store_cannot_hand_over_gets_a_warning() {
     let warnings = |words: &[&str]| input(Path::new(SAMPLES), words).unwrap().warnings.join("\n");
     assert!(
         warnings(&["consul-export.json", "--format", "consul"])
-            .ends_with("limit has flags of Consul, which are not kept")
+            .ends_with("limit has Consul flags, which are not imported")
     );
     assert!(
         warnings(&["etcd-get.json", "--format", "etcd"])
@@ -298,11 +298,11 @@ fn what_is_skipped_or_may_be_meant_otherwise_gets_a_warning() {
     for (line, expected) in [
         ("site", "a/.well-known is skipped"),
         ("a.env", "A has ${...}"),
-        ("a.properties --format env", "something else in .properties"),
-        ("a.yaml --profile prdo,prod", "no document names the profile prdo"),
+        ("a.properties --format env", "a different meaning in .properties"),
+        ("a.yaml --profile prdo,prod", "no document uses the profile prdo"),
         ("c.yaml --document 1,2", "a.b does not replace the earlier"),
-        ("b.properties --document 1,2", "a[1]: add --replace-subtrees"),
-        ("b.yaml --profile prod", "spring.profiles.group.prod is not followed"),
+        ("b.properties --document 1,2", "a[1]; add --replace-subtrees"),
+        ("b.yaml --profile prod", "spring.profiles.group.prod is not expanded"),
     ] {
         let warnings = input(folder.path(), &line.split(' ').collect::<Vec<_>>()).unwrap().warnings;
         assert!(warnings.len() == 1 && warnings[0].contains(expected), "{line}: {warnings:?}");
@@ -379,7 +379,9 @@ fn symbolic_links_are_followed_only_inside_the_directory() {
     std::fs::write(folder.path().join("outside"), "x").unwrap();
     symlink("..data/host", root.join("host")).unwrap();
     assert_eq!(values(folder.path(), &["root"]), Ok([("host".to_owned(), b"db1".to_vec())].into()));
-    for (target, expected) in [("../outside", "leads out"), (".", "in a circle"), ("gone", "No such file")] {
+    for (target, expected) in
+        [("../outside", "points outside"), (".", "forms a loop"), ("gone", "No such file")]
+    {
         symlink(target, root.join("link")).unwrap();
         let problem = values(folder.path(), &["root"]).unwrap_err();
         assert!(problem.contains("link: ") && problem.contains(expected), "{problem}");
@@ -577,7 +579,7 @@ proptest! {
                     let read = values(folder.path(), &[file, "--prefix", "p/", "--separator", separator]);
                     prop_assert_eq!(read.as_ref(), Ok(&expected), "{}", file);
                 }
-                Err(problem) => prop_assert!(!must_carry && problem.contains("cannot carry"), "{file}: {problem}"),
+                Err(problem) => prop_assert!(!must_carry && problem.contains("cannot represent"), "{file}: {problem}"),
             }
         }
     }

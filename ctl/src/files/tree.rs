@@ -189,7 +189,7 @@ fn write_json(node: &Node, line: usize, json: &mut String) -> Result<(), String>
         Node::Text(text) | Node::Typed(text) => json.push_str(&string(text)),
         Node::Literal(text) => json.push_str(text),
         Node::Bytes(_) => {
-            return Err(format!("line {line}: the value becomes JSON, which cannot hold !!binary"));
+            return Err(format!("line {line}: the value is stored as JSON, which cannot hold !!binary"));
         }
         Node::List(items) => {
             json.push('[');

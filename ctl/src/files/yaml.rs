@@ -87,7 +87,7 @@ impl<'a> Builder<'a> {
             None => return Ok((Event::StreamEnd, 0)),
             Some(Err(error)) => explain(self.text, &error),
             Some(Ok(_)) if self.node_count > NODES_MAX => {
-                format!("it has more than {NODES_MAX} names and values")
+                format!("the file has more than {NODES_MAX} names and values")
             }
             Some(Ok((event, span))) => return Ok((event, span.start.line())),
         };
@@ -226,7 +226,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Res
         Some(tag) if tag.is_yaml_core_schema() && tag.suffix == "str" => Ok(Node::Text(text.into())),
         Some(tag) if tag.is_yaml_core_schema() && tag.suffix == "binary" => {
             let decoded = STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
-            Ok(Node::Bytes(decoded.map_err(|_| format!("line {line}: !!binary needs base64"))?.into()))
+            Ok(Node::Bytes(decoded.map_err(|_| format!("line {line}: !!binary requires base64"))?.into()))
         }
         Some(tag) if tag.is_yaml_core_schema() => {
             tagged(text, &tag.suffix).ok_or_else(|| unfit_tag(tag, line))
@@ -266,12 +266,14 @@ fn unfit_tag(tag: &Tag, line: usize) -> String {
     let Tag { handle, suffix } = tag;
     match tag.is_yaml_core_schema() {
         true if OWN.contains(&suffix.as_str()) => {
-            format!("line {line}: the value does not fit its tag !!{suffix}")
+            format!("line {line}: the value does not match its tag !!{suffix}")
         }
         // It may be a password that begins with !!.
         true => format!("line {line}: YAML has no such tag; a value that begins with ! needs quotes"),
         false => {
-            format!("line {line}: the tag {handle}{suffix} is not supported, only those of YAML itself are")
+            format!(
+                "line {line}: the tag {handle}{suffix} is not supported; only standard YAML tags are allowed"
+            )
         }
     }
 }

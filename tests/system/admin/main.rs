@@ -12,6 +12,7 @@ mod changes;
 mod cluster;
 mod configuration;
 mod console;
+mod ctl_hints;
 mod deploy;
 mod feature_flags;
 mod flag_providers;

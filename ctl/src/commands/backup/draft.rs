@@ -27,11 +27,11 @@ impl<'a> Draft<'a> {
         if target.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             return Err(Error::file(
                 target,
-                "already exists, and is no regular file: name one, or - for standard output",
+                "already exists and is not a regular file; specify a file, or - for standard output",
             ));
         }
         if target.exists() && !replaces {
-            return Err(Error::file(target, "already exists; --replace replaces it"));
+            return Err(Error::file(target, "already exists; use --replace to overwrite it"));
         }
         if target.file_name().is_none() {
             return Err(Error::file(target, "is not a file name"));

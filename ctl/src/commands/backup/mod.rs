@@ -32,7 +32,7 @@ const CHUNKS_BUFFERED_MAX: usize = 4;
 /// The feature level at which the leases of etcd's API outlast a restore.
 const LASTING_LEASES_LEVEL: u32 = 4;
 
-const NO_PREFIXES: &str = "an earlier release, which restores no settings of prefixes";
+const NO_PREFIXES: &str = "an earlier release, which cannot restore prefix settings";
 
 pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), Error> {
     match verb {
@@ -46,14 +46,16 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
             // An earlier release ignores the options.
             if with_users && answer.backup.as_ref().is_none_or(|backup| backup.access.is_none()) {
                 return Err(Error::Local(format!(
-                    "backup {name} has no users: the node runs an earlier release"
+                    "backup {name} does not include users because the node runs an earlier release"
                 )));
             }
             if (with_users || with_prefixes)
                 && answer.backup.as_ref().is_none_or(|backup| backup.prefixes.is_none())
             {
-                let lack =
-                    format!("backup {name} has no settings of prefixes: the node runs an earlier release");
+                let lack = format!(
+                    "backup {name} does not include prefix settings because the node runs an \
+                             earlier release"
+                );
                 if with_prefixes {
                     return Err(Error::Local(lack));
                 }
@@ -87,7 +89,7 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
             restore(&mut session, &message.name.clone(), message).await
         }
         BackupVerb::Delete { name } => {
-            let effect = format!("backup {name} of this node is deleted");
+            let effect = format!("backup {name} will be deleted from this node");
             session.confirm(&effect, &format!("Delete {name}")).await?;
             let message = DeleteBackupRequest { name: name.clone() };
             session.change(message, &format!("backup {name} deleted")).await
@@ -112,7 +114,7 @@ async fn check_same_backup(mut first: Client, leader: &mut Client, name: &str) -
         return Ok(());
     };
     let describe = |header: &Option<ResponseHeader>, backup: &BackupSummary| {
-        format!("{} is of {}", on_node(name, header.as_ref()), time::timestamp(backup.created_at_ms))
+        format!("{} was created at {}", on_node(name, header.as_ref()), time::timestamp(backup.created_at_ms))
     };
     if first.connected_node().await.is_ok()
         && first.address() != leader.address()
@@ -121,8 +123,8 @@ async fn check_same_backup(mut first: Client, leader: &mut Client, name: &str) -
         && other.sha256 != own.sha256
     {
         return Err(Error::Local(format!(
-            "{}, but {}, and only that node restores; nothing was changed. Download the backup that you mean and \
-             restore it with --file, or name only the leader with --endpoint",
+            "{}, but {}, and a restore always uses the leader's copy; nothing was changed. Download the \
+             backup that you want and restore it with --file, or pass only the leader to --endpoint",
             describe(&other_header, &other),
             describe(&header, &own)
         )));
@@ -137,7 +139,8 @@ pub(super) fn check_name(name: &str, instead: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Usage(format!(
-        "this takes the name of a backup on the node, as in `backup list`, and {name} is on this machine: {instead}"
+        "expected the name of a backup on the node (see `backup list`), but {name} is a path on this \
+         machine: {instead}"
     )))
 }
 
@@ -154,7 +157,8 @@ async fn confirm_replacement(session: &mut Session, name: &str) -> Result<(), Er
     let Some(old) = all.backups.iter().find(|backup| backup.name == name.trim_start_matches("./")) else {
         return Ok(());
     };
-    let effect = format!("backup {name} of {} is replaced", time::timestamp(old.modified_at_ms));
+    let effect =
+        format!("the existing backup {name} from {} will be replaced", time::timestamp(old.modified_at_ms));
     session.confirm(&effect, &format!("Replace {name}")).await
 }
 
@@ -225,9 +229,11 @@ fn refuse_compressed(file: &Path) -> Result<(), Error> {
     let mut start = Vec::new();
     open(file)?.take(4).read_to_end(&mut start).map_err(file_error(file))?;
     match start[..] {
-        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd] => {
-            Err(Error::file(file, "is compressed: unpack it, or pipe it to - for standard input"))
-        }
+        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd] => Err(Error::file(
+            file,
+            "the file is compressed; decompress it first, or pipe the decompressed \
+                          data in and pass - as the file name",
+        )),
         _ => Ok(()),
     }
 }
@@ -307,7 +313,10 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     if file.is_file()
         && std::fs::File::open(file).is_ok_and(|file| vaylix_etcd_snapshot::Snapshot::open(file).is_ok())
     {
-        return Err(Error::file(file, "it is a snapshot of etcd: use `vaylixctl import etcd --snapshot`"));
+        return Err(Error::file(
+            file,
+            "the file is an etcd snapshot; use `vaylixctl import etcd --snapshot`",
+        ));
     }
     let content = local(file)?;
     let mut interrupted = std::pin::pin!(interruption::catch()?);
@@ -319,7 +328,7 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     let restored = tokio::select! {
         restored = restore(&mut session, &label, message) => restored,
         () = interrupted => {
-            Err(Error::Local("interrupted; a restore that you have confirmed may still happen".to_owned()))
+            Err(Error::Local("interrupted; if you already confirmed the restore, it may still complete".to_owned()))
         }
     };
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
@@ -344,7 +353,9 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
     let plan = session.client.call(Kind::LONG_READ, planning).await?;
     // An earlier release ignores the option.
     if message.with_users && plan.access.is_none() {
-        return Err(Error::Local("the leader runs an earlier release, which restores no users".to_owned()));
+        return Err(Error::Local(
+            "the leader runs an earlier release, which cannot restore users".to_owned(),
+        ));
     }
     if message.with_prefixes && plan.prefixes.is_none() {
         return Err(Error::Local(format!("the leader runs {NO_PREFIXES}")));
@@ -376,8 +387,8 @@ async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {
         .is_some_and(|upgrade| upgrade.feature_level == LASTING_LEASES_LEVEL)
     {
         print_status(
-            "warning: if a node of release 0.12 leads, clients of etcd do not notice that a restore takes their locks: \
-             stop them first",
+            "warning: if the leader runs release 0.12, etcd clients will not notice that the restore \
+             deletes their locks; stop them first",
         )?;
     }
     Ok(())
@@ -386,17 +397,18 @@ async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {
 fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> String {
     let leased = match plan.leased_key_count {
         0 => String::new(),
-        count => format!("\nthat deletes {} with a lease, such as locks", keys(count)),
+        count => format!("\nthe restore deletes {} with a lease, such as locks", keys(count)),
     };
     let lacking = match plan.deleted_key_count {
         None | Some(0) => String::new(),
         Some(count) => format!(
-            "\nthat deletes {} that it lacks; `key apply --format backup` restores only one prefix",
+            "\nthe restore deletes {} not present in the backup; to restore a single prefix, use `key \
+             apply --format backup`",
             keys(count)
         ),
     };
     let keys = format!(
-        "all keys of the cluster are replaced by the {} of {label}{lacking}{leased}",
+        "all keys in the cluster will be replaced by the {} of {label}{lacking}{leased}",
         entries(plan.entry_count)
     );
     let Some(access) = plan.access.map(access_text) else {
@@ -404,18 +416,23 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> Str
     };
     if !with_users {
         return format!(
-            "{keys}\nusers, roles and tokens stay as they are; --with-users restores its {access}"
+            "{keys}\nusers, roles and tokens stay as they are; --with-users restores the backup's \
+             {access}"
         );
     }
     let configured = match &*plan.configured_administrator {
         "" => String::new(),
         name => {
-            format!("\nthe configured administrator {} stays, with its present password", name.escape_debug())
+            format!(
+                "\nthe configured administrator {} is kept, with the current password",
+                name.escape_debug()
+            )
         }
     };
     format!(
-        "{keys}\nall users, roles and tokens are replaced by its {access}{}{configured}\n\
-         you keep your password and have the role admin; passwords and tokens that have ended since the backup are valid again",
+        "{keys}\nall users, roles and tokens will be replaced by the backup's \
+         {access}{}{configured}\nyou keep your password and will have the admin role; passwords \
+         changed and tokens revoked since the backup become valid again",
         changes_text(&plan.access_changes)
     )
 }
@@ -432,19 +449,21 @@ fn changes_text(changes: &[AccessChange]) -> String {
 
 /// What a restore means for prefixes. `is_wanted`: whether the options ask for those of the backup.
 fn prefixes_text(plan: Option<&PrefixRestore>, is_wanted: bool) -> String {
-    const STAY: &str = "the settings of prefixes stay as they are";
+    const STAY: &str = "prefix settings stay as they are";
     let Some(PrefixRestore { in_backup, changes, warnings, warning_count }) = plan else {
         return format!(
-            "warning: only the cluster's own prefixes mask secrets and serve flags: the leader runs {NO_PREFIXES}"
+            "warning: secret masking and flag sets will use the cluster's current settings, because the \
+             leader runs {NO_PREFIXES}"
         );
     };
     let mut lines = vec![match in_backup.map(|prefixes| counted(prefixes.count, "prefix")) {
         None => STAY.to_owned(),
         Some(prefixes) if is_wanted => format!(
-            "the settings of its {prefixes} are restored; other prefixes and all secret patterns stay{}",
+            "settings will be restored for {prefixes}; other prefixes and all existing secret patterns \
+             are kept{}",
             changes_text(changes)
         ),
-        Some(prefixes) => format!("{STAY}; --with-prefixes restores its {prefixes}"),
+        Some(prefixes) => format!("{STAY}; --with-prefixes restores the backup's {prefixes}"),
     }];
     lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     let unlisted = warning_count.saturating_sub(warnings.len() as u64);
@@ -475,9 +494,9 @@ async fn check_downloaded(session: &mut Session, name: &str) -> Result<(), Error
     let verified = session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.to_owned() }).await;
     match unless_denied(verified) {
         Err(error) if error.is(Code::BackupVerificationFailure) => Err(Error::Local(format!(
-            "{error}; if the manifest is what is damaged, delete {name}.manifest.json on the node"
+            "{error}; if only the manifest is damaged, delete {name}.manifest.json on the node"
         ))),
-        Err(error) => Ok(print_status(&format!("warning: the node has not verified the backup: {error}"))?),
+        Err(error) => Ok(print_status(&format!("warning: the node could not verify the backup: {error}"))?),
         Ok(_) => Ok(()),
     }
 }
@@ -504,7 +523,7 @@ async fn receive(
         progress.add(response.chunk.len() as u64);
     }
     if count != first.size_bytes {
-        let problem = format!("{count} of {} bytes arrived", first.size_bytes);
+        let problem = format!("received only {count} of {} bytes", first.size_bytes);
         return Err(Error::file(file, problem));
     }
     first.chunk.clear();

@@ -57,7 +57,8 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
         // The backup is good without it, and the alert shows if this keeps failing.
         if let Err(error) = client.call(Kind::READ, ConfirmBackupRequest { created_at_ms }).await {
             print_status(&format!(
-                "warning: the backup is saved, but the node's metric may miss it: {error}"
+                "warning: the backup was saved, but the node's last-backup metric may not reflect it: \
+                 {error}"
             ))?;
         }
     }
@@ -70,7 +71,8 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
 async fn save_to_output(client: &Client, request: SaveBackupRequest) -> Result<Saved, Error> {
     if io::stdout().is_terminal() {
         return Err(Error::usage(
-            "a backup has all values, also secrets: name a file, or redirect the output",
+            "refusing to print a backup to the terminal because it includes secrets; specify a file or \
+             redirect the output",
         ));
     }
     let directory = std::env::temp_dir();
@@ -105,7 +107,8 @@ async fn fetch(
             Ok((answer, manifest)) => return Ok(Saved { client, answer, manifest }),
             Err(Error::Unreachable(more)) => failures.extend(more),
             Err(error) if error.is(Code::UnsupportedRemoteCommand) => refusals.push(format!(
-                "{endpoint}: the node runs an earlier release, which has only `backup create` and `backup download`"
+                "{endpoint}: the node runs an earlier release; use `backup create` and `backup download` \
+                 instead"
             )),
             Err(error) if error.is_of_node() || error.is(Code::RequestDeadlineExceeded) => {
                 refusals.push(format!("{endpoint}: {error}"));
@@ -119,9 +122,9 @@ async fn fetch(
     refusals.extend(failures.iter().map(FailedEndpoint::to_string));
     let mut reasons = refusals.join("; ");
     if !request.stale && reasons.contains("no majority confirms") {
-        reasons.push_str("; --stale takes the state of a node without a majority");
+        reasons.push_str("; use --stale to back up a node that has lost quorum");
     }
-    Err(Error::Local(format!("no endpoint has given a backup: {reasons}")))
+    Err(Error::Local(format!("could not get a backup from any endpoint: {reasons}")))
 }
 
 /// Replaces the content of `file` by a backup of one node, reads it again, and compares it with the node's summary.
@@ -141,21 +144,21 @@ async fn fetch_from(
     let mut answer = SaveBackupResponse::default();
     loop {
         let next = tokio::time::timeout(silence_max, stream.next()).await;
-        let next = next.map_err(|_elapsed| failed("the backup has stopped arriving"))?;
+        let next = next.map_err(|_elapsed| failed("timed out waiting for backup data"))?;
         let Some(SaveBackupResponse { header, chunk, backup, leased_key_count }) = next? else { break };
         file.write_all(&chunk).map_err(file_error(path))?;
         answer.header = answer.header.or(header);
         answer.backup = backup;
         answer.leased_key_count = answer.leased_key_count.max(leased_key_count);
     }
-    let sent = answer.backup.as_ref().ok_or_else(|| failed("the backup was cut off"))?;
+    let sent = answer.backup.as_ref().ok_or_else(|| failed("the backup was truncated"))?;
 
     file.rewind().map_err(file_error(path))?;
     let found = vaylix_backup::check(file, time::now_ms())
         .map_err(|error| failed(&error.message(Purpose::Verify)))?
         .summary;
     if found.sha256 != sent.sha256 {
-        return Err(failed("the backup has changed on its way: its SHA-256 differs"));
+        return Err(failed("the backup was corrupted in transit: SHA-256 mismatch"));
     }
     Ok((answer, Manifest::of(&found)))
 }

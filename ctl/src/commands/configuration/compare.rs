@@ -40,7 +40,7 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
             count.saturating_sub(plan.updated_count + plan.unchanged_count + plan.skipped_count);
         if other_count > 0 {
             print_status(&format!(
-                "note: the files lack {} of the prefix: --prune shows which",
+                "note: the prefix has {} not present in the files; use --prune to list them",
                 keys(other_count)
             ))?;
         }

@@ -34,7 +34,10 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         None => Snapshot::now(&mut session, &choice.prefix, choice.reveal).await?,
     };
     if lacks_separator(&choice.prefix) {
-        print_status("warning: the prefix lacks a separator, so it also matches longer words")?;
+        print_status(
+            "warning: the prefix lacks a separator at the end, so it also matches other \
+                      prefixes that start with the same text",
+        )?;
     }
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
     let mut skipped = Vec::new();
@@ -47,7 +50,8 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         }
         skipped.extend(entries.extract_if(.., |_, entry| entry.secret).map(|(name, _)| name));
         print_status(&format!(
-            "warning: secrets are left out ({}); an apply with --prune needs --skip-secrets to keep them",
+            "warning: secrets are left out ({}); if you apply this export with --prune, add \
+             --skip-secrets to keep them",
             keys(secret_count)
         ))?;
     }
@@ -57,7 +61,8 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         };
         for entry in entries.values().filter(is_password) {
             print_status(&format!(
-                "warning: {} seems to hold a password, and is exported: no pattern makes it a secret",
+                "warning: {} seems to hold a password, but is exported because it matches no secret \
+                 pattern",
                 escaped(&entry.key)
             ))?;
         }
@@ -71,14 +76,14 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     }
     let expiring_count = entries.values().filter(|entry| entry.expires_at_ms != 0).count() as u64;
     if expiring_count > 0 {
-        print_status(&format!("warning: deadlines are not exported ({})", keys(expiring_count)))?;
+        print_status(&format!("warning: expiry times are not exported ({})", keys(expiring_count)))?;
     }
     if choice.skip_gaps {
         print_status("warning: keys may be left out; applying this export with --prune would delete them")?;
     }
     if entries.values().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>() > APPLY_BYTES_MAX {
         print_status(&format!(
-            "warning: one apply holds only {} of this export",
+            "warning: this export is too large for a single `key apply`, which is limited to {}",
             bytes(APPLY_BYTES_MAX as u64)
         ))?;
     }
@@ -154,7 +159,7 @@ async fn leave_pauses_out(session: &mut Session, prefix: &str, values: &mut Valu
             flag.resume();
             *value = flag.to_json().into_bytes();
             print_status(&format!(
-                "warning: {} is paused, and is exported without its pause",
+                "warning: {} is paused, but the export contains its unpaused definition",
                 escaped(&key)
             ))?;
         }

@@ -57,7 +57,10 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
     let style = Style::of(&io::stdout(), choice.shown.keys_only);
     session.ui.show(&all, &text(&all, choice.key.is_some(), style))?;
     if all.changes.is_empty() && request.key.ends_with(['/', ':', '*']) {
-        print_status("note: the argument is one key; --prefix shows all keys that begin with a text")?;
+        print_status(
+            "note: the argument is treated as a single key; use --prefix to show the history of \
+                      all keys under a prefix",
+        )?;
     }
     if !all.next_token.is_empty() {
         print_status("there may be more changes: raise --limit")?;
@@ -137,7 +140,7 @@ pub(super) async fn forget(
     // A key without history is erased all the same: watches may still have its values.
     let is_unknown = plan.erased_count() == 0 && !is_known(&mut session, name.clone()).await?;
     let (key, count) = (escaped(&name.to_string()), prefixes::changes(plan.erased_count()));
-    let effect = format!("this will erase the earlier values of {key} for good ({count} in its history)");
+    let effect = format!("this will permanently erase the earlier values of {key} ({count} in its history)");
     let with_warnings = |first: String, answer: &ForgetKeyResponse| {
         answer.warnings.iter().fold(first, |text, warning| format!("{text}\nwarning: {}", escaped(warning)))
     };
@@ -149,8 +152,8 @@ pub(super) async fn forget(
         session.client.call(Kind::CHANGE, ForgetKeyRequest { validate_only: false, ..request }).await?;
     if is_unknown {
         return Err(Error::Local(format!(
-            "there is no key {key}, and no history has it: check the name, in which * is no pattern. If such a key \
-             was deleted, watches no longer return its values"
+            "there is no key {key}, either now or in the history; check the name (wildcards are not \
+             supported). If the key was deleted earlier, watches no longer return its values"
         )));
     }
     let done = format!("the values of {} of {key} are erased", prefixes::changes(answer.erased_count()));

@@ -30,8 +30,8 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
         // With the id of a plan, the user has seen the changes already.
         if !execution.plan && execution.expect.is_none() && ui.asks() && !can_ask() {
             return Err(Error::usage(
-                "the changes need a confirmation, and standard input or error is no terminal: review them with \
-                 --plan and then give --expect ID, or use --yes",
+                "the changes require confirmation, but standard input or standard error is not a \
+                 terminal; review them with --plan and then pass --expect ID, or use --yes",
             ));
         }
         open(global)

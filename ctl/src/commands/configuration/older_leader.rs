@@ -12,14 +12,15 @@ use crate::error::Error;
 use crate::output::print_status;
 use crate::render;
 
-const OLDER: &str = "the leader or the node that was asked runs an earlier release than vaylixctl";
+const OLDER: &str = "the leader or the connected node runs an earlier release than vaylixctl";
 
 /// Warns of a plan by older rules, and returns whether it is one.
 pub(super) fn warn(plan: &ApplyResponse) -> Result<bool, Error> {
     let is_older = plan.planner_version < PLANNER_VERSION;
     if is_older {
         print_status(&format!(
-            "warning: {OLDER}; its plan may keep an expiry, or miss a change beside a placeholder"
+            "warning: {OLDER}; the plan may leave a TTL in place, or miss a change to a value that \
+             contains a placeholder"
         ))?;
     }
     Ok(is_older)
@@ -51,11 +52,12 @@ pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bo
         None => return Ok(()),
     };
     let reason = format!(
-        "the plan changes {keys}, and an earlier release may write a placeholder over a secret or end a \
-         pause. Upgrade the nodes, or first change that key with `key put` or `flag resume`"
+        "the plan changes {keys}, and an earlier release may overwrite a secret with a placeholder or \
+         resume a paused flag. Upgrade the nodes, or first change that key with `key put` or `flag \
+         resume`"
     );
     if is_preview {
-        return Ok(print_status(&format!("warning: vaylixctl would not execute this: {reason}"))?);
+        return Ok(print_status(&format!("warning: vaylixctl would not execute this plan: {reason}"))?);
     }
     Err(Error::Local(format!("nothing was changed: {reason}")))
 }

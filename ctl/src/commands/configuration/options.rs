@@ -14,47 +14,45 @@ use crate::render::time;
 /// The verbs of `key` that work with files and history.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigurationVerb {
-    /// Write the keys of files: all changes at one revision, after a plan
+    /// Load keys from files: show a plan, then apply all changes atomically
     #[command(after_help = APPLY_HELP)]
     Apply(Apply),
     /// Compare a prefix with files, another prefix or another cluster (exit status 0: equal, 1: different)
     #[command(
-        after_help = "With files, it shows what `key apply` would change. A failure never has the status 1."
+        after_help = "When comparing with files, the output shows what `key apply` would change. Errors \
+                      never use exit status 1."
     )]
     Diff(Diff),
-    /// Write the keys of a prefix to a file or a directory, as they are at one revision
+    /// Export a consistent view of the keys under a prefix to a file or directory
     Export(Export),
-    /// Show who changed keys, when, why and how; the newest change first
+    /// Show the change history of keys, newest first
     History(History),
-    /// Take back the changes of one revision
+    /// Undo the changes made in one revision
     Undo(Undo),
-    /// Return the keys of a prefix to an earlier time or revision
+    /// Roll back the keys under a prefix to an earlier time or revision
     Rollback(Rollback),
-    /// Erase the earlier values of a key, after a leak; needs admin
+    /// Erase the previous values of a key, for example after a leak. Requires the `admin` permission
     Forget {
-        /// Key
+        /// Key name
         key: String,
-        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        /// Interpret \xNN in the key name as a byte. Use this for keys that are not valid UTF-8
         #[arg(long)]
         escaped: bool,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
 }
 
-const APPLY_HELP: &str = "Nested maps give keys such as PREFIXdb/host, a list is one key with JSON, and a scalar keeps its text.\n\n\
-                          Examples:\n  \
-                          vaylixctl key apply shop.yaml --prefix shop/ --prune\n  \
-                          vaylixctl key apply consul.json --format consul\n  \
-                          vaylixctl key apply nightly.json --format backup --strip shop/ --prefix shop/";
+const APPLY_HELP: &str = "Nested maps become keys such as shop/db/host. A list is stored as JSON in a \
+              single key, and a scalar is stored as written.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
-    /// Files and directories; - is standard input. Of several, the later one wins, key by key
+    /// Files or directories to read, or - for standard input. If several files set a key, the last one wins
     #[arg(value_name = "FILE|DIR", required = true)]
     pub(super) files: Vec<PathBuf>,
-    /// Goes in front of each name
+    /// Prefix to prepend to every key
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
     #[command(flatten)]
@@ -68,10 +66,10 @@ pub(crate) struct Apply {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("other").required(true).multiple(true).args(["files", "with", "with_context"])))]
 pub(crate) struct Diff {
-    /// Files and directories, as for `key apply`
+    /// Files or directories to compare with, read in the same way as by `key apply`
     #[arg(value_name = "FILE|DIR", conflicts_with_all = ["with", "with_context"])]
     pub(super) files: Vec<PathBuf>,
-    /// The keys to compare
+    /// Prefix of the keys to compare
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
     #[command(flatten)]
@@ -79,7 +77,7 @@ pub(crate) struct Diff {
     /// Compare with the keys under this prefix [default: the same prefix]
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["Reading", "Pruning"])]
     pub(super) with: Option<String>,
-    /// Compare with the cluster of this context
+    /// Compare with the cluster that this context points to
     #[arg(long, value_name = "NAME", conflicts_with_all = ["Reading", "Pruning"])]
     pub(super) with_context: Option<String>,
     #[command(flatten)]
@@ -91,38 +89,40 @@ pub(crate) struct Diff {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("model").multiple(true).args(["like", "replace"])))]
 pub(crate) struct Export {
-    /// The keys to export; their names in the file lack it
+    /// Prefix of the keys to export. The prefix is stripped from the exported names
     #[arg(long, value_name = "TEXT")]
     pub(super) prefix: String,
-    /// File, or new directory; - is standard output
+    /// Output file or new directory, or - for standard output
     #[arg(long, value_name = "FILE|DIR", default_value = "-")]
     pub(super) to: PathBuf,
-    /// json, yaml, toml, env, properties, directory or flagd [default: by extension; yaml for standard output]
+    /// Output format: json, yaml, toml, env, properties, directory or flagd [default: inferred from the file
+    /// extension; yaml for standard output]
     #[arg(long, value_enum, hide_possible_values = true)]
     pub(super) format: Option<Format>,
-    /// Splits names into nested maps or directories
+    /// Separator that splits key names into nested maps or directories
     #[arg(long, value_name = "TEXT", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
     pub(super) separator: String,
-    /// The keys with history as they were then: a revision, 2026-01-31T08:00:00Z, or 1h (ago)
+    /// Read keys from the history as of a revision, a time (2026-01-31T08:00:00Z) or a duration ago (1h)
     #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
     pub(super) at: Option<Moment>,
-    /// With --at: leave out the keys whose old values are gone
+    /// With --at, skip keys whose old values are no longer in the history
     #[arg(long, requires = "at")]
     pub(super) skip_gaps: bool,
-    /// Export the values of secrets too; this is audited
+    /// Include secret values. This is recorded in the audit log
     #[arg(long, conflicts_with = "skip_secrets")]
     pub(super) reveal: bool,
-    /// Leave secrets out
+    /// Omit secrets from the export
     #[arg(long)]
     pub(super) skip_secrets: bool,
-    /// Keep the structure, order, types and comments of this file [default: the file that is replaced]. Given several
-    /// times, the export is like the last file, and leaves out what the earlier ones say
-    #[arg(long, value_name = "FILE")]
+    /// Use this file as a template, preserving its structure, order, types and comments [default: the file
+    /// being replaced]. If the option is repeated, the last file is the template, and values that the earlier
+    /// files already provide are omitted
+    #[arg(long, value_name = "FILE", visible_alias = "template")]
     pub(super) like: Vec<PathBuf>,
-    /// Which of several documents in that file have the keys, as for `key apply`
+    /// Select documents in a multi-document template by number, starting at 1
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..), requires = "model")]
     pub(super) document: Vec<u16>,
-    /// The same by the profiles of Spring
+    /// Select documents in a multi-document template by Spring profile
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "document", requires = "model")]
     pub(super) profile: Vec<String>,
     /// Replace the file if it exists
@@ -132,22 +132,23 @@ pub(crate) struct Export {
 
 #[derive(Debug, Args)]
 pub(crate) struct History {
-    /// Key [default: all keys with history]
+    /// Key name [default: all keys with history]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(super) key: Option<String>,
-    /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+    /// Interpret \xNN in the key name as a byte. Use this for keys that are not valid UTF-8
     #[arg(long, requires = "key", conflicts_with = "prefix")]
     pub(super) escaped: bool,
-    /// All keys with this prefix
+    /// Show changes to all keys with this prefix
     #[arg(long, value_name = "TEXT", conflicts_with = "key")]
     pub(super) prefix: Option<String>,
-    /// From then on: a revision, 2026-01-31T08:00:00Z, or 1h (ago)
+    /// Show changes since a revision, a time (2026-01-31T08:00:00Z) or a duration ago (1h)
     #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
     pub(super) since: Option<Moment>,
-    /// Only the changes of this user
-    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    /// Show only changes made by this user
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new(),
+          visible_alias = "for-user")]
     pub(super) of_user: Option<String>,
-    /// Only the changes of this revision
+    /// Show only changes made in this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) revision: Option<u64>,
     /// Maximum number of changes
@@ -159,19 +160,20 @@ pub(crate) struct History {
 
 #[derive(Debug, Args)]
 pub(crate) struct Undo {
-    /// Revision, as `key history` shows it
+    /// Revision to undo, as shown by `key history`
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) revision: u64,
-    /// Only the change of this key
+    /// Undo only the change to this key
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(super) key: Option<String>,
-    /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+    /// Interpret \xNN in the key name as a byte. Use this for keys that are not valid UTF-8
     #[arg(long, requires = "key", conflicts_with = "prefix")]
     pub(super) escaped: bool,
-    /// Only the changes under this prefix
+    /// Undo only the changes under this prefix
     #[arg(long, value_name = "TEXT", conflicts_with = "key", value_parser = NonEmptyStringValueParser::new())]
     pub(super) prefix: Option<String>,
-    /// Also write keys that have changed since, and skip keys whose old values are gone
+    /// Overwrite keys that have changed since the revision, and skip keys whose old values are no longer in
+    /// the history
     #[arg(long)]
     pub(super) force: bool,
     #[command(flatten)]
@@ -180,13 +182,13 @@ pub(crate) struct Undo {
 
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// The keys to return
+    /// Prefix of the keys to roll back
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub(super) prefix: String,
-    /// A revision, 2026-01-31T08:00:00Z, or 1h (ago)
+    /// Point to roll back to: a revision, a time (2026-01-31T08:00:00Z) or a duration ago (1h)
     #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
     pub(super) to: Moment,
-    /// Skip keys whose old values are gone
+    /// Skip keys whose old values are no longer in the history
     #[arg(long)]
     pub(super) force: bool,
     #[command(flatten)]
@@ -196,11 +198,12 @@ pub(crate) struct Rollback {
 /// What becomes of the keys that files lack.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Pruning {
-    /// The plan deletes the keys under the prefix that the files lack, except locks
+    /// Include deletions in the plan for keys under the prefix that are not in the files. Locks are never
+    /// deleted
     #[arg(long)]
     pub(super) prune: bool,
-    /// A secret stays if the files lack it, leave it empty or have a placeholder such as ${NAME} for it. Other
-    /// text replaces it
+    /// Keep a stored secret if the files omit it, leave it empty or use a placeholder such as ${NAME}. Any
+    /// other value overwrites the secret
     #[arg(long)]
     pub(super) skip_secrets: bool,
 }
@@ -208,13 +211,14 @@ pub(super) struct Pruning {
 /// Whether and how a plan is executed.
 #[derive(Debug, Args)]
 pub(super) struct Execution {
-    /// Show the plan and its id; change nothing
+    /// Show the plan and its ID without changing anything
     #[arg(long, visible_alias = "dry-run")]
     pub(super) plan: bool,
-    /// Execute the plan with this id without a question; refused if its keys have changed since
+    /// Execute the plan with this ID without prompting. Fails if the affected keys have changed since the
+    /// plan was made
     #[arg(long, value_name = "ID", conflicts_with = "plan", value_parser = NonEmptyStringValueParser::new())]
     pub(super) expect: Option<String>,
-    /// Why; the history keeps the first 1,024 bytes
+    /// Reason for the change. The first 1,024 bytes are stored in the history
     #[arg(short, long, value_name = "TEXT", value_parser = message)]
     pub(super) message: Option<String>,
     #[command(flatten)]
@@ -230,10 +234,10 @@ pub(crate) fn message(text: &str) -> Result<String, Infallible> {
 /// Which values the changes are shown with.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Shown {
-    /// Show the values of secrets; this is audited
+    /// Show secret values. This is recorded in the audit log
     #[arg(long)]
     pub(super) reveal: bool,
-    /// Show no values
+    /// Show key names without their values
     #[arg(long, conflicts_with = "reveal")]
     pub(super) keys_only: bool,
 }
@@ -254,7 +258,7 @@ impl Moment {
         match time::parse(text) {
             // A local time without its offset would otherwise give the present keys, or an empty rollback.
             Ok(ms) if ms > time::now_ms() => {
-                Err("it is in the future; a time without an offset is UTC".to_owned())
+                Err("the time is in the future; times without an offset are interpreted as UTC".to_owned())
             }
             Ok(ms) => Ok(Self::Time(ms)),
             Err(forms) => Err(format!("{forms}, or a revision")),
@@ -283,63 +287,69 @@ impl fmt::Display for Moment {
 #[derive(Debug, Subcommand)]
 pub(crate) enum PrefixVerb {
     /// List managed prefixes and quotas
+    #[command(alias = "ls")]
     List,
-    /// Turn history on for a prefix, or change its settings; needs admin
+    /// Enable history for a prefix, or change its settings. Requires the `admin` permission
     #[command(
-        after_help = "Settings that are not named stay. The longest managed prefix of a key decides, but the secrets and \
-                      quotas of all apply. --quota alone turns no history on."
+        after_help = "Settings that you do not specify are left unchanged. If managed prefixes overlap, \
+                      a key uses the settings of the longest match, but secret patterns and quotas apply from \
+                      every matching prefix. Setting only --quota does not enable history."
     )]
     Set(PrefixSettings),
-    /// End the history and the masking of a prefix; its keys and its quota stay
+    /// Delete a prefix's history and settings, including its secret patterns. Its keys and quota are kept
+    #[command(aliases = ["remove", "drop", "rm"])]
     Delete {
-        /// Prefix
+        /// Managed prefix, such as shop/
         prefix: String,
-        /// Dry run
-        #[arg(long)]
+        /// Show what would happen without changing anything
+        #[arg(long, visible_alias = "dry-run")]
         plan: bool,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PrefixSettings {
-    /// Literal text, such as shop/
+    /// Key prefix without wildcards, such as shop/
     #[arg(value_parser = literal_prefix)]
     pub(super) prefix: String,
-    /// How long changes are kept, with a unit: 12h, 90d [default: 365d]
+    /// How long to keep changes in the history, such as 12h or 90d [default: 365d]
     #[arg(long, value_name = "DURATION|on|off", value_parser = Retention::parse)]
     pub(super) history: Option<Retention>,
-    /// How large the history may become [default: 16MiB]
+    /// Maximum size of the history [default: 16MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| vaylix_settings::number(text, Unit::Bytes))]
     pub(super) history_bytes: Option<u64>,
-    /// Mask the values of the keys that match, as a whole or behind the prefix, and lists with such a name inside; case is ignored. Can be repeated
+    /// Mask the values of keys that match this case-insensitive pattern, with or without the prefix. Lists
+    /// that contain a matching field name are also masked. Can be repeated
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     pub(super) secret: Vec<String>,
-    /// Add patterns for the usual names of secrets: those that end with password, secret, token, api_key and the like
-    #[arg(long)]
+    /// Mask keys with common secret names, such as those ending in password, secret, token or api_key
+    #[arg(long, visible_alias = "common-secrets")]
     pub(super) usual_secrets: bool,
-    /// Remove such a pattern. Can be repeated
+    /// Remove a secret pattern. Can be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(super) remove_secret: Vec<String>,
-    /// Serve the keys as the flag set of this name
+    /// Serve the keys under the prefix as a flag set with this name
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(super) flags: Option<String>,
-    /// Serve the keys as flags no longer
+    /// Stop serving the keys as feature flags
     #[arg(long, conflicts_with_all = ["flags", "bucketing"])]
     pub(super) no_flags: bool,
-    /// The hash by which the flag set distributes users [default: v3]
+    /// Hash version used to assign users to variants in percentage rollouts [default: v3]
     #[arg(long, value_name = "VERSION", value_parser = ["v2", "v3"])]
     pub(super) bucketing: Option<String>,
-    /// Audit each read and change of the keys, on every listener. Alone, it turns no history on
+    /// Record every read and write under the prefix in the audit log, whichever API is used. This option
+    /// alone does not enable history
     #[arg(long)]
     pub(super) audit: bool,
-    /// Audit them no longer
+    /// Stop auditing reads and writes under the prefix
     #[arg(long, conflicts_with = "audit")]
     pub(super) no_audit: bool,
-    /// How many bytes the keys may take, such as 100MiB; each key counts its name, its value and 88 bytes
+    /// Storage quota for the prefix, such as 100MiB. Each key uses the size of its name and value plus 88
+    /// bytes
     #[arg(long, value_name = "SIZE|off", value_parser = quota_or_off)]
     pub(super) quota: Option<u64>,
-    /// Dry run
-    #[arg(long)]
+    /// Show what would happen without changing anything
+    #[arg(long, visible_alias = "dry-run")]
     pub(super) plan: bool,
 }
 
@@ -351,7 +361,7 @@ fn quota_or_off(text: &str) -> Result<u64, String> {
 /// `shop/*` would manage no key that the user means, and mask no secret.
 pub(crate) fn literal_prefix(text: &str) -> Result<String, &'static str> {
     match text {
-        "" => Err("it is empty"),
+        "" => Err("the prefix must not be empty"),
         _ if text.ends_with('*') => Err("a prefix is literal text: leave out the *"),
         _ => Ok(text.to_owned()),
     }

@@ -13,12 +13,13 @@ use crate::render;
 pub(super) fn hide_and_warn(plan: &mut ApplyResponse, shown: Shown) -> Result<(), Error> {
     let keys = hide(plan, shown);
     for key in &keys {
-        print_status(&format!("warning: {key} seems to hold a password, and no pattern makes it a secret"))?;
+        print_status(&format!("warning: {key} seems to hold a password, but matches no secret pattern"))?;
     }
     if !keys.is_empty() {
         print_status(
-            "note: --reveal shows such values here. Lists and the history show them until `vaylixctl prefix set` \
-             masks them, with --usual-secrets or --secret",
+            "note: suspected passwords are hidden in this plan unless you pass --reveal. They remain \
+             visible in listings and the history until you mask them using `vaylixctl prefix set` \
+             with --usual-secrets or --secret",
         )?;
     }
     Ok(())
@@ -48,7 +49,8 @@ pub(super) fn warn_of_rollback(plan: &ApplyResponse) -> Result<(), Error> {
         if change.secret && change.before.is_some() && change.after.is_some() {
             let key = render::key(&change.key, change.escaped);
             print_status(&format!(
-                "warning: the rollback gives the secret {key} its earlier value, which may be revoked or leaked"
+                "warning: the rollback restores an earlier value of the secret {key}, which may have \
+                 been revoked or leaked"
             ))?;
         }
     }

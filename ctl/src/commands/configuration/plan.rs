@@ -25,7 +25,7 @@ pub(super) async fn take_back(
     }
     let Err(error) = run(&mut session, request.clone(), execution).await else { return Ok(()) };
     let effect = match request.force || execution.expect.is_some() {
-        false if error.is(Code::PlanConflict) && request.undo_revision.is_some() => "undoes it all the same",
+        false if error.is(Code::PlanConflict) && request.undo_revision.is_some() => "undoes it anyway",
         false if error.is(Code::HistoryUnavailable) => "skips such keys",
         _ => return Err(error),
     };
@@ -98,7 +98,8 @@ pub(super) async fn run(
     // The changes are made: a failure of the advice must not say otherwise.
     if let Err(error) = note_missing_history(session, &request, &answer).await {
         print_status(&format!(
-            "warning: no history records these changes, and the settings are unknown: {error}"
+            "warning: these changes are not recorded in the history, and the prefix settings could not \
+             be read: {error}"
         ))?;
     }
     Ok(())
@@ -130,12 +131,18 @@ impl fmt::Display for Lack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::History(prefix) => {
-                write!(f, "note: no history records these changes; {}", prefixes::how_to_turn_on(prefix))
+                write!(
+                    f,
+                    "note: these changes are not recorded in the history; {}",
+                    prefixes::how_to_turn_on(prefix)
+                )
             }
-            Self::Prefix => f.write_str("note: history is kept by prefix, and --prefix gives these keys one"),
+            Self::Prefix => {
+                f.write_str("note: history is kept per prefix; use --prefix to put these keys under a prefix")
+            }
             Self::Room => f.write_str(
-                "warning: the changes are too large for their history, and cannot be undone; \
-                 `vaylixctl prefix set --history-bytes` makes room beforehand",
+                "warning: the changes exceed the history size limit and cannot be undone; raise the \
+                 limit with `vaylixctl prefix set --history-bytes` before applying changes this large",
             ),
         }
     }

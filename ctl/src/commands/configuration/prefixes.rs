@@ -85,8 +85,9 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
     if settings.usual_secrets
         && plan.prefix.as_ref().is_none_or(|planned| planned.caseless_secrets.is_empty())
     {
-        let problem = "--usual-secrets needs a finalized upgrade: until then, its patterns would miss DB_PASSWORD. \
-                       Name each spelling with --secret; nothing was changed";
+        let problem = "--usual-secrets requires a finalized upgrade; until then, patterns are \
+                      case-sensitive and would miss DB_PASSWORD. Specify each spelling with --secret; nothing was \
+                      changed";
         return Err(Error::Local(problem.to_owned()));
     }
     let mut usage = None;
@@ -96,7 +97,7 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
     remark(&mut session, settings).await?;
     remark_on_secrets(settings, &request.add_secrets, &plan)?;
     remark_on_hash(settings, &plan)?;
-    let loss = format!("the history loses {} for good", changes(plan.dropped_count));
+    let loss = format!("{} will be permanently removed from the history", changes(plan.dropped_count));
     if settings.plan {
         let loss = if plan.dropped_count > 0 { format!("\n{loss}") } else { String::new() };
         let text = tables(plan.prefix.as_slice(), usage.as_slice()) + &loss;
@@ -128,7 +129,8 @@ async fn confirm_end_of_set(session: &mut Session, settings: &PrefixSettings) ->
         return Ok(());
     }
     let effect = escaped(&format!(
-        "applications no longer get the flag set {}; to bring it back, use --flags {0} --bucketing {}",
+        "the flag set {} will no longer be served to applications; to bring it back, use --flags {0} \
+         --bucketing {}",
         set.flags, set.bucketing
     ));
     if can_ask() && session.ui.asks() {
@@ -146,7 +148,10 @@ async fn remark(session: &mut Session, settings: &PrefixSettings) -> Result<(), 
     let request = ListKeysRequest { prefix: settings.prefix.clone(), count: true, ..Default::default() };
     // A prefix with too many keys to count can be managed all the same.
     if session.client.call(Kind::READ, request).await.is_ok_and(|answer| answer.count() > 0) {
-        print_status("note: the prefix has keys already; `vaylixctl flag list` shows which are valid flags")?;
+        print_status(
+            "note: the prefix already contains keys; `vaylixctl flag list` shows which of them \
+                      are valid flags",
+        )?;
     }
     Ok(())
 }
@@ -156,8 +161,8 @@ fn remark_on_hash(settings: &PrefixSettings, plan: &SetPrefixResponse) -> Result
     let is_chosen = settings.flags.is_some() || settings.bucketing.is_some();
     if let Some(managed) = plan.prefix.as_ref().filter(|managed| is_chosen && !managed.bucketing.is_empty()) {
         print_status(&format!(
-            "note: the set hashes users as {}. In-process providers must agree: v3 is that of the present ones for \
-             Python and Go. docs/flags.md lists the others",
+            "note: this flag set uses {} bucketing. In-process providers must use the same version; the \
+             current Python and Go providers use v3. See docs/flags.md for other providers",
             escaped(&managed.bucketing)
         ))?;
     }
@@ -192,8 +197,8 @@ pub(in crate::commands) fn note_exact_patterns(managed: &ManagedPrefix) -> Resul
         return Ok(());
     }
     Ok(print_status(&escaped(&format!(
-        "note: case matters in {} of {}, and lists are not searched; to change that, set the patterns again. That \
-         needs a finalized upgrade",
+        "note: the secret patterns {} on {} are case-sensitive and do not match names inside lists; to \
+         change that, set the patterns again after the upgrade is finalized",
         exact.join(" "),
         managed.prefix
     )))?)
@@ -221,20 +226,25 @@ async fn delete(mut session: Session, prefix: &str, only_plan: bool) -> Result<(
     let request = DeletePrefixRequest { prefix: prefix.to_owned(), validate_only: true };
     let quotas = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.quotas;
     if quotas.iter().any(|quota| quota.prefix == prefix) {
-        print_status(&format!("note: the quota stays; `{} --quota off` removes it", command(prefix)))?;
+        print_status(&format!("note: the quota is kept; `{} --quota off` removes it", command(prefix)))?;
     }
     let plan = session.client.call(Kind::READ, request.clone()).await?;
     let (prefix, managed) = (escaped(prefix), plan.prefix.clone().unwrap_or_default());
-    let mut effect =
-        format!("the keys under {prefix} stay; the history loses {}", changes(plan.dropped_count));
+    let mut effect = format!(
+        "the keys under {prefix} are kept; {} will be removed from the history",
+        changes(plan.dropped_count)
+    );
     if !managed.secrets.is_empty() {
-        effect.push_str(&format!("; {} masks no secrets any longer", escaped(&managed.secrets.join(" "))));
+        effect.push_str(&format!(
+            "; secrets will no longer be masked by {}",
+            escaped(&managed.secrets.join(" "))
+        ));
     }
     if !managed.flags.is_empty() {
-        effect.push_str(&format!("; the flag set {} ends", escaped(&managed.flags)));
+        effect.push_str(&format!("; the flag set {} will no longer be served", escaped(&managed.flags)));
     }
     if managed.audit() {
-        effect.push_str("; its audit ends");
+        effect.push_str("; auditing will be turned off for the prefix");
     }
     if only_plan {
         return session.show_plan(&plan, &effect);
@@ -298,7 +308,7 @@ pub(super) fn changes(count: u64) -> String {
 /// Asks whether to turn history on, if the user may do that.
 pub(super) async fn offer_history(session: &mut Session, prefix: &str) -> Result<(), Error> {
     let request = SetPrefixRequest { prefix: prefix.to_owned(), validate_only: true, ..Default::default() };
-    let lack = format!("{} has no history, so these changes could not be undone", escaped(prefix));
+    let lack = format!("{} has no history, so you will not be able to undo these changes", escaped(prefix));
     match session.client.call(Kind::READ, request.clone()).await {
         Ok(_) => print_status(&lack)?,
         Err(error) if error.is(Code::PermissionDenied) => {
@@ -309,10 +319,10 @@ pub(super) async fn offer_history(session: &mut Session, prefix: &str) -> Result
         Err(error) => return Err(error),
     }
     if !session.ui.offer("Turn history on first").await? {
-        return Ok(print_status(&format!("`{} --history off` ends this question", command(prefix)))?);
+        return Ok(print_status(&format!("to stop being asked, run `{} --history off`", command(prefix)))?);
     }
     session.client.call(Kind::CHANGE, SetPrefixRequest { validate_only: false, ..request }).await?;
-    Ok(print_status(&format!("{} has history now", escaped(prefix)))?)
+    Ok(print_status(&format!("history is now enabled for {}", escaped(prefix)))?)
 }
 
 /// Reads a page of keys. If it is one of the past, a refusal names `--skip-gaps` where that would help.
@@ -383,7 +393,7 @@ pub(super) fn no_history(subject: &str, prefix: &str) -> Error {
 }
 
 pub(super) fn how_to_turn_on(prefix: &str) -> String {
-    format!("an administrator turns it on with `{}`", command(prefix))
+    format!("an administrator can enable history with `{}`", command(prefix))
 }
 
 /// The command that turns history on.

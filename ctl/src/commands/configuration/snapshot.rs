@@ -75,7 +75,10 @@ impl Snapshot {
             page.keys.iter().try_for_each(refuse_binary)?;
             for KeySummary { key, value, secret, expires_at_ms, .. } in page.keys {
                 let Some(value) = value.or((secret && !reveal).then(Vec::new)) else {
-                    return Err(Error::Local(format!("{} is too long for the control plane", escaped(&key))));
+                    return Err(Error::Local(format!(
+                        "the value of {} is too long for the control plane",
+                        escaped(&key)
+                    )));
                 };
                 snapshot.add(prefix, KeyEntry { key, value, secret, expires_at_ms, ..Default::default() });
             }
@@ -122,7 +125,7 @@ fn refuse_binary(key: &KeySummary) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Local(format!(
-        "the key {} is not UTF-8, and exports and comparisons have only names of text: take a longer prefix, or use \
+        "the key {} is not UTF-8, so it cannot be exported or compared; use a narrower prefix, or use \
          `vaylixctl backup`",
         crate::render::key(&key.key, true)
     )))

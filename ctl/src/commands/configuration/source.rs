@@ -35,15 +35,15 @@ impl Source {
     ) -> Result<Self, Error> {
         let separator = &reading.separator;
         if pruning.prune && prefix.is_empty() {
-            return Err(Error::usage("--prune needs --prefix"));
+            return Err(Error::usage("--prune requires --prefix"));
         } else if pruning.prune && !prefix.ends_with(separator) {
             return Err(Error::Usage(escaped(&format!(
-                "--prune needs a prefix that ends with the separator {separator}: {prefix} also matches \
-                 {prefix}2{separator}"
+                "--prune requires a prefix that ends with the separator {separator}: {prefix} also \
+                 matches {prefix}2{separator}"
             ))));
         }
         if global.password_stdin && paths.iter().any(|path| files::is_standard_stream(path)) {
-            return Err(Error::usage("standard input cannot have both the password and a file"));
+            return Err(Error::usage("cannot read both the password and a file from standard input"));
         }
         let input = files::read(paths, prefix, reading)?;
         if input.formats.contains(&Some(Format::Backup)) {
@@ -55,12 +55,14 @@ impl Source {
         if pruning.prune && input.has_empty_file && !reading.allow_empty {
             // The program that should have written it may have failed.
             return Err(Error::usage(
-                "--prune would delete what the empty file had: if that is right, add --allow-empty",
+                "an input file is empty, so --prune would delete the keys that it used to define; if \
+                 that is intended, add --allow-empty",
             ));
         }
         if pruning.prune && input.lacks_profiles && paths.len() == 1 {
             return Err(Error::usage(
-                "--prune would leave only the shared settings: check --profile, or choose them with --document",
+                "--prune would keep only the settings shared by all profiles; check --profile, or select \
+                 documents with --document",
             ));
         }
         let is_doubled =
@@ -75,7 +77,8 @@ impl Source {
         let size_bytes: usize = input.entries.iter().map(|(key, entry)| key.len() + entry.value.len()).sum();
         if size_bytes > APPLY_BYTES_MAX {
             return Err(Error::Usage(format!(
-                "the keys and values take {}, and one apply holds {}: choose a part with --strip and --prefix",
+                "the keys and values total {}, but a single apply is limited to {}; select a subset with \
+                 --strip and --prefix",
                 bytes(size_bytes as u64),
                 bytes(APPLY_BYTES_MAX as u64)
             )));
@@ -129,7 +132,7 @@ impl Source {
             let prefix = if request.prefix.is_empty() { "PREFIX" } else { &request.prefix };
             let command = prefixes::command(prefix);
             print_status(&format!(
-                "warning: --prefix names no flag set: make one with `{command} --flags NAME`"
+                "warning: --prefix does not refer to a flag set; create one with `{command} --flags NAME`"
             ))?;
         }
         let overlaps = |prefix: &str| {
@@ -141,7 +144,8 @@ impl Source {
         {
             request.keys_only = true;
             print_status(&format!(
-                "warning: {} has secrets, and their patterns may not mask these keys; values need --reveal here",
+                "warning: {} has secrets that may not be masked under the new key names; values are \
+                 hidden in this output unless you pass --reveal",
                 escaped(&other.prefix)
             ))?;
         }

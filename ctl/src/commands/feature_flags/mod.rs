@@ -27,78 +27,85 @@ const TARGETING_KEY: &str = "targetingKey";
 /// The commands for feature flags.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FlagVerb {
-    /// Create a flag; without variants it has on and off, and is off
+    /// Create a flag. By default, the flag has the variants `on` and `off` and serves `off`
     Create {
         #[command(flatten)]
         change: Change,
-        /// A variant. A value that is no JSON is a string. Can be repeated
+        /// Define a variant. The value is parsed as JSON if possible, and as a string otherwise. Can be
+        /// repeated
         #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
         variant: Vec<(String, String)>,
-        /// Variant of users for whom no rule decides [default: the first]
+        /// Variant to serve when no rule matches [default: the first variant]
         #[arg(long, value_name = "VARIANT")]
         default: Option<String>,
-        /// What the flag is for
+        /// Description of the flag
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
     },
-    /// List the flags of a set, or of all sets
+    /// List the flags in one flag set or in all flag sets
+    #[command(alias = "ls")]
     List {
         /// Name of the flag set
         #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
         set: Option<String>,
     },
-    /// Switch a flag on for all users: this enables it, and removes its rules and its rollout
+    /// Show a flag with its variants, targeting rules and rollout
+    Get(Choice),
+    /// Turn a flag on for all users, removing its rules and rollout. A disabled flag is re-enabled
     On {
         #[command(flatten)]
         change: Change,
-        /// Variant for all users
+        /// Variant to serve to all users
         #[arg(long, default_value = "on")]
         variant: String,
     },
-    /// Switch a flag off for all users: this enables it, and removes its rules and its rollout
+    /// Serve the `off` variant to all users, removing the flag's rules and rollout. A disabled flag is
+    /// re-enabled
     Off(Change),
-    /// Switch a flag off for all users, and keep its rules and its rollout
+    /// Temporarily turn a flag off for all users, keeping its rules and rollout
     Pause {
         #[command(flatten)]
         change: Change,
-        /// Variant for all users
+        /// Variant to serve to all users
         #[arg(long, default_value = "off")]
         variant: String,
     },
-    /// End a pause: each user gets what the rules and the rollout give
+    /// Resume a paused flag so that its rules and rollout apply again
     Resume(Change),
-    /// Give a variant to the users with a property
+    /// Manage targeting rules, which select a variant based on user properties
     #[command(subcommand)]
     Rule(RuleVerb),
-    /// Say what a flag is for
+    /// Set the description of a flag
+    #[command(name = "set-description", visible_alias = "describe")]
     Describe {
         #[command(flatten)]
         change: Change,
-        /// The description; an empty one removes it
+        /// New description. An empty string removes the description
         text: String,
     },
-    /// Delete a flag; applications then use their own default
+    /// Delete a flag. Applications then fall back to their own default value
+    #[command(aliases = ["remove", "drop", "rm"])]
     Delete(Change),
-    /// Give a variant to a percentage of the users that no other rule decides
+    /// Serve a variant to a percentage of the users who match no targeting rule
     Rollout {
         #[command(flatten)]
         change: Change,
-        /// From 0 to 100. A rising percentage drops no user
+        /// Percentage from 0 to 100. When you raise it, users who already have the variant keep it
         #[arg(value_parser = percentage)]
         percent: f64,
-        /// Variant for these users
+        /// Variant to serve to the selected users
         #[arg(long, default_value = "on")]
         variant: String,
     },
-    /// Show what one user gets
+    /// Evaluate a flag for one user
     Eval {
         #[command(flatten)]
         flag: Choice,
-        /// Properties of the user, such as email=a@example.com or app.version=2.10.0. A value that is no JSON is
-        /// a string, and so is one in quotes: 'zip="12345"'
+        /// User properties, such as email=a@example.com or app.version=2.10.0. Values are parsed as JSON if
+        /// possible. Use double quotes to force a string: 'zip="12345"'
         #[arg(value_name = "PROPERTY=VALUE", value_parser = assignment)]
         properties: Vec<(String, String)>,
-        /// Id of the user, by which percentages are decided
+        /// User ID, which determines the user's variant in a percentage rollout
         #[arg(long, value_name = "ID")]
         targeting_key: Option<String>,
     },
@@ -109,7 +116,7 @@ pub(crate) enum FlagVerb {
 pub(crate) struct Choice {
     /// Name of the flag
     name: String,
-    /// Name of the flag set [default: the only one]
+    /// Name of the flag set. Can be omitted if there is only one
     // An empty variable in a script must not choose a set.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     set: Option<String>,
@@ -120,7 +127,7 @@ pub(crate) struct Choice {
 pub(crate) struct Change {
     #[command(flatten)]
     flag: Choice,
-    /// Reason, for the history
+    /// Reason for the change, stored in the history
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
 }
@@ -159,10 +166,13 @@ fn percentage(text: &str) -> Result<f64, &'static str> {
 fn json(text: &str) -> Result<Value, Error> {
     vaylix_settings::check_json_names(text.as_bytes()).map_err(Error::usage)?;
     if ["True", "False", "TRUE", "FALSE"].contains(&text) {
-        print_status(&format!("warning: {text} is a string here; the boolean is {}", text.to_lowercase()))?;
+        print_status(&format!(
+            "warning: {text} is treated as a string; for a boolean, write {}",
+            text.to_lowercase()
+        ))?;
     }
     serde_json::from_str(text).or_else(|error| match text.starts_with(['{', '[', '"']) {
-        true => Err(Error::Usage(format!("{text:?} is no JSON: {error}"))),
+        true => Err(Error::Usage(format!("invalid JSON in {text:?}: {error}"))),
         false => Ok(text.into()),
     })
 }
@@ -185,11 +195,14 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
             let request = CreateFlagRequest { set, name, variants, default_variant, message, description };
             let answer = session.client.call(Kind::CHANGE, request).await?;
             if has_description && answer.flag.as_ref().is_some_and(|flag| flag.description.is_empty()) {
-                print_status("warning: a node of an earlier release has dropped the description")?;
+                print_status(
+                    "warning: the description was not saved because a node runs an earlier release",
+                )?;
             }
             show_change(&session, &answer, answer.flag.clone(), true)
         }
         FlagVerb::List { set } => list(session, set.clone()).await,
+        FlagVerb::Get(choice) => get(session, choice).await,
         FlagVerb::On { change, variant } => switch(session, change, variant).await,
         FlagVerb::Off(change) => switch(session, change, "off").await,
         FlagVerb::Pause { change, variant } => {
@@ -207,7 +220,8 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
                 error.is(Code::UnsupportedRemoteCommand) || error.is(Code::FeatureNotActive)
             }) {
                 print_status(
-                    "note: `vaylixctl flag off` also works on nodes of release 0.12; `key undo` takes it back",
+                    "note: on nodes that run release 0.12, use `vaylixctl flag off` instead, and revert \
+                     it later with `key undo`",
                 )?;
             }
             hint_at_variant(answer.as_ref().err())?;
@@ -219,7 +233,10 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
                 ))?;
             }
             if !answer.confirmed && answer.unconfirmed_nodes.is_empty() {
-                print_status("note: an earlier release does not tell whether all nodes have the pause")?;
+                print_status(
+                    "note: a node runs an earlier release, which cannot confirm that the pause \
+                              has reached all nodes",
+                )?;
             }
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
@@ -291,16 +308,34 @@ fn hint_at_variant(error: Option<&Error>) -> Result<(), Error> {
     if error
         .is_some_and(|error| error.is(Code::InvalidArguments) && error.to_string().contains("has no variant"))
     {
-        print_status("note: --variant names the variant")?;
+        print_status("note: use --variant to select a variant")?;
     }
     Ok(())
+}
+
+async fn get(mut session: Session, choice: &Choice) -> Result<(), Error> {
+    let answer = choice.get(&mut session).await?;
+    warn_unless_ready(&mut session).await?;
+    let flag = answer.flag.clone().unwrap_or_default();
+    let summary = fields(&[
+        ("Flag", flag.name.clone()),
+        ("Key", flag.key.clone()),
+        ("Description", or_none(&flag.description)),
+        ("Variants", or_none(&flag.variants.join(", "))),
+        ("Serves", gives(&flag)),
+        ("Revision", flag.modified_revision.to_string()),
+    ]);
+    session.ui.show(&answer, &format!("{summary}\n\n{}", rules::rules_table(&answer)))
 }
 
 async fn delete(mut session: Session, change: &Change) -> Result<(), Error> {
     let (set, name, message) = change.parts();
     let flag = change.flag.get(&mut session).await?.flag.unwrap_or_default();
-    let effect =
-        format!("{} gives {}. Without it, applications use their own default", flag.key, gives(&flag));
+    let effect = format!(
+        "{} currently serves: {}. After it is deleted, applications use their own default",
+        flag.key,
+        gives(&flag)
+    );
     session.confirm(&escaped(&effect), &escaped(&format!("Delete {name}"))).await?;
     let request = DeleteFlagRequest { set, name, expected_revision: Some(flag.modified_revision), message };
     let answer = session.client.call(Kind::CHANGE, request).await?;
@@ -325,7 +360,7 @@ fn show_change(
 
 fn offer_undo(session: &Session, revision: u64) -> Result<(), Error> {
     if session.ui.is_table() {
-        print_status(&format!("to take it back: vaylixctl key undo {revision}"))?;
+        print_status(&format!("to undo this change: vaylixctl key undo {revision}"))?;
     }
     Ok(())
 }
@@ -368,7 +403,7 @@ async fn list(mut session: Session, set: Option<String>) -> Result<(), Error> {
     }
     if names.is_empty() {
         print_status(
-            "there is no flag set that you may read; vaylixctl prefix set PREFIX --flags NAME creates one",
+            "no readable flag sets were found; create one with `vaylixctl prefix set PREFIX --flags NAME`",
         )?;
     }
     let (mut sets, mut rows) = (Vec::new(), Vec::new());
@@ -399,7 +434,7 @@ fn context(properties: &[(String, String)], targeting_key: Option<&str>) -> Resu
         let place = name.split('.').try_fold(&mut context, |outer, part| {
             (outer.is_null() || outer.is_object()).then(|| &mut outer[part])
         });
-        let twice = || Error::Usage(format!("the property {name} is given twice"));
+        let twice = || Error::Usage(format!("the property {name} is specified twice"));
         let place = place.filter(|place| place.is_null()).ok_or_else(twice)?;
         *place = value_of(name, text)?;
     }

@@ -21,28 +21,30 @@ const SHOWN_VALUES_MAX: usize = 10;
 /// The commands for rules.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RuleVerb {
-    /// Add a rule. The first rule that holds decides, before the rollout
+    /// Add a targeting rule. Rules are evaluated in order before the rollout, and the first match wins
     Add {
         #[command(flatten)]
         change: Change,
-        /// Property of the user, such as email, app.version or targetingKey
+        /// User property to test, such as email, app.version or targetingKey
         property: String,
         #[command(flatten)]
         test: Test,
-        /// Variant for these users
+        /// Variant to serve to the selected users
         #[arg(long, default_value = "on")]
         variant: String,
-        /// Number that the rule gets [default: the last]
+        /// Position at which to insert the rule, starting at 1 [default: after the last rule]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         position: Option<u32>,
     },
-    /// List the rules of a flag with their numbers
+    /// List a flag's targeting rules in evaluation order
+    #[command(alias = "ls")]
     List(Choice),
-    /// Remove a rule. The later ones move up
+    /// Remove a targeting rule and renumber the rules that follow it
+    #[command(aliases = ["delete", "drop", "rm"])]
     Remove {
         #[command(flatten)]
         change: Change,
-        /// Number of the rule, as `flag rule list` shows it
+        /// Rule number, as shown by `flag rule list`
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         number: u32,
     },
@@ -52,19 +54,21 @@ pub(crate) enum RuleVerb {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Test {
-    /// It has this value. A value that is no JSON is a string, and so is one in quotes: '"true"'
+    /// Match if the property equals this value. The value is parsed as JSON if possible. Use double quotes to
+    /// force a string: '"true"'
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     equals: Option<String>,
-    /// It has one of these values, separated by commas. Can be repeated
+    /// Match if the property equals one of these comma-separated values. Can be repeated
     #[arg(long, value_name = "VALUES", value_delimiter = ',')]
     one_of: Vec<String>,
-    /// It is a string with this start
+    /// Match if the property starts with this text
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     starts_with: Option<String>,
-    /// It is a string with this end
+    /// Match if the property ends with this text
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     ends_with: Option<String>,
-    /// It is a semantic version such as '>=2.10': = != < <= > >=, ^ for the same major version, or ~ for the same minor
+    /// Match if the property satisfies a semantic version constraint such as '>=2.10'. The operators are =,
+    /// !=, <, <=, >, >=, ^ (same major version) and ~ (same minor version)
     #[arg(long = "semver", value_name = "COMPARISON", value_parser = version)]
     semver: Option<(&'static str, String)>,
 }
@@ -136,7 +140,11 @@ pub(super) async fn run(mut session: Session, verb: &RuleVerb) -> Result<(), Err
             let request = RemoveFlagRuleRequest { set, name, position: *number, expected_revision, message };
             let answer = session.client.call(Kind::CHANGE, request).await?;
             if let Some(rule) = before.rules.get(*number as usize - 1) {
-                print_status(&escaped(&format!("removed: {} gives {}", condition(rule), result(rule))))?;
+                print_status(&escaped(&format!(
+                    "removed rule: if {}, serve {}",
+                    condition(rule),
+                    result(rule)
+                )))?;
             }
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
@@ -144,7 +152,7 @@ pub(super) async fn run(mut session: Session, verb: &RuleVerb) -> Result<(), Err
 }
 
 /// All that decides, in order.
-fn rules_table(answer: &GetFlagResponse) -> String {
+pub(super) fn rules_table(answer: &GetFlagResponse) -> String {
     let flag = answer.flag.clone().unwrap_or_default();
     let row = |number: &str, users: &str, gives: &str| [number, users, gives].map(str::to_owned).to_vec();
     let mut rows = Vec::new();

@@ -28,7 +28,7 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
     let mut note = None;
     if let Some(Surprise { effect, stops_scripts }) = surprise(&mut session, &before, variant).await {
         if session.ui.asks() && (can_ask() || stops_scripts) {
-            session.confirm(&effect, &escaped(&format!("Give {variant} to all users"))).await?;
+            session.confirm(&effect, &escaped(&format!("Serve variant `{variant}` to all users"))).await?;
             expected_revision = Some(before.modified_revision);
         } else {
             note = Some(effect);
@@ -43,7 +43,7 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
     }
     if variant == "off" && answer.changed && before.paused_variant.is_empty() {
         print_status(
-            "note: the next apply of its file can turn the flag on again; `flag pause` prevents that",
+            "note: applying the flag file again can turn the flag back on; `flag pause` prevents that",
         )?;
     }
     show_change(&session, &answer, answer.flag.clone(), answer.changed)
@@ -52,16 +52,16 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
 async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> Option<Surprise> {
     let loss = || format!("{} loses its targeting ({})", flag.key, gives(flag));
     let (effect, stops_scripts) = if flag.paused_variant == variant {
-        (format!("{}; it is paused, and needs no switch", loss()), variant != "off")
+        (format!("{}; the flag is paused and already serves this variant", loss()), variant != "off")
     } else if !flag.paused_variant.is_empty() {
-        (format!("{}; `flag resume` instead of this command keeps it", loss()), variant != "off")
+        (format!("{}; to keep the targeting, use `flag resume` instead", loss()), variant != "off")
     } else if flag.has_rules || !flag.rollout.is_empty() {
-        (format!("{}; `flag pause` instead of this command keeps it", loss()), false)
+        (format!("{}; to keep the targeting, use `flag pause` instead", loss()), false)
     } else if variant != "off"
         && let Some(revision) = switched_off_at(session, flag).await
     {
-        let past = format!("only some users had {} before it was switched off", flag.key);
-        (format!("{past}; `key undo {revision}` returns to that"), false)
+        let past = format!("{} was on for only some users before it was turned off", flag.key);
+        (format!("{past}; `key undo {revision}` restores that targeting"), false)
     } else {
         return None;
     };

@@ -107,7 +107,7 @@ impl Etcd {
             self.grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             self.grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
         };
-        let late = |_| Status::deadline_exceeded("no answer within a minute");
+        let late = |_| Status::deadline_exceeded("no response within a minute");
         Ok(tokio::time::timeout(ANSWER_TIME_MAX, answer).await.map_err(late)??.into_inner())
     }
 
@@ -115,9 +115,9 @@ impl Etcd {
         let message = status.message().escape_debug();
         let advice = match status.message() {
             "etcdserver: mvcc: required revision has been compacted" => {
-                "; a client of etcd still compacts it: stop its clients first"
+                "; an etcd client is still running compactions, so stop all etcd clients first"
             }
-            "etcdserver: user name is empty" => "; it needs a login: --from-user",
+            "etcdserver: user name is empty" => "; etcd requires authentication: use --from-user",
             text if text.starts_with("etcdserver: ") || text.starts_with("vaylix: ") => "",
             _ => {
                 let reason = self.errors.tls_error().unwrap_or_else(|| message.to_string());
@@ -134,7 +134,7 @@ fn unreachable(address: &str, reason: &str) -> Error {
         .iter()
         .fold(reason, |text, start| text.split(start).next().unwrap_or(text));
     Error::Local(format!(
-        "cannot use etcd's API at {address}: {reason}; check the URL with its http:// or https://, and \
-         --from-ca-cert, --from-cert and --from-key"
+        "cannot use the etcd API at {address}: {reason}; check the URL and its scheme (http:// or \
+         https://), as well as --from-ca-cert, --from-cert and --from-key"
     ))
 }

@@ -55,7 +55,7 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     let level = check_finalized(&mut session).await?;
     let settings = session.client.call(Kind::READ, ListSettingsRequest {}).await?;
     let limit = |name| {
-        let unknown = |_| Error::Local(format!("the cluster does not tell its {name}"));
+        let unknown = |_| Error::Local(format!("the cluster did not report its {name} setting"));
         vaylix_settings::number(setting(&settings, name), Unit::Bytes).map_err(unknown)
     };
     let limits = Limits {
@@ -72,8 +72,9 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
         (Some(mut etcd), _) => {
             if etcd.is_vaylix().await {
                 print_status(
-                    "warning: the source is Vaylix, and etcd's API shows no expiries, so its keys would never expire: \
-                     import a snapshot of it with --snapshot, or restore a backup",
+                    "warning: the source is Vaylix, and the etcd API does not expose key TTLs, so the \
+                     imported keys would never expire; import a snapshot with --snapshot, or restore \
+                     a backup instead",
                 )?;
             }
             let (mut report, leased, extent) =
@@ -86,7 +87,7 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
                 snapshot::read(file, import.skip_hash_check, &import.prefix, limits, &mut backup)?;
             (report, leased, None)
         }
-        (None, None) => return Err(Error::usage("name a member of etcd, or --snapshot FILE")),
+        (None, None) => return Err(Error::usage("specify the URL of an etcd member, or --snapshot FILE")),
     };
 
     let owners = leases::owners(&leased, &import.lease_owner);
@@ -97,8 +98,9 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     // An earlier release would ignore the leases, and keep their keys for good.
     if report.lease_count > 0 && level < LEASES_FEATURE_LEVEL {
         return Err(Error::Local(
-            "the cluster cannot take leases in one step yet: upgrade it and run `vaylixctl upgrade finalize`, or \
-             import with vaylixctl 0.13".to_owned(),
+            "the cluster cannot import leases atomically yet; upgrade it and run `vaylixctl upgrade \
+             finalize`, or import with vaylixctl 0.13"
+                .to_owned(),
         ));
     }
     let plan = describe(&report, &users);
@@ -107,7 +109,9 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
         return session.show_plan(&report, &plan);
     }
     if !report.left_out.is_empty() && !import.leave_out {
-        return Err(Error::Local(format!("nothing was changed; --leave-out imports the rest\n{plan}")));
+        return Err(Error::Local(format!(
+            "nothing was changed because some keys cannot be imported; --leave-out imports the rest\n{plan}"
+        )));
     }
     session.confirm(&plan, "Import").await?;
 
@@ -116,10 +120,12 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     let interrupted = interruption::catch()?;
     let restored = tokio::select! {
         restored = restore(&mut session, backup, &name) => restored,
-        () = interrupted => Err(Error::Local("interrupted: the cluster has all keys of the import, or none".to_owned())),
+        () = interrupted => Err(Error::Local("interrupted; the import is atomic, so either all keys or none were imported".to_owned())),
     };
     if let Err(error) = session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await {
-        print_status(&format!("the backup {name} may have the keys of etcd, and is not deleted: {error}"))?;
+        print_status(&format!(
+            "could not delete the temporary backup {name}, which may contain the etcd keys: {error}"
+        ))?;
     }
     restored?;
     report.done = true;
@@ -129,7 +135,7 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
             Ok(has_changed) => report.source_changed |= has_changed,
             Err(error) => {
                 return Err(Error::Local(format!(
-                    "imported {}, but cannot tell whether a client has changed etcd after that revision: {error}",
+                    "imported {}, but cannot tell whether etcd was modified after that revision: {error}",
                     contents(&report)
                 )));
             }
@@ -142,7 +148,7 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
 async fn restore(session: &mut Session, mut backup: File, name: &str) -> Result<(), Error> {
     let total = backup.stream_position()?;
     backup.rewind()?;
-    upload(&mut session.client, ("the keys of etcd".as_ref(), Box::new(backup), total), name).await?;
+    upload(&mut session.client, ("etcd keys".as_ref(), Box::new(backup), total), name).await?;
     check_empty(session).await?;
     let request = RestoreBackupRequest { name: name.to_owned(), ..Default::default() };
     session.client.call(Kind::LONG_CHANGE_HERE, request).await.map(drop)
@@ -167,7 +173,7 @@ fn check_room(
     let needed = leases.into_values().max().unwrap_or(0);
     if let Some(limit) = limit("--max-leases-per-user", Unit::Count).filter(|limit| needed > *limit) {
         return Err(Error::Local(format!(
-            "one user would get {needed} leases, and --max-leases-per-user is {limit}: raise it"
+            "one user would own {needed} leases, but --max-leases-per-user is {limit}; raise the limit"
         )));
     }
     let size_bytes = report.size_bytes;
@@ -175,7 +181,7 @@ fn check_room(
         limit("--memory-limit-bytes", Unit::Bytes).filter(|limit| MEMORY_PER_BYTE * size_bytes > *limit)
     {
         print_status(&format!(
-            "warning: {} may not fit: --memory-limit-bytes is {}",
+            "warning: {} may not fit in memory: --memory-limit-bytes is {}",
             bytes(size_bytes),
             bytes(limit)
         ))?;
@@ -190,8 +196,9 @@ async fn warn_of_earlier_revision(session: &mut Session, report: &Report) -> Res
     let revision = session.client.call(Kind::READ, counting).await?.revision;
     if i128::from(revision) <= i128::from(report.revision) {
         print_status(&format!(
-            "warning: the revision of the cluster, {revision}, is not above that of etcd. Restart every client of etcd, \
-             also those that only watch: with a revision of etcd they would miss changes"
+            "warning: the cluster's revision ({revision}) is not higher than etcd's. Restart every etcd \
+             client, including those that only watch, because a client that resumes from an etcd \
+             revision would miss changes"
         ))?;
     }
     Ok(())
@@ -222,7 +229,8 @@ async fn check_rights(
             GetRightsRequest { name: owner.to_owned(), permission: "write".to_owned(), key: key.to_owned() };
         if session.client.call(Kind::READ, request).await?.allowed == Some(false) {
             return Err(Error::Local(format!(
-                "{owner} may not write {}, which has a lease; --lease-owner PREFIX=USER names another owner",
+                "{owner} may not write {}, which has a lease; choose another owner with --lease-owner \
+                 PREFIX=USER",
                 entry.key.escape_ascii()
             )));
         }
@@ -232,7 +240,7 @@ async fn check_rights(
 
 async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     if std::path::Path::new(url).is_file() {
-        return Err(Error::usage(format_args!("{url} is a file: read a snapshot with --snapshot")));
+        return Err(Error::usage(format_args!("{url} is a file; to import a snapshot, use --snapshot")));
     }
     let files = ClientFiles {
         ca: import.from_ca_cert.clone(),
@@ -241,14 +249,14 @@ async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     let (is_encrypted, address) = match url.split_once("://") {
         Some(("https", address)) => (true, address),
         Some(("http", address)) if files == ClientFiles::default() => (false, address),
-        Some(("http", _)) => return Err(Error::usage("certificates need a URL with https://")),
-        Some(_) => return Err(Error::usage("the URL of etcd begins with http:// or https://")),
+        Some(("http", _)) => return Err(Error::usage("the certificate options require an https:// URL")),
+        Some(_) => return Err(Error::usage("the etcd URL must begin with http:// or https://")),
         None => (files != ClientFiles::default(), url),
     };
     let address = address.trim_end_matches('/');
     if address.contains(['@', ',', '/']) {
         return Err(Error::usage(
-            "name one member of etcd, as https://HOST:PORT; --from-user takes the login",
+            "specify a single etcd member as https://HOST:PORT, and pass the user name with --from-user",
         ));
     }
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
@@ -256,10 +264,10 @@ async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     let login = |user: &String| {
         let password = match &import.from_password_file {
             Some(file) => Secret::read_password(file).map_err(Error::usage)?.expose().to_owned(),
-            None if crate::output::can_ask() => password::ask(&format!("Password of {user} in etcd: "))?,
+            None if crate::output::can_ask() => password::ask(&format!("etcd password for {user}: "))?,
             None => {
                 return Err(Error::usage(
-                    "--from-user needs --from-password-file where there is no terminal",
+                    "--from-user requires --from-password-file when not running in a terminal",
                 ));
             }
         };
@@ -281,7 +289,7 @@ async fn check_finalized(session: &mut Session) -> Result<u32, Error> {
         return Ok(upgrade.feature_level);
     }
     Err(Error::Local(format!(
-        "the cluster at {} cannot serve etcd's API yet: run `vaylixctl upgrade finalize` first",
+        "the cluster at {} cannot serve the etcd API yet: run `vaylixctl upgrade finalize` first",
         session.cluster()
     )))
 }
@@ -292,7 +300,7 @@ async fn check_empty(session: &mut Session) -> Result<(), Error> {
     match session.client.call(Kind::READ, counting).await?.count {
         Some(0) => Ok(()),
         Some(count) => Err(Error::Local(format!(
-            "the cluster at {} has {}, and an import needs one without any; {} deletes all keys",
+            "the cluster at {} has {}, but an import requires an empty cluster; {} deletes all keys",
             session.cluster(),
             counted(count, "key"),
             clear_command(session)
@@ -321,30 +329,35 @@ fn contents(report: &Report) -> String {
 }
 
 fn changed(report: &Report) -> String {
-    format!("a client has changed keys of etcd after revision {}, and the import lacks that", report.revision)
+    format!(
+        "a client changed keys in etcd after revision {}, and the import does not include those changes",
+        report.revision
+    )
 }
 
 fn describe(report: &Report, owners: &BTreeSet<Owner<'_>>) -> String {
     let mut text = format!(
-        "the cluster gets {}\nusers, roles and earlier revisions stay behind, and so does the order in which keys without a lease were created",
+        "this will import {}\nusers, roles, earlier revisions and the creation order of keys without a \
+         lease are not imported",
         contents(report)
     );
     let mut line = |line: std::fmt::Arguments<'_>| write!(text, "\n{line}").expect("a string takes all");
     if report.lease_count > 0 {
-        let names = owners.iter().map(|owner| owner.unwrap_or("you (--lease-owner names another user)"));
+        let names =
+            owners.iter().map(|owner| owner.unwrap_or("you (use --lease-owner to choose another user)"));
         line(format_args!("the leases belong to {}", names.collect::<Vec<_>>().join(", ")));
     }
     if report.expired_key_count > 0 {
-        line(format_args!("the lease of {} has ended", counted(report.expired_key_count, "other key")));
+        line(format_args!("the lease of {} has expired", counted(report.expired_key_count, "other key")));
     }
     if !report.left_out.is_empty() {
-        line(format_args!("{} cannot come along:", counted(report.left_out.len() as u64, "key")));
+        line(format_args!("{} cannot be imported:", counted(report.left_out.len() as u64, "key")));
     }
     for LeftOut { key, reason } in report.left_out.iter().take(LEFT_OUT_SHOWN_MAX) {
         line(format_args!("  {key:.100}: {reason}"));
     }
     if report.left_out.len() > LEFT_OUT_SHOWN_MAX {
-        line(format_args!("  …; --plan --output json lists all"));
+        line(format_args!("  …; use --plan --output json for the full list"));
     }
     if report.source_changed {
         line(format_args!("warning: {}", changed(report)));

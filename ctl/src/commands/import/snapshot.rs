@@ -29,8 +29,9 @@ pub(super) fn read(
     let mut snapshot = Snapshot::open(open(path)?).map_err(unreadable)?;
     if !snapshot.has_checksum() && !skips_hash_check {
         return Err(Error::Local(format!(
-            "{} has no checksum, so it is cut off, or is the file of a member. That has all writes only if etcd was \
-             stopped in order: if it was, add --skip-hash-check",
+            "{} has no checksum, so it is either truncated or a member's database file. A database file \
+             contains all writes only if etcd was shut down cleanly; in that case, add \
+             --skip-hash-check",
             path.display()
         )));
     }
@@ -70,11 +71,12 @@ pub(super) fn read(
 fn open(path: &Path) -> Result<File, Error> {
     let metadata = path.metadata().map_err(file_error(path))?;
     if metadata.is_dir() {
-        let advice = "name the file of `etcdctl snapshot save`, or member/snap/db of a stopped member";
-        return Err(Error::file(path, format!("it is a directory: {advice}")));
+        let advice =
+            "specify a file created by `etcdctl snapshot save`, or a stopped member's member/snap/db file";
+        return Err(Error::file(path, format!("is a directory; {advice}")));
     }
     if !metadata.is_file() {
-        return Err(Error::file(path, "it is no regular file: save the snapshot to a file, and name that"));
+        return Err(Error::file(path, "not a regular file; save the snapshot to a file first"));
     }
     File::open(path).map_err(file_error(path))
 }

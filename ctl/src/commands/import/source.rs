@@ -92,7 +92,7 @@ pub(super) fn distinct(prefixes: &[String]) -> Vec<&[u8]> {
 }
 
 pub(super) fn no_such_prefix(prefix: &[u8]) -> Error {
-    Error::Local(format!("no key of etcd begins with {}", prefix.escape_ascii()))
+    Error::Local(format!("no key in etcd begins with {}", prefix.escape_ascii()))
 }
 
 /// The ranges of the keys with these prefixes, in order and without overlaps.
@@ -172,7 +172,10 @@ pub(super) async fn read(
 }
 
 pub(super) fn warn_of_corruption() -> io::Result<()> {
-    print_status("warning: etcd has the alarm CORRUPT, so its members differ: import from one that is intact")
+    print_status(
+        "warning: etcd has raised the CORRUPT alarm, so its members have diverged; import from \
+                  a healthy member",
+    )
 }
 
 /// Divides keys into those of the backup, those with a lease, and those that cannot come along.
@@ -228,7 +231,7 @@ impl<W: Write> Sorter<W> {
         let Self { mut backup, leased: mut keys, mut report, limits } = self;
         if let Some(quota) = limits.quotas.iter().find(|quota| quota.used_bytes > quota.quota_bytes) {
             return Err(Error::Local(format!(
-                "the keys under {} would take {}, and its quota is {}: raise it",
+                "the keys under {} would use {}, but the quota is {}; raise the quota",
                 escaped(&quota.prefix),
                 bytes(quota.used_bytes),
                 bytes(quota.quota_bytes)

@@ -79,7 +79,9 @@ impl Base {
                 continue;
             }
             if !self.null_removes {
-                warnings.push(format!("{name} is deleted, and stays in the document that others read too"));
+                warnings.push(format!(
+                    "{name} was deleted from the cluster, but remains in the shared base document"
+                ));
                 continue;
             }
             let is_null = |outer: &&str| {

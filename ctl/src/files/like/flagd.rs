@@ -41,14 +41,15 @@ impl Model {
         warnings: &mut Vec<String>,
     ) -> Result<Vec<u8>, String> {
         let ([part], []) = (&self.chosen.parts[..], &self.base.roots[..]) else {
-            return Err("flags are exported like one document only".to_owned());
+            return Err("a flag export supports only a single document as its template".to_owned());
         };
         let old = &part.root;
         // Like any export, this one replaces a file that has other content.
         let (mut root, old_flags) =
             flags_of(old).map_or_else(|_| Default::default(), |flags| (old.members().to_vec(), flags));
         if root.is_empty() && !old.members().is_empty() {
-            warnings.push("the file is no plain file of flagd, so its other content is lost".to_owned());
+            warnings
+                .push("the file is not a plain flagd file, so its other content is not preserved".to_owned());
         }
         warnings.extend(skipped.misfits.iter().map(String::as_str).map(left_out));
         let fits =
@@ -58,7 +59,9 @@ impl Model {
         let known = by_name(&old_flags);
         if sets.len() > 1 && (known.len() < old_flags.len() || !known.keys().all(|name| is_exported(name))) {
             return Err(
-                "the file has several flag sets, and would lose the others: export to a new file".to_owned()
+                "the file has several flag sets, and this export would remove the other sets; export to \
+                 a new file"
+                    .to_owned(),
             );
         }
         let is_new = |name: &&str| !known.contains_key(name) && PARTS.iter().all(|(_, key)| key != name);

@@ -91,7 +91,7 @@ impl Model {
             return Err(Unusable::Documents(problem.clone()));
         }
         if chosen.parts.is_empty() {
-            return Err(Unusable::Documents("no document is for these profiles".to_owned()));
+            return Err(Unusable::Documents("no document matches these profiles".to_owned()));
         }
         let mut base = earlier.map_or_else(Base::default, |earlier| earlier.into_base(choice));
         let shared_count = chosen.parts.iter().position(|part| part.condition.is_some()).unwrap_or(0);
@@ -125,8 +125,9 @@ impl Model {
     ) -> Result<Vec<u8>, String> {
         warnings.extend_from_slice(&self.chosen.warnings);
         if !self.is_replaced && !skipped.names.is_empty() {
-            warnings
-                .push("comments and other documents are copied unread, with any secret in them".to_owned());
+            warnings.push(
+                "comments and other documents are copied verbatim, including any secrets in them".to_owned(),
+            );
         }
         let revisions = self.revisions(values, skipped, separator, warnings)?;
         self.content_with(&revisions, warnings)
@@ -225,8 +226,9 @@ impl Model {
                 staying.push(name.clone());
             } else if skipped.base_misfits.contains(name) {
                 return Err(format!(
-                    "{name} is a secret; without its line, an apply would replace it by the value of the shared \
-                     base: write ${{NAME}} for it in this file, or export with --reveal"
+                    "{name} is a secret; if it were omitted, applying the export would overwrite it with \
+                     the value from the shared base. Set it to ${{NAME}} in this file, or export \
+                     with --reveal"
                 ));
             } else {
                 warnings.push(left_out(name));
@@ -247,7 +249,7 @@ impl Model {
 }
 
 fn left_out(name: &str) -> String {
-    format!("{name} is a secret, and its text in the file is left out")
+    format!("{name} is a secret, so its value in the template is left out of the export")
 }
 
 fn check_root(root: &Node) -> Result<(), String> {

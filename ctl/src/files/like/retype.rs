@@ -64,7 +64,8 @@ impl<'a> Retyping<'a> {
                 Some(own) if inner.is_empty() => own,
                 Some(own) if !is_blank(&own) => {
                     self.warnings.push(format!(
-                        "{name} has both a value and keys below it, which are written beside it"
+                        "{name} has both a value and child keys; the child keys are written next to it \
+                         instead of being nested"
                     ));
                     let beside = |inner: Member| {
                         Member::new(&format!("{}{separator}{}", member.name, inner.name), inner.value)
@@ -162,7 +163,7 @@ impl<'a> Retyping<'a> {
         };
         if new.is_none() {
             self.warnings.push(format!(
-                "{name} is no longer {expected} of {}, and is written as a string",
+                "{name} is no longer {expected} in {}, and is written as a string",
                 self.format
             ));
         }

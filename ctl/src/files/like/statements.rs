@@ -37,5 +37,5 @@ pub(super) fn edit(text: &str, format: Format, revisions: &[Revision<'_>]) -> Re
             );
         }
     }
-    edits.finish().ok_or_else(|| "a document is chosen twice".to_owned())
+    edits.finish().ok_or_else(|| "the same document is selected twice".to_owned())
 }

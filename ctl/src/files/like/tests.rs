@@ -150,7 +150,7 @@ fn a_value_goes_to_the_document_that_decides_about_it() {
     check("a.yaml --profile default", &content, "pool=2", &yaml("port: 80\npool: 2\n", "port: 443\n"));
     let (written, remarks) = exported("a.yaml --profile prod", &content, "pool");
     assert_eq!(written, content.as_bytes());
-    assert!(remarks.contains("pool is deleted, and stays"), "{remarks}");
+    assert!(remarks.contains("pool was deleted from the cluster, but remains"), "{remarks}");
     let properties = |port| format!("port=80\n#---\nspring.config.activate.on-profile=prod\nport={port}\n");
     check("a.properties --profile prod", &properties(443), "port=444", &properties(444));
     let lists = |prod| format!("a[0]=x\na[1]=y\nb[0]=x\nb[1]=y\n#---\nspring.profiles=prod\na[0]=z\n{prod}");
@@ -163,8 +163,7 @@ fn a_value_goes_to_the_document_that_decides_about_it() {
 fn a_misspelt_profile_and_a_broken_file_with_a_choice_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.yaml");
-    for (content, problem) in [("a: 1\n---\nspring.profiles: prod\n", "no document names"), ("a: [", "line")]
-    {
+    for (content, problem) in [("a: 1\n---\nspring.profiles: prod\n", "no document uses"), ("a: [", "line")] {
         std::fs::write(&path, content).unwrap();
         let choice = Choice { numbers: &[], profiles: &["prdo".to_owned()] };
         let error = Target::new(&path, None, "/", true).unwrap().like(&[], choice).unwrap_err();
@@ -250,7 +249,7 @@ fn a_value_that_does_not_fit_is_named_and_not_quoted() {
         ("a.yaml", "a: 1\n", "a=1.5", "a: 1.5\n", "a is no longer an integer"),
         ("a.yaml", "a: true\n", "a=1", "a: \"1\"\n", "a is no longer a boolean"),
         ("a.yaml", "a: [1]\n", "a=[hunter2", "a: \"[hunter2\"\n", "a is no longer a list"),
-        ("a.yaml", "a:\n  b: 1\n", "a=x", "a: x\n\"a/b\": 1\n", "a has both a value and keys below it"),
+        ("a.yaml", "a:\n  b: 1\n", "a=x", "a: x\n\"a/b\": 1\n", "a has both a value and child keys"),
         ("a.yaml", "a: null\n", "a=false", "a: \"false\"\n", "a has no type in the file"),
         ("a.yaml", "a: 1\n", "b=2", "a: 1\nb: \"2\"\n", "b has no type in the file"),
         (
@@ -261,7 +260,7 @@ fn a_value_that_does_not_fit_is_named_and_not_quoted() {
             "comments and the layout of the file cannot be kept",
         ),
         ("a.json", "{\"a\": 1}\n", "a=1 ", "{\"a\": \"1 \"}\n", "a is no longer an integer"),
-        ("a.toml", "a = [1]\n", "a=[null]", "a = \"[null]\"\n", "a is no longer a list of toml"),
+        ("a.toml", "a = [1]\n", "a=[null]", "a = \"[null]\"\n", "a is no longer a list in toml"),
         (
             "a.toml",
             "a = 1\n",
