@@ -13,15 +13,15 @@ const EXAMPLES: &str = include_str!("../data/commands.txt");
 const INTRODUCTION: &str = "\
 # Commands
 
-Everything that a client can ask of a server. `vaylix-client` takes the commands as they stand here, in upper or lower case ([client.md](../client.md)), and programs have calls for them
-([programming.md](../programming.md)).
+This page lists the data plane commands. [`vaylix-client`](../client.md) accepts them as shown, in upper or lower case. Applications call them through the
+[client libraries](../programming.md).
 
-| Column | |
+| Column | Meaning |
 |---|---|
-| Needs | the permission of the user ([access.md](../access.md)) on the keys that the command names or its pattern can match. All but `read` and `write` are needed on `*` |
-| Rules | `leader`: only the leader executes it, and clients find the leader. `maintenance`: allowed in maintenance mode. `multi`: can wait for `exec` |
+| Requires | The [permission](../access.md) that the user needs on the command's keys, or on every key that its pattern can match. Permissions other than `read` and `write` must be granted on `*` |
+| Rules | `leader`: the command runs only on the leader, which clients find automatically. `maintenance`: the command is allowed in maintenance mode. `multi`: the command can be queued between `multi` and `exec` |
 
-The examples of a section are one session. `…` stands for output that varies.
+The examples in each section run in a single session. `…` stands for output that varies.
 
 ";
 
@@ -56,7 +56,7 @@ fn sections() -> Vec<(&'static str, Vec<Example>)> {
 fn needs(needs: Needs) -> String {
     match needs {
         Needs::Nothing => "nothing".to_owned(),
-        Needs::Login => "a login".to_owned(),
+        Needs::Login => "authentication".to_owned(),
         Needs::Keys(permissions) | Needs::Pattern(permissions) => {
             let names: Vec<_> = permissions.iter().map(|permission| format!("`{permission}`")).collect();
             names.join(", ")
@@ -89,14 +89,14 @@ fn shown(line: &str) -> String {
 fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
     for (title, examples) in sections() {
-        write!(page, "## {title}\n\n| Command | Does | Needs | Rules |\n|---|---|---|---|\n").unwrap();
+        write!(page, "## {title}\n\n| Command | Description | Requires | Rules |\n|---|---|---|---|\n").unwrap();
         let mut session = String::new();
         for example in examples {
             let opcode = Opcode::ALL.iter().find(|opcode| opcode.name() == example.name);
             let opcode = opcode.unwrap_or_else(|| panic!("{} is no command", example.name));
             let needs = match opcode {
-                Opcode::Txn => "`read` for conditions, and what its steps need".to_owned(),
-                Opcode::Set => "`write`; with `get` also `read`".to_owned(),
+                Opcode::Txn => "`read` for conditions, plus the permissions for each step".to_owned(),
+                Opcode::Set => "`write`, plus `read` with `get`".to_owned(),
                 _ => needs(opcode.rules().needs),
             };
             let usage = opcode.usage().replace('|', "\\|");

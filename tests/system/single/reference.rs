@@ -70,21 +70,21 @@ fn the_references_are_the_help_of_the_programs() {
             "settings.md",
             &binary::SERVER,
             "vaylix",
-            "# Settings and commands of the server\n\n[Running the server](../server.md) says how it reads them. \
-             The tables have the names for the settings file: `data-dir` is also the option `--data-dir`, and the \
-             variable `VAYLIX_DATA_DIR`.",
+            "# Server settings and commands\n\n[Running the server](../server.md) explains how the server reads its settings. \
+             The tables use the settings file names. For example, `data-dir` corresponds to the `--data-dir` option and the \
+             `VAYLIX_DATA_DIR` environment variable.",
         ),
         (
             "vaylixctl.md",
             &binary::CTL,
             "vaylixctl",
-            "# Commands of vaylixctl\n\n[vaylixctl](../vaylixctl.md) explains logins, contexts and scripts.",
+            "# vaylixctl commands\n\nThe [vaylixctl guide](../vaylixctl.md) explains authentication, contexts and scripting.",
         ),
         (
             "vaylix-client.md",
             &binary::CLIENT,
             "vaylix-client",
-            "# Options of vaylix-client\n\n[vaylix-client](../client.md) explains its use. It also takes all [commands](commands.md).",
+            "# vaylix-client options\n\nSee the [vaylix-client guide](../client.md) for an introduction. The client also accepts all [data plane commands](commands.md).",
         ),
     ] {
         let mut page = format!("{introduction}\n");
