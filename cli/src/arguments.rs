@@ -23,9 +23,7 @@ pub(crate) fn checked(words: &[String]) -> Result<Vec<String>, String> {
         Err(Slip::Option(word)) => {
             // The value may be a password.
             let name = word.split('=').next().unwrap_or_default();
-            Err(format!(
-                "{name} looks like an option: options of the client stand before the command; {AS_DATA}"
-            ))
+            Err(format!("{name} looks like an option: put client options before the command; {AS_DATA}"))
         }
         Err(slip) => Err(format!("{slip}; {AS_DATA}")),
     }
@@ -58,7 +56,7 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), String> {
     let text = std::str::from_utf8(value).unwrap_or_default();
     if matches!(text, "{" | "[") {
         return Err(format!(
-            "the shell has cut the document behind {text}: put it in single quotes; {AS_DATA}"
+            "the shell split the value after {text}: enclose the whole value in single quotes; {AS_DATA}"
         ));
     }
     let file = match text.strip_prefix('@') {
@@ -67,7 +65,8 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), String> {
         _ => return Ok(()),
     };
     Err(format!(
-        "the value would be the text {text}: to read it, write --value-file {file} set KEY; {AS_DATA}"
+        "this would store the literal text {text}: to read the value from there, use --value-file {file} \
+         set KEY; {AS_DATA}"
     ))
 }
 

@@ -12,7 +12,7 @@ const CONTROL_PORT: u16 = 9174;
 /// When there is none, or its file cannot be read.
 pub(crate) fn read(name: &str, get: impl Fn(&str) -> Option<String>) -> Result<Context, Error> {
     let path = vaylix_settings::user_file(get, Contexts::FILE)
-        .ok_or_else(|| Error::Configuration("there is no home directory with contexts".to_owned()))?;
+        .ok_or_else(|| Error::Configuration("cannot read contexts: no home directory is set".to_owned()))?;
     let file = Contexts::read(&path).map_err(|error| Error::Configuration(error.to_string()))?;
     file.named(name).cloned().map_err(Error::Configuration)
 }
@@ -39,13 +39,13 @@ pub(crate) fn current_elsewhere(server: &Endpoint, get: impl Fn(&str) -> Option<
 pub(crate) fn servers(context: &Context, port: Option<u16>) -> Result<Vec<Endpoint>, Error> {
     let server = |endpoint: &String| {
         let address = vaylix_settings::Address::parse(endpoint)
-            .map_err(|error| Error::Configuration(format!("an endpoint of the context: {error}")))?;
+            .map_err(|error| Error::Configuration(format!("invalid endpoint in the context: {error}")))?;
         let port = match (port, address.port) {
             (Some(port), _) => port,
             (None, None | Some(CONTROL_PORT)) => DEFAULT_PORT,
             (None, Some(_)) => {
                 let message = format!(
-                    "the context names the control plane {address}, but not the port of the data plane: add --port"
+                    "the context has the control plane address {address}, but no data plane port: add --port"
                 );
                 return Err(Error::Configuration(message));
             }

@@ -14,8 +14,8 @@ pub(crate) enum Error {
     Client(#[from] client::Error),
     /// What answers does not speak the protocol.
     #[error(
-        "{0}; something else than the data plane of a server answers there: the port is 9173 by default, and 9174 is that of \
-         vaylixctl and browsers"
+        "{0}; this address is not a Vaylix data plane: the default port is 9173, while 9174 is the control \
+         plane, for vaylixctl and the console"
     )]
     NoDataPlane(client::Error),
     /// Standard output or standard input failed.
@@ -80,7 +80,7 @@ pub(crate) enum TaskError {
     #[error("{0}")]
     Configuration(String),
     /// The servers have stopped answering after the login.
-    #[error("no server has sent the keys within {0:?}")]
+    #[error("no server returned the keys within {0:?}")]
     NoState(std::time::Duration),
     /// The output failed, or the system refuses to tell about signals and children.
     #[error(transparent)]

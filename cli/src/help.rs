@@ -27,6 +27,29 @@ pub(crate) fn about(words: &[&str], renderer: Renderer) -> Option<Result<String,
     Some(Err(renderer.failure(error.code(), &error.to_string())))
 }
 
+/// Parses the client options of each example in the help of `command`, and returns the words that follow them.
+#[cfg(test)]
+pub(crate) fn examples(command: &clap::Command) -> Vec<Vec<String>> {
+    let help = command.get_after_help().unwrap().to_string();
+    let (_, section) = help.split_once("\nExamples:\n").unwrap();
+    let mut examples = Vec::new();
+    for line in section.lines().filter(|line| !line.starts_with("  # ")) {
+        assert!(line.starts_with("  vaylix-client "), "{line}");
+        let mut arguments: Vec<std::ffi::OsString> = Vec::new();
+        for (part, is_quoted) in line.split('\'').zip([false, true].into_iter().cycle()) {
+            if is_quoted {
+                arguments.push(part.into());
+            } else {
+                assert!(!part.contains(['*', '?', '&', '"', '$']), "needs single quotes: {line}");
+                arguments.extend(part.split_whitespace().map(std::ffi::OsString::from));
+            }
+        }
+        examples.push(crate::options::Options::read(arguments).unwrap().command);
+    }
+    assert!(!examples.is_empty(), "{help}");
+    examples
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

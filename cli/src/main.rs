@@ -87,8 +87,8 @@ fn run() -> Result<ExitCode, Error> {
         && let Some(name) = context::current_elsewhere(server, variable)
     {
         let problem = format!(
-            "the current context of vaylixctl is {name}, but this client connects to {server}: choose with \
-             --context {name}, or with --host"
+            "the current vaylixctl context is {name}, but vaylix-client defaults to {server}: select a \
+             server with --context {name} or --host"
         );
         // Scripts have always reached the local server this way. They may run at a terminal, but use no prompt.
         if options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal() {
@@ -159,7 +159,7 @@ fn password(options: &Options, input: Option<&mut Input>) -> Result<Option<Strin
     }
     if options.ask_password {
         if !io::stdin().is_terminal() {
-            let message = "--ask-password needs a terminal; use --password-stdin";
+            let message = "--ask-password requires a terminal; use --password-stdin";
             return Err(client::Error::Configuration(message.to_owned()).into());
         }
         return repl::ask_password("Password: ").map(Some);

@@ -105,7 +105,7 @@ impl Invocation<'_> {
         if self.options.value_file.is_some() {
             if !matches!(&words[..], [command, _, ..] if ["set", "setnx"].contains(&&*command.to_ascii_lowercase()))
             {
-                return self.refuse_usage("--value-file goes with set KEY or setnx KEY");
+                return self.refuse_usage("--value-file can only be used with set KEY or setnx KEY");
             }
             words.insert(2, String::new());
         }
@@ -202,13 +202,13 @@ impl Invocation<'_> {
         let has_option = self.options.command.iter().any(|word| word.starts_with("--"));
         match error {
             TextError::Arity(usage) if usage.starts_with("lock ") && !self.has_separator => {
-                "; to run a program while the client has the lock: lock NAME -- PROGRAM"
+                "; to run a program while holding the lock, use lock NAME -- PROGRAM"
             }
             TextError::Arity(_) | TextError::Option { .. } if self.options.value_file.is_some() => {
-                "; with --value-file, leave the value out"
+                "; with --value-file, omit the value"
             }
             TextError::Arity(_) | TextError::Option { .. } if has_option && !self.has_separator => {
-                "; options of the client stand before the command"
+                "; put client options before the command"
             }
             _ => "",
         }
@@ -255,8 +255,8 @@ impl Invocation<'_> {
             warn("client.command", &warning)?;
         }
         if self.ignores_output(command, &answer) {
-            let hint = "--output does not change this answer: --json prints each answer as JSON, and --output jsonl \
-                        an object for each key of range";
+            let hint = "--output has no effect on this response: use --json to print it as JSON, or --output jsonl \
+                 to print one object per key";
             warn("client.command", hint)?;
         }
         Ok(if self.options.exit_on_false && is_false(&answer) {
@@ -294,7 +294,7 @@ fn read_value(file: &Path) -> io::Result<Vec<u8>> {
     };
     match read {
         Ok(_) if value.len() as u64 <= VALUE_BYTES_MAX => Ok(value),
-        Ok(_) => Err(io::Error::other(format!("{} is longer than any value", file.display()))),
+        Ok(_) => Err(io::Error::other(format!("{} is too large to store as a value", file.display()))),
         Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", file.display()))),
     }
 }

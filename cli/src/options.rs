@@ -13,7 +13,7 @@ use vaylix_proto::text::{TextError, parse_words};
 
 use crate::tasks::words::is_task_only;
 
-/// Vaylix client: interactive prompt, scripts from standard input, or a single command.
+/// Read and write Vaylix keys interactively, from a script on standard input, or with a single command.
 #[derive(Debug, Default, Parser)]
 #[command(
     name = "vaylix-client",
@@ -21,54 +21,71 @@ use crate::tasks::words::is_task_only;
     group = ArgGroup::new("password_source"),
     override_usage = "vaylix-client [OPTIONS] [COMMAND [ARGUMENT]...]",
     after_help = "Commands:\n  \
-                  watch   Show keys, and each change as it happens; with a program, run it for each change\n  \
-                  lock    Run a program while the client has a lock\n  \
-                  run     Start a program with the keys of a prefix as its variables\n  \
-                  render  Keep a file current from a template and the keys of a prefix\n\n\
-                  `vaylix-client help` lists the commands of the server, and `vaylix-client watch --help` explains one of these.\n\n\
-                  Options win over the URL, the URL over the environment, the environment over the settings file, that over the \
-                  defaults.\n\
-                  Exit status: 0 done, 1 connection or configuration failed (or, with --exit-on-error and \
-                  with a COMMAND, something was refused, or there is no such key), 2 wrong options. With a COMMAND \
-                  without -- before it also 3 no server can be reached, 4 the outcome is unknown."
+                  watch   Print keys and their changes, or run a program for each change\n  \
+                  lock    Run a program while holding a lock\n  \
+                  run     Run a program with the keys under a prefix as environment variables\n  \
+                  render  Render a template from the keys under a prefix, and keep the file up to date\n\n\
+                  For details on one of these commands, run `vaylix-client COMMAND --help`. To list the \
+                  server commands, such as get and set, run `vaylix-client help`.\n\n\
+                  Settings take precedence in this order: options, URL, environment variables, settings \
+                  file, defaults.\n\n\
+                  Exit status:\n  \
+                  0  Success\n  \
+                  1  Connection or configuration error, rejected COMMAND, or key not found\n  \
+                  2  Invalid usage\n  \
+                  3  COMMAND failed because no server is reachable\n  \
+                  4  COMMAND was sent, but its outcome is unknown\n\n\
+                  If you put -- before COMMAND, a missing key is not an error, and any failed command exits \
+                  with status 1.\n\n\
+                  Examples:\n  \
+                  # Open an interactive prompt\n  \
+                  vaylix-client --host db1 --user alice --ask-password\n  \
+                  # Write a key, and read it back\n  \
+                  vaylix-client set app/city Rome\n  \
+                  vaylix-client get app/city\n  \
+                  # List the keys under a prefix as JSON\n  \
+                  vaylix-client --output jsonl range 'app/*'\n  \
+                  # Delete a key in a three-node cluster that uses TLS\n  \
+                  vaylix-client --url 'vaylix://db1,db2,db3?ssl=true' del app/city"
 )]
 pub(crate) struct Options {
-    /// Connection string: vaylix://user:password@host:port?ssl=true&output=json&...; for a cluster
+    /// Connection URL, such as vaylix://user:password@host:port?ssl=true&output=json or, for a cluster,
     /// vaylix://a:9173,b:9173,c:9173 [env: VAYLIX_URL]
     #[arg(long)]
     pub url: Option<String>,
-    /// Server address, perhaps with a port [default: 127.0.0.1] [env: VAYLIX_HOST]
+    /// Server address, as HOST or HOST:PORT [default: 127.0.0.1] [env: VAYLIX_HOST]
     #[arg(long, alias = "endpoint")]
     pub host: Option<String>,
-    /// Server port [default: 9173] [env: VAYLIX_PORT]
+    /// Data plane port [default: 9173] [env: VAYLIX_PORT]
     #[arg(long)]
     pub port: Option<u16>,
-    /// Use TLS; bare --ssl means true [default: false] [env: VAYLIX_SSL]
+    /// Use TLS; --ssl without a value means true [default: false] [env: VAYLIX_SSL]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "true|false",
           value_parser = |value: &str| vaylix_settings::boolean(value))]
     pub ssl: Option<bool>,
-    /// PEM bundle of certificate authorities to trust instead of the system's [env: VAYLIX_TLS_CA_CERT]
+    /// PEM file of CA certificates to trust instead of the system trust store [env: VAYLIX_TLS_CA_CERT]
     #[arg(long, value_name = "FILE")]
     pub tls_ca_cert: Option<PathBuf>,
-    /// PEM client certificate; needs --tls-client-key [env: VAYLIX_TLS_CLIENT_CERT]
+    /// PEM client certificate for mTLS; requires --tls-client-key [env: VAYLIX_TLS_CLIENT_CERT]
     #[arg(long, value_name = "FILE", alias = "tls-cert")]
     pub tls_client_cert: Option<PathBuf>,
-    /// PEM key of the client certificate [env: VAYLIX_TLS_CLIENT_KEY]
+    /// PEM private key for the client certificate [env: VAYLIX_TLS_CLIENT_KEY]
     #[arg(long, value_name = "FILE", alias = "tls-key")]
     pub tls_client_key: Option<PathBuf>,
     /// User to log in as [default: vaylix] [env: VAYLIX_USER]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Password; visible to other users of this machine: prefer the next three [env: VAYLIX_PASSWORD]
+    /// Password to log in with; prefer --password-file, because other local users can see command lines [env:
+    /// VAYLIX_PASSWORD]
     #[arg(long, group = "password_source", value_name = "PASSWORD")]
     pub password: Option<String>,
-    /// File whose content is the password [env: VAYLIX_PASSWORD_FILE]
+    /// Read the password from this file [env: VAYLIX_PASSWORD_FILE]
     #[arg(long, group = "password_source", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
     /// Read the password from the first line of standard input
     #[arg(long, group = "password_source")]
     pub password_stdin: bool,
-    /// Ask for the password at the terminal
+    /// Prompt for the password
     #[arg(long, group = "password_source")]
     pub ask_password: bool,
     /// Do not log in after connecting
@@ -81,36 +98,36 @@ pub(crate) struct Options {
     /// VAYLIX_CONSISTENCY]
     #[arg(long, value_enum)]
     pub consistency: Option<Consistency>,
-    /// Format of named values; jsonl also prints a JSON object for each key of range [default: plain] [env:
-    /// VAYLIX_OUTPUT]
+    /// Output format for name-value responses; jsonl also prints `range` results as one JSON object per key
+    /// [default: plain] [env: VAYLIX_OUTPUT]
     #[arg(short, long, value_enum)]
     pub output: Option<Output>,
-    /// Print every reply as a JSON document on one line; log lines go to standard error
+    /// Print every response as one line of JSON; log lines go to standard error
     #[arg(long, visible_alias = "json")]
     pub json_replies: bool,
     /// Exit with status 1 after the first command that fails
     #[arg(long)]
     pub exit_on_error: bool,
-    /// Exit with status 1 if COMMAND answers false, as when its condition does not hold
+    /// Exit with status 1 if COMMAND returns false, for example when its condition is not met
     #[arg(long, requires = "command")]
     pub exit_on_false: bool,
-    /// Take the value of `set KEY` or `setnx KEY` from this file, unchanged; - is standard input
+    /// Read the value for `set KEY` or `setnx KEY` verbatim from this file; use - for standard input
     #[arg(long, value_name = "FILE", requires = "command")]
     pub value_file: Option<PathBuf>,
     /// TOML file with default settings [default: $XDG_CONFIG_HOME/vaylix/client.toml, else
     /// ~/.config/vaylix/client.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Cluster of `vaylixctl context set` to connect to [env: VAYLIX_CONTEXT]
+    /// Connect using a context created with `vaylixctl context set` [env: VAYLIX_CONTEXT]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "host"])]
     pub context: Option<String>,
-    /// Delete all keys without a question at a terminal
+    /// Do not ask for confirmation before deleting or replacing all keys
     #[arg(long)]
     pub yes: bool,
     /// The process id of the guard, if this process is the holder of a lock.
     #[arg(long, hide = true)]
     pub internal_guard: Option<i32>,
-    /// Single command to execute, one argument per word: set city paris
+    /// Command to run, with each word as a separate argument, such as: set city paris
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
@@ -189,6 +206,14 @@ mod tests {
     #[test]
     fn the_definition_is_consistent() {
         Options::command().debug_assert();
+    }
+
+    #[test]
+    fn the_examples_in_the_help_parse() {
+        for words in crate::help::examples(&Options::command()) {
+            let words = crate::arguments::checked(&words).unwrap();
+            assert!(words.is_empty() || parse_words(&words).is_ok(), "{words:?}");
+        }
     }
 
     #[test]

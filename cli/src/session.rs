@@ -19,7 +19,8 @@ use crate::tasks::program::{end_like, status_after, status_of};
 use crate::tasks::watching::Subject;
 
 /// The end of the message when the default password was refused.
-const NO_PASSWORD: &str = "; no password was given: use --ask-password, --password-file or VAYLIX_PASSWORD, or auth <username> <password>";
+const NO_PASSWORD: &str = "; no password was specified: use --ask-password, --password-file or VAYLIX_PASSWORD, or auth \
+     <username> <password>";
 
 /// A connected client.
 pub(crate) struct Session {
@@ -124,7 +125,8 @@ impl Session {
         if self.draft.is_none()
             && let Ok(Line::Command(Command::Watch { .. })) = text::parse_line(line.trim())
         {
-            let message = "a watch does not end, and the lines after it would never run: vaylix-client watch <pattern> is a command of the shell";
+            let message = "watch cannot be used in a script, because it never returns: run vaylix-client watch \
+                 <pattern> from the shell";
             return self.refuse(Code::InvalidArguments, message);
         }
         if self.skips_transaction
@@ -133,7 +135,7 @@ impl Session {
             // To the end of the transaction the server says that there is none.
             self.skips_transaction = !matches!(command, Command::Exec | Command::Discard | Command::Multi);
             if self.skips_transaction {
-                let message = "transaction aborted: it has expired, and this command of it was not sent";
+                let message = "transaction aborted: it has expired, so this command was not sent";
                 return self.refuse(Code::TransactionAborted, message);
             }
         }
@@ -201,7 +203,8 @@ impl Session {
         self.is_multi_aborted &= self.in_transaction();
         if self.is_multi_aborted && matches!(command, Command::Exec) {
             self.call(&Command::Discard)?;
-            return self.refuse(Code::TransactionAborted, "transaction aborted: a line of it was refused");
+            return self
+                .refuse(Code::TransactionAborted, "transaction aborted: one of its lines was rejected");
         }
         let answer = self.call(command)?;
         self.last_refusal = answer.refusal();
@@ -249,7 +252,7 @@ impl Session {
             Ok(TxnLine::Else) => drop(draft.otherwise.get_or_insert_default()),
             Ok(TxnLine::Discard) => return Ok(Outcome::Done),
             Ok(TxnLine::Commit) if draft.is_aborted => {
-                let message = "transaction aborted: a line of it was refused";
+                let message = "transaction aborted: one of its lines was rejected";
                 return self.refuse(Code::TransactionAborted, message);
             }
             Ok(TxnLine::Commit) => {

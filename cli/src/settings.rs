@@ -90,7 +90,7 @@ impl Settings {
         let url_output = url.output.and_then(|name| Output::from_str(&name, false).ok());
 
         if !url.further.is_empty() && (options.host.is_some() || options.port.is_some()) {
-            let message = "--host and --port name one server, the URL names several";
+            let message = "--host and --port cannot be combined with a URL that lists several servers";
             return Err(Error::Configuration(message.to_owned()));
         }
         let seeds = match servers {
@@ -99,7 +99,7 @@ impl Settings {
                 let given = address("--host", options.host.as_ref())?;
                 let port = match (options.port, given.as_ref().and_then(|address| address.port)) {
                     (Some(one), Some(other)) if one != other => {
-                        let message = format!("--host has the port {other}, and --port says {one}");
+                        let message = format!("port {other} in --host conflicts with --port {one}");
                         return Err(Error::Configuration(message));
                     }
                     (one, other) => one.or(other).or(url.port),
@@ -166,7 +166,7 @@ fn url<'a>(options: &'a Options, environment: &'a Environment) -> Result<Option<
     let is_url = |text: &&String| text.contains("://");
     match (options.url.as_ref(), options.host.as_ref().filter(is_url)) {
         (Some(_), Some(_)) => {
-            Err(Error::Configuration("--host and --url are both URLs: leave one out".to_owned()))
+            Err(Error::Configuration("--host and --url are both URLs: specify only one".to_owned()))
         }
         (Some(url), None) | (None, Some(url)) => Ok(Some(url)),
         (None, None) => Ok(environment.url.as_ref().or(environment.host.as_ref().filter(is_url))),
@@ -178,8 +178,8 @@ fn address(name: &str, text: Option<&String>) -> Result<Option<Address>, Error> 
     let Some(text) = text.filter(|text| !text.contains("://")) else { return Ok(None) };
     Address::parse(&vaylix_settings::with_host(text, DEFAULT_HOST)).map(Some).map_err(|error| {
         let more = match error {
-            AddressError::Several => "; a URL can name several: --url vaylix://a,b,c",
-            AddressError::Login => "; a URL can have them: --url vaylix://user:password@host",
+            AddressError::Several => "; to list several servers, use --url vaylix://a,b,c",
+            AddressError::Login => "; to include credentials, use --url vaylix://user:password@host",
             _ => "",
         };
         Error::Configuration(format!("{name}: {error}{more}"))
@@ -211,7 +211,7 @@ fn tls(
     let identity = match (cert, key) {
         (None, None) => None,
         (Some(cert), Some(key)) => Some(ClientIdentity { cert, key }),
-        _ => return wrong("tls_client_cert and tls_client_key must be given together"),
+        _ => return wrong("tls_client_cert and tls_client_key must be specified together"),
     };
     Ok(Some(TlsOptions { ca_cert, identity, trusts_anybody: false }))
 }
@@ -322,7 +322,7 @@ mod tests {
         for option in ["--host", "--port"] {
             assert_eq!(
                 resolve(&["--url", url, option, "7"], Environment::default()).unwrap_err(),
-                "invalid client configuration: --host and --port name one server, the URL names several"
+                "invalid client configuration: --host and --port cannot be combined with a URL that lists several servers"
             );
         }
     }
@@ -354,13 +354,13 @@ mod tests {
     #[test]
     fn a_wrong_address_is_explained_without_its_password() {
         for (arguments, expected) in [
-            (&["--host", "db:7", "--port", "8"][..], "--host has the port 7, and --port says 8"),
+            (&["--host", "db:7", "--port", "8"][..], "port 7 in --host conflicts with --port 8"),
             (&["--host", "ops:mark@db"], "--url vaylix://user:password@host"),
             (&["--host", "a,b"], "--url vaylix://a,b,c"),
             (&["--host", "http://db:9174"], "unsupported URL scheme"),
             (&["--host", "https://db"], "unsupported URL scheme"),
             (&["--host", "vaylix://ops:a/mark@db"], "/ as %2F"),
-            (&["--host", "vaylix://a", "--url", "vaylix://b"], "leave one out"),
+            (&["--host", "vaylix://a", "--url", "vaylix://b"], "specify only one"),
             (&["--host", "[::1"], "brackets"),
         ] {
             let error = resolve(arguments, Environment::default()).unwrap_err();
@@ -455,9 +455,9 @@ mod tests {
         );
         refused(
             &["--ssl", "--tls-client-key", "k"],
-            "tls_client_cert and tls_client_key must be given together",
+            "tls_client_cert and tls_client_key must be specified together",
         );
-        refused(&["--url", "http://x"], "unsupported URL scheme: write vaylix://, or vaylixs:// for TLS");
+        refused(&["--url", "http://x"], "unsupported URL scheme: use vaylix://, or vaylixs:// for TLS");
 
         let settings = resolve(
             &["--url", "vaylix://?ssl=true&ca_cert=ca.pem", "--tls-client-cert=c", "--tls-client-key=k"],

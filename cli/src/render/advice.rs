@@ -5,21 +5,22 @@ use vaylix_proto::text::{grant_warning, pattern_warning};
 use vaylix_proto::{Code, Command, ErrorReply, Permission, Reply};
 
 /// The permissions that a role may have.
-const PERMISSIONS: &str = "read, write, admin, backup, restore, metrics, snapshot, clear, user_admin, role_admin, inspect and evaluate, one at a time";
+const PERMISSIONS: &str = "read, write, admin, backup, restore, metrics, snapshot, clear, user_admin, role_admin, inspect and \
+     evaluate (specify one at a time)";
 
 /// The end of the message about `refusal`, which is the answer to `command`.
 pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {
     match (refusal.known_code(), permission(command)) {
         (Some(Code::PermissionDenied), permission) if command.lease().is_some() => {
-            let also = permission.map(|name| format!(" and the permission {name}")).unwrap_or_default();
-            format!("; this takes a lease that you have granted{also}")
+            let also = permission.map(|name| format!(" and the {name} permission")).unwrap_or_default();
+            format!("; this command requires a lease that you own{also}")
         }
         (Some(Code::PermissionDenied), Some(permission)) => {
             let keys: Vec<&str> = command.keys().map(|key| &**key).collect();
             let on = if keys.is_empty() { String::new() } else { format!(" on {}", keys.join(" and ")) };
-            format!("; this takes the permission {permission}{on}, and show grants lists yours")
+            format!("; this command requires the {permission} permission{on} (run show grants to list yours)")
         }
-        (Some(Code::InvalidPermission), _) => format!("; there are {PERMISSIONS}"),
+        (Some(Code::InvalidPermission), _) => format!("; valid permissions are {PERMISSIONS}"),
         (Some(Code::AuthenticationRequired), _) => "; log in with auth <username> <password>".to_owned(),
         _ => String::new(),
     }
@@ -66,29 +67,30 @@ mod tests {
     #[test]
     fn a_refusal_leads_on() {
         let denied = |line, permission: &str| {
-            let expected = format!("; this takes the permission {permission}, and show grants lists yours");
+            let expected =
+                format!("; this command requires the {permission} (run show grants to list yours)");
             check(line, Code::PermissionDenied, "permission denied", &expected);
         };
-        denied("set a 1", "write on a");
-        denied("mget a b", "read on a and b");
-        denied("create user a password b", "user_admin");
-        denied("snapshot", "snapshot");
-        let of_write = "; this takes the permission write on a, and show grants lists yours";
+        denied("set a 1", "write permission on a");
+        denied("mget a b", "read permission on a and b");
+        denied("create user a password b", "user_admin permission");
+        denied("snapshot", "snapshot permission");
+        let of_write = "; this command requires the write permission on a (run show grants to list yours)";
         check("set a 1", Code::PermissionDenied, "permission denied: write on a", of_write);
-        denied("show cluster", "inspect");
-        let of_lease = "; this takes a lease that you have granted";
+        denied("show cluster", "inspect permission");
+        let of_lease = "; this command requires a lease that you own";
         check("renew 7", Code::PermissionDenied, "x", of_lease);
-        check("lock a lease 7", Code::PermissionDenied, "x", &format!("{of_lease} and the permission write"));
+        check("lock a lease 7", Code::PermissionDenied, "x", &format!("{of_lease} and the write permission"));
         check("getdel a", Code::PermissionDenied, "permission denied", "");
         let unknown = "unknown permission: read,write";
         check(
             "grant permission read,write to a",
             Code::InvalidPermission,
             unknown,
-            &format!("; there are {PERMISSIONS}"),
+            &format!("; valid permissions are {PERMISSIONS}"),
         );
         let (grant, unknown) = ("grant permission user_admins to a", "unknown permission: user_admins");
-        check(grant, Code::InvalidPermission, unknown, &format!("; there are {PERMISSIONS}"));
+        check(grant, Code::InvalidPermission, unknown, &format!("; valid permissions are {PERMISSIONS}"));
         check("get a", Code::AuthenticationRequired, "x", "; log in with auth <username> <password>");
         check("get a", Code::RateLimitExceeded, "x", "");
     }

@@ -138,7 +138,7 @@ fn errors() {
     assert_eq!(PIPE.answer(&Command::Info, &refusal, false), text);
     assert_eq!(
         Renderer { gives_advice: true, ..PIPE }.answer(&Command::Info, &refusal, false),
-        format!("{text}; this takes the permission metrics, and show grants lists yours")
+        format!("{text}; this command requires the metrics permission (run show grants to list yours)")
     );
     let refusal_of_request =
         Err(ErrorReply::new(Code::InvalidArguments, "invalid command-line arguments: no such node"));

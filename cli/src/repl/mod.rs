@@ -126,8 +126,8 @@ impl Prompt {
 /// The question to ask at a terminal before a command that replaces or deletes all keys; none for any other.
 pub(crate) fn question_before(command: &Command, address: &str) -> Option<String> {
     match command {
-        Command::Clear => Some(format!("delete all keys of {address}?")),
-        Command::Restore(_) => Some(format!("replace all keys of {address}?")),
+        Command::Clear => Some(format!("delete all keys on {address}?")),
+        Command::Restore(_) => Some(format!("replace all keys on {address}?")),
         _ => None,
     }
 }

@@ -128,7 +128,7 @@ impl Family {
         let members = match self.members() {
             Ok(members) => members,
             Err(error) => {
-                let problem = format!("cannot list the processes of the program: {error}");
+                let problem = format!("cannot list the program's processes: {error}");
                 return self.send_to_program(signal).into_iter().chain([problem]).collect();
             }
         };
@@ -217,7 +217,7 @@ pub(crate) fn kill_tree(program: Pid) -> Vec<String> {
     let root = program.as_raw_pid();
     let mut problems = Vec::new();
     let table = table().unwrap_or_else(|error| {
-        problems.push(format!("cannot list the processes of the program: {error}"));
+        problems.push(format!("cannot list the program's processes: {error}"));
         Vec::new()
     });
     let known = table.iter().filter(|process| process.group == root).map(|process| process.id).collect();

@@ -78,7 +78,10 @@ impl Job {
             () = async { while !guard.is_gone() { sleep(TICK).await } } => return Ok(exited(1)),
         };
         let Some(lock) = lock else {
-            print_error(&format!("{} could not be locked in time: the program was not started", self.name))?;
+            print_error(&format!(
+                "timed out waiting for the lock {}: the program was not started",
+                self.name
+            ))?;
             return Ok(exited(NOT_TAKEN));
         };
         // Until the holder has left the terminal, what suspends the job must not suspend the holder.
@@ -94,7 +97,7 @@ impl Job {
             }
         };
         if !is_lost && let Err(error) = lock.release().await {
-            warn("client.lock", &format!("{} stays locked until its TTL is over: {error}", self.name))?;
+            warn("client.lock", &format!("{} stays locked until its TTL expires: {error}", self.name))?;
         }
         Ok(status)
     }
@@ -163,7 +166,10 @@ impl Job {
             drop(std::thread::Builder::new().spawn(move || drop(warn("client.lock", &message))));
         };
         if let Err(error) = setsid() {
-            tell(&format!("Ctrl-Z lets the lock pass on: the client cannot leave the terminal: {error}"));
+            tell(&format!(
+                "cannot detach from the terminal, so the lock may expire if you suspend the job with \
+                 Ctrl-Z: {error}"
+            ));
         }
         let mut ticks = tokio::time::interval(TICK);
         let (mut tick_count, mut ticks_after_end) = (0_u32, 0_u32);
@@ -185,7 +191,7 @@ impl Job {
                     if ticks_after_end == REMAINING_TICKS {
                         let ids: Vec<_> = program.family.ids().iter().map(i32::to_string).collect();
                         let ids = ids.join(" ");
-                        tell(&format!("{} stays locked until these processes of the program have ended: {ids}", self.name));
+                        tell(&format!("{} stays locked until the program's remaining processes exit: {ids}", self.name));
                     } else if !ADOPTS && tick_count.is_multiple_of(LISTING_TICKS) {
                         // The family learns of its members while their parents live.
                         program.family.ids();
@@ -207,8 +213,11 @@ impl Job {
             return Ok((status, false));
         }
         problems.iter().try_for_each(|problem| warn("client.lock", problem))?;
-        let state = if problems.is_empty() { "was stopped" } else { "still runs" };
-        warn("client.lock", &format!("the program {state}: {} may pass to another client", self.name))?;
+        let state = if problems.is_empty() { "was stopped" } else { "is still running" };
+        warn(
+            "client.lock",
+            &format!("the program {state}: another client may acquire the lock {}", self.name),
+        )?;
         Ok((status, true))
     }
 }

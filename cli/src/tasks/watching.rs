@@ -94,7 +94,7 @@ impl Subject {
             };
             if !status.success() {
                 let status = status_of(status);
-                warn("client.watch", &format!("{what}: the program ended with status {status}"))?;
+                warn("client.watch", &format!("{what}: the program exited with status {status}"))?;
             }
             if let Some(signal) = ending {
                 return Ok(status_after(signal));
@@ -132,7 +132,9 @@ impl Queue {
                     let reason = reason.name();
                     warn(
                         "client.watch",
-                        &format!("changes are missing ({reason}); what is different now follows"),
+                        &format!(
+                            "the watch missed some changes ({reason}); resynchronising with the current state"
+                        ),
                     )?;
                 }
                 Notice::Synced { .. } => {}

@@ -14,69 +14,94 @@ use crate::tasks::configuration::run::Run;
 use crate::tasks::locking::Job;
 use crate::tasks::watching::Subject;
 
-/// Show keys, and each change as it happens; with a program, run it for each change
+/// Print keys and their changes, or run a program for each change
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylix-client watch",
     bin_name = "vaylix-client watch",
     override_usage = "vaylix-client [OPTIONS] watch PATTERN [latest] [previous] [keys] [new] [only CAUSE[,CAUSE]...] [after TOKEN]\n       \
                       vaylix-client [OPTIONS] watch PATTERN --exec PROGRAM [ARGUMENT]...",
-    after_help = "It runs until it is stopped, and goes on at another server when one is lost.\n\n\
-                  Words behind the pattern:\n  \
-                  new           without the keys that exist already\n  \
-                  only CAUSE,…  only created, updated, expiry-changed, deleted, expired or lease-ended\n  \
-                  keys          without values\n  \
-                  latest        of several changes to a key that wait, only the newest\n  \
-                  after TOKEN   resume where another watch of the pattern was\n\n\
-                  The program runs for one change at a time, in their order, and gets the change as JSON on its standard input. Its environment has \
-                  VAYLIX_WATCH_CAUSE, VAYLIX_WATCH_KEY, VAYLIX_WATCH_REVISION and VAYLIX_WATCH_TOKEN. If the program fails, the client reports it \
-                  on standard error and goes on. A signal to the client reaches the program, and the client ends after it."
+    after_help = "The watch runs until you stop it, and fails over to another server if the connection is lost.\n\n\
+                  Modifiers after the pattern:\n  \
+                  new           skip the initial listing of existing keys\n  \
+                  only CAUSE,…  report only these causes: created, updated, expiry-changed, deleted, \
+                  expired, lease-ended\n  \
+                  keys          omit values\n  \
+                  latest        if several changes to a key are pending, report only the newest\n  \
+                  after TOKEN   resume an earlier watch of the same pattern from its token\n\n\
+                  With --exec, the program runs for one change at a time, in order, and receives the change \
+                  as JSON on standard input. The client also sets VAYLIX_WATCH_CAUSE, VAYLIX_WATCH_KEY, \
+                  VAYLIX_WATCH_REVISION and VAYLIX_WATCH_TOKEN in the program's environment. If the program \
+                  fails, the client logs the failure to standard error and continues. When the client \
+                  receives a signal, it forwards the signal to the program and exits after the program \
+                  does.\n\n\
+                  Examples:\n  \
+                  # Print the keys under app/, then every change to them\n  \
+                  vaylix-client watch 'app/*'\n  \
+                  # Print only deletions and expirations, as JSON\n  \
+                  vaylix-client watch 'app/*' new only deleted,expired --json\n  \
+                  # Reload a service after each change\n  \
+                  vaylix-client watch 'app/*' --exec systemctl reload app"
 )]
 struct WatchWords {
-    /// The keys to watch, in which * is any text and ? one character; and how, as at the prompt
+    /// Key pattern, optionally followed by modifiers; * matches any string and ? matches one character
     #[arg(value_name = "PATTERN", required = true)]
     words: Vec<String>,
-    /// Print each change as a JSON document on one line
+    /// Print each change as one line of JSON
     #[arg(long, visible_alias = "json")]
     json_replies: bool,
-    /// Run the program for the keys that exist at the beginning, too
+    /// Also run the program for each key that exists when the watch starts
     #[arg(long)]
     initial: bool,
-    /// Run this program for each change; it may also come after --
+    /// Run this program for each change; you can also specify the program after --
     #[arg(long, value_name = "PROGRAM", num_args = 1.., allow_hyphen_values = true)]
     exec: Vec<String>,
     #[arg(last = true, hide = true)]
     program: Vec<String>,
 }
 
-/// Run a program while the client has a lock
+/// Run a program while holding a lock
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylix-client lock",
     bin_name = "vaylix-client lock",
     override_usage = "vaylix-client [OPTIONS] lock NAME [--ttl SECONDS] [--wait SECONDS] [--value TEXT] -- PROGRAM [ARGUMENT]...",
-    after_help = "The client waits for the lock, starts the program, and returns its exit status. It gives the lock back when the program and all \
-                  processes that it has started have ended, and keeps it while the job is suspended. It passes signals on. If the client cannot renew the \
-                  lock, it stops all these processes before another client can have the lock: with SIGTERM when a tenth of the TTL is left, and with \
-                  SIGKILL half of that time later. The exit status is then not 0. If the client is killed, its second process stops them in the same \
-                  way.\n\n\
-                  The exit status is 75 when the time of --wait is over, 127 for a program that does not exist, 126 for one that cannot be executed, and 128 plus the number of the signal \
-                  that ended the program.\n\n\
-                  The environment of the program has VAYLIX_LOCK, the name; VAYLIX_LOCK_TOKEN, a number that rises each time the lock passes on; and \
-                  VAYLIX_LEASE, with which other keys can end:\n  \
+    after_help = "The client acquires the lock, starts the program, and forwards signals to it. The lock is \
+                  released when the program and all processes that it started have exited. Suspending the \
+                  job does not release the lock.\n\n\
+                  If the client cannot renew the lock, it terminates the program and its child processes \
+                  before another client can acquire the lock, and exits with a non-zero status. The client \
+                  sends SIGTERM when 10% of the TTL remains, and SIGKILL when 5% remains. If the client \
+                  itself is killed, a watchdog process terminates the program in the same way.\n\n\
+                  The client returns the program's exit status, or one of the following:\n  \
+                  75     The --wait timeout expired\n  \
+                  126    The program cannot be executed\n  \
+                  127    The program was not found\n  \
+                  128+N  The program was terminated by signal N\n\n\
+                  The program receives these environment variables:\n  \
+                  VAYLIX_LOCK        The name of the lock\n  \
+                  VAYLIX_LOCK_TOKEN  A fencing token, which increases with each new lock holder\n  \
+                  VAYLIX_LEASE       The lock's lease, to which the program can attach other keys\n\n\
+                  The program can use these variables to write only while it holds the lock, or to create a \
+                  key that expires with the lock:\n  \
                   vaylix-client set KEY VALUE if lock \"$VAYLIX_LOCK\" \"$VAYLIX_LOCK_TOKEN\"\n  \
-                  vaylix-client set KEY VALUE lease \"$VAYLIX_LEASE\""
+                  vaylix-client set KEY VALUE lease \"$VAYLIX_LEASE\"\n\n\
+                  Examples:\n  \
+                  # Run a migration on one host at a time\n  \
+                  vaylix-client lock jobs/migrate -- ./migrate.sh\n  \
+                  # Skip a cron job if another host is already running it\n  \
+                  vaylix-client lock jobs/report --wait 0 -- ./report.sh"
 )]
 struct LockWords {
-    /// The key that stands for the lock
+    /// Key to use as the lock
     name: String,
-    /// How long the lock stays with a client that has died, in seconds or with a unit: 2m
+    /// Time until the lock expires if the client dies, in seconds or with a unit, such as 2m
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = |text: &str| duration(text, 1))]
     ttl: Duration,
-    /// Give up after this time; 0: if another client has the lock [default: no limit]
+    /// Maximum time to wait for the lock; 0 fails immediately if the lock is held [default: no limit]
     #[arg(long, value_name = "SECONDS", value_parser = |text: &str| duration(text, 0))]
     wait: Option<Duration>,
-    /// The value of the key while the client has the lock
+    /// Value to store in the lock key while the lock is held
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     value: String,
     /// The program and its arguments
@@ -154,7 +179,7 @@ impl Task {
 /// Says where the words belong that `run` and `render` do not know.
 fn with_order(mut error: clap::Error) -> clap::Error {
     if error.kind() == ErrorKind::UnknownArgument {
-        let tip = "options of the client stand before the command, and the program of run behind --";
+        let tip = "put client options before the command; with run, put the program after --";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
@@ -167,13 +192,13 @@ fn read_watch(words: &[String]) -> Result<Task, clap::Error> {
     // `--` behind --exec belongs to the program, so only one of them has words.
     let program = [exec, program].concat();
     if program.is_empty() && for_state {
-        return Err(refused(ErrorKind::MissingRequiredArgument, "--initial needs a program: --exec"));
+        return Err(refused(ErrorKind::MissingRequiredArgument, "--initial requires --exec"));
     }
     let command = [vec!["watch".to_owned()], words].concat();
     let line = parse_words(&command);
     let line = line.map_err(|error| refused(ErrorKind::InvalidValue, &error.to_string()))?;
     let subject = if let Line::Command(command) = line { Subject::of(&command) } else { None };
-    let subject = subject.ok_or_else(|| refused(ErrorKind::InvalidValue, "this is no watch"))?;
+    let subject = subject.ok_or_else(|| refused(ErrorKind::InvalidValue, "invalid watch command"))?;
     Ok(Task::Watch { subject, json_replies, for_state, program })
 }
 
@@ -204,6 +229,16 @@ mod tests {
         WatchWords::command().debug_assert();
         LockWords::command().debug_assert();
         Run::command().debug_assert();
+    }
+
+    #[test]
+    fn the_examples_in_the_help_parse() {
+        for command in [WatchWords::command(), LockWords::command(), Run::command()] {
+            for words in crate::help::examples(&command) {
+                assert!(command.get_name().ends_with(words[0].as_str()), "{words:?}");
+                assert!(Task::read(&words).unwrap().is_some(), "{words:?}");
+            }
+        }
     }
 
     #[test]

@@ -51,9 +51,9 @@ fn run(arguments: &[&str], input: &str) -> (Run, Vec<Command>) {
 
 const STARTUP: &str = "[INFO] [client.startup] connecting to 127.0.0.1:<port> ssl=false\n\
                        [INFO] [client.startup] connection established\n";
-const NO_PASSWORD: &str = "; no password was given: use --ask-password, --password-file or VAYLIX_PASSWORD, or auth \
+const NO_PASSWORD: &str = "; no password was specified: use --ask-password, --password-file or VAYLIX_PASSWORD, or auth \
                            <username> <password>";
-const SNAPSHOT: &str = "; this takes the permission snapshot, and show grants lists yours";
+const SNAPSHOT: &str = "; this command requires the snapshot permission (run show grants to list yours)";
 const END: &str = "[INFO] [client.session] reached end of input\nExiting...\n";
 
 #[track_caller]

@@ -23,10 +23,13 @@ fn contradictory_settings() {
     let invalid = "[CLI-008] Invalid Client Configuration: invalid client configuration:";
     fails(
         &["--url", "http://x"],
-        &format!("{invalid} unsupported URL scheme: write vaylix://, or vaylixs:// for TLS"),
+        &format!("{invalid} unsupported URL scheme: use vaylix://, or vaylixs:// for TLS"),
     );
     fails(&["--tls-ca-cert", "ca.pem"], &format!("{invalid} tls_ca_cert requires --ssl"));
-    fails(&["--ask-password"], &format!("{invalid} --ask-password needs a terminal; use --password-stdin"));
+    fails(
+        &["--ask-password"],
+        &format!("{invalid} --ask-password requires a terminal; use --password-stdin"),
+    );
     fails(
         &["--url", "vaylix://h:99999"],
         "[CLI-003] Invalid URL: the port in the URL is not a number from 0 to 65535",
@@ -89,7 +92,7 @@ fn a_wrong_port_is_recognized() {
         });
         let run = client(&["--port", &port, "--", "ping"], &[], "");
         peer.join().unwrap();
-        assert!(run.stderr.contains("9173 by default"), "{answer:?}: {run:?}");
+        assert!(run.stderr.contains("default port is 9173"), "{answer:?}: {run:?}");
         assert_eq!(run.status, Some(1));
     }
 }
@@ -135,7 +138,7 @@ fn no_server_listens() {
                 stdout: format!("[INFO] [client.startup] connecting to 127.0.0.1:{port} ssl=false\n"),
                 stderr: format!(
                     "[CLI-003] No Connection: cannot connect to 127.0.0.1:{port}: Connection refused (os error 111); no \
-                     server listens there: start one, or name another with --host and --port\n"
+                     server is listening at this address: start one, or specify another with --host and --port\n"
                 ),
                 status: Some(1),
             }
@@ -193,7 +196,7 @@ fn a_command_needs_no_dashes() {
         (&["get"][..], 2, "usage: get <key>"),
         (&["gte", "k"], 2, "did you mean: get"),
         (&["keys", "*"], 2, "did you mean: range <pattern> keys"),
-        (&["get", "k", "--json-replies"], 2, "options of the client stand before the command"),
+        (&["get", "k", "--json-replies"], 2, "put client options before the command"),
         (&["help", "nope"], 2, "usage: help"),
         (&["help", "keys"], 2, "did you mean: range <pattern> keys"),
         (&["get", "k"], 3, "[CLI-003]"),

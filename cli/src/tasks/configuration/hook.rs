@@ -35,8 +35,8 @@ pub(super) async fn run(command: &str, time_max: Duration) -> Result<(), String>
     let mut running = Running(program.map_err(|error| format!("cannot be started: {error}"))?);
     match timeout(time_max, running.0.ended()).await {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("ended with status {}", status_of(status))),
-        Err(_) => Err(format!("did not end within {time_max:?}")),
+        Ok(status) => Err(format!("exited with status {}", status_of(status))),
+        Err(_) => Err(format!("timed out after {time_max:?}")),
     }
 }
 

@@ -32,54 +32,71 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often the client asks for its turn in a folder.
 const TURN_POLL: Duration = Duration::from_millis(20);
 
-/// Keep a file current from a template and the keys of a prefix
+/// Render a template from the keys under a prefix, and keep the file up to date
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylix-client render",
     bin_name = "vaylix-client render",
     override_usage = "vaylix-client [OPTIONS] render TEMPLATE --prefix PREFIX... [--to FILE [--check COMMAND] [--exec COMMAND] [--once]]",
-    after_help = "The template is in the language of Jinja, with LF for CRLF. SIGHUP reads it again. With --prefix shop/ it has:\n  \
-                  {{ keys[\"db/host\"] }}                 the text of shop/db/host, unescaped; the key must exist\n  \
-                  {{ keys.port | default(80) }}         the same with a default\n  \
+    after_help = "Templates use Jinja syntax, and CRLF line endings are converted to LF. Send SIGHUP to \
+                  reload the template. With --prefix shop/, a template can use:\n  \
+                  {{ keys[\"db/host\"] }}                 the value of shop/db/host, unescaped; the key must exist\n  \
+                  {{ keys.port | default(80) }}         the value of shop/port, or 80 if the key is missing\n  \
                   {% for name, value in under(\"hosts/\") | items %}\n                                        \
-                  the keys below shop/hosts/, by name; one must exist\n  \
-                  under(\"hosts/\", allow_empty=true)     the same, also without keys\n  \
-                  | int, | float, | bool, | fromjson    a text as a number, a condition, a list or a map\n  \
-                  | tojson, | toyaml, | b64encode       a value as a text\n  \
-                  {{ env.HOME }}                        a variable of the client, except those of its login\n  \
-                  {{ fail(\"no host\") }}                 an error with this message\n\n\
-                  At the start and after each change of keys, the client compares the result with the file. If they differ, the client writes a temporary file, runs --check, renames it, and runs --exec. \
-                  A --check without {} runs after the rename, and the old file comes back if it fails. The client writes a deleted file again. \
-                  The file stays as it is while no server can be reached, and when a right is missing or the template or the check fails. At the start such a \
-                  failure ends the client with status 1, unless --cache has good keys; later the client reports it and goes on.\n\n\
-                  The client repeats a failed --check or --exec after a pause. Until --exec has succeeded, the file .NAME.reload lies \
-                  beside the file, and the next start repeats the command too. The commands do not inherit the variables with the \
-                  client's login. A second client for the same file is refused."
+                  the keys under shop/hosts/, sorted by name; at least one must exist\n  \
+                  under(\"hosts/\", allow_empty=true)     the keys under shop/hosts/, if there are any\n  \
+                  | int, | float, | bool, | fromjson    convert a string to a number, a boolean, a list or a map\n  \
+                  | tojson, | toyaml, | b64encode       encode a value as a string\n  \
+                  {{ env.HOME }}                        an environment variable, excluding the client's \
+                  credentials\n  \
+                  {{ fail(\"no host\") }}                 stop rendering with this error message\n\n\
+                  The client renders the template at startup and whenever a key changes. If the result \
+                  differs from the output file, the client writes a temporary file, runs --check, renames \
+                  the file into place, and runs --exec. A --check command without {} runs after the rename, \
+                  and the old file is restored if the check fails. If the output file is deleted, the \
+                  client recreates it. Only one client can render a given file at a time.\n\n\
+                  The output file is left unchanged if no server is reachable, a permission is missing, or \
+                  the template or the check fails. At startup, these errors make the client exit with a \
+                  non-zero status, unless --cache holds usable keys. After startup, the client logs errors \
+                  and keeps running.\n\n\
+                  A failed --check or --exec command is retried after a delay. Until --exec succeeds, a \
+                  marker file named .NAME.reload remains next to the output file, so that a restarted \
+                  client also retries the command. The --check and --exec commands do not inherit the \
+                  environment variables that hold the client's credentials.\n\n\
+                  Examples:\n  \
+                  # Preview the rendered template\n  \
+                  vaylix-client render app.conf.j2 --prefix shop/\n  \
+                  # Write the file once, and exit\n  \
+                  vaylix-client render app.conf.j2 --prefix shop/ --to app.conf --once\n  \
+                  # Keep an HAProxy configuration up to date, validating each version before the reload\n  \
+                  vaylix-client render haproxy.cfg.j2 --prefix lb/ --to /etc/haproxy/haproxy.cfg --check \
+                  'haproxy -c -f {}' --exec 'systemctl reload haproxy'"
 )]
 struct Words {
-    /// The file with the template
+    /// Template file
     template: PathBuf,
     #[command(flatten)]
     selection: Selection,
-    /// The file to keep current [default: print the result once]
+    /// Output file to keep up to date [default: print the result once]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Command of the shell that must accept the new file, as {} or else in its place: 'haproxy -c -f {}', 'nginx -t'
+    /// Shell command that validates the new file, such as 'nginx -t' or 'haproxy -c -f {}', where {} is the file's
+    /// path
     #[arg(long, value_name = "COMMAND", requires = "to", value_parser = check)]
     check: Option<String>,
-    /// Command of the shell to run after each change of the file: 'systemctl reload haproxy'
+    /// Shell command to run after the file changes, such as 'systemctl reload haproxy'
     #[arg(long, value_name = "COMMAND", requires = "to")]
     exec: Option<String>,
-    /// The time after which such a command is killed, in seconds or with a unit: 2m
+    /// Timeout for the --check and --exec commands, in seconds or with a unit, such as 2m
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = |text: &str| duration(text, 1))]
     timeout: Duration,
-    /// The permissions of the file, such as 644 [default: those that it has, or 600]
+    /// Mode of the output file, such as 644 [default: its current mode, or 600 for a new file]
     #[arg(long, value_name = "OCTAL", requires = "to", value_parser = mode)]
     mode: Option<u32>,
-    /// Write into the file, as a mount point needs. A reader may find a part of the text
+    /// Overwrite the file in place, as required for a mount point; readers may see a partly written file
     #[arg(long, requires = "to")]
     no_rename: bool,
-    /// End when the file is current
+    /// Exit as soon as the file is up to date
     #[arg(long)]
     once: bool,
 }
@@ -87,7 +104,7 @@ struct Words {
 fn check(command: &str) -> Result<String, &'static str> {
     // An unset variable of the shell would accept every file.
     if command.trim().is_empty() {
-        return Err("an empty command checks nothing");
+        return Err("the command must not be empty");
     }
     Ok(command.to_owned())
 }
@@ -137,7 +154,7 @@ impl Render {
                 .map_err(|error| refused(format!("{} cannot be written: {error}", path.display())))?;
             if path == Path::new("-") || target.is_output() {
                 return Err(refused(format!(
-                    "--to {} is the output: leave out --to to print",
+                    "--to {} is the client's own output: omit --to to print the result",
                     path.display()
                 )));
             }
@@ -158,7 +175,7 @@ impl Render {
     /// Returns the exit status, when the work is done or a signal has ended it.
     pub(crate) async fn run(mut self, options: Options) -> Result<ExitStatus, TaskError> {
         let Some(path) = self.words.to.clone() else {
-            let snapshot = self.open(options, "nothing is printed yet".to_owned()).await?.latest();
+            let snapshot = self.open(options, "nothing has been rendered yet".to_owned()).await?.latest();
             let refused = |(Failure::Text(reason) | Failure::File(reason))| TaskError::Configuration(reason);
             print_document(&self.text(&snapshot).map_err(refused)?)?;
             self.save(&snapshot);
@@ -200,7 +217,7 @@ impl Render {
             // With --once, the caller has to learn that the file is not current.
             let copy = if self.words.once { None } else { keys.take_copy() };
             self.write(&*copy.ok_or_else(refusal)?, path).await.map_err(|_same_kind| refusal())?;
-            tell_problem(LOG, "starting from the local copy of the keys");
+            tell_problem(LOG, "starting with the cached keys");
         }
         if self.words.once {
             return self.reload(path).await.map_err(TaskError::Configuration);
@@ -233,15 +250,15 @@ impl Render {
         let path = &self.words.template;
         // A pipe would be empty now, or block.
         let read = match path.metadata() {
-            Ok(found) if !found.is_file() => Err(format!("{} is no regular file", path.display())),
+            Ok(found) if !found.is_file() => Err(format!("{} is not a regular file", path.display())),
             _ => Renderer::read(path),
         };
         match read {
             Ok(template) => {
                 self.template = template;
-                tell(LOG, &format!("read {} again", path.display()));
+                tell(LOG, &format!("reloaded {}", path.display()));
             }
-            Err(reason) => tell_problem(LOG, &format!("the client keeps the old template: {reason}")),
+            Err(reason) => tell_problem(LOG, &format!("keeping the previous template: {reason}")),
         }
     }
 
@@ -275,7 +292,7 @@ impl Render {
         }
         if text.trim().is_empty() && !self.words.selection.allow_empty {
             return Err(Failure::Text(
-                "the result of the template is empty; --allow-empty accepts that".to_owned(),
+                "the rendered template is empty; pass --allow-empty if this is expected".to_owned(),
             ));
         }
         Ok(text)
@@ -286,7 +303,7 @@ impl Render {
         // First, because the present keys may give no good file.
         if let Some((target, text)) = self.written.as_ref().filter(|(target, _)| target.is_gone()) {
             target.replace(target.draft(text)?, self.words.exec.is_some())?;
-            tell_problem(LOG, &format!("{} was deleted: wrote it again", path.display()));
+            tell_problem(LOG, &format!("{} was deleted and has been recreated", path.display()));
         }
         let text = self.text(snapshot)?;
         let target = self.words.target(path)?;
@@ -335,21 +352,21 @@ impl Render {
 
     async fn check(&self, command: &str) -> Result<(), Failure> {
         let checked = hook::run(command, self.words.timeout).await;
-        checked.map_err(|reason| Failure::File(format!("the command of --check {reason}")))
+        checked.map_err(|reason| Failure::File(format!("the --check command {reason}")))
     }
 
     /// Runs the command of `--exec`, unless it has succeeded since the last change of the file.
     async fn reload(&self, path: &Path) -> Result<(), String> {
         let Some(exec) = &self.words.exec else { return Ok(()) };
         let failed =
-            |error: io::Error| format!("the reload of {} cannot be recorded: {error}", path.display());
+            |error: io::Error| format!("cannot update the reload marker for {}: {error}", path.display());
         let target = self.words.target(path).map_err(failed)?;
         if target.is_reload_due().map_err(failed)? {
             let checks_in_place = self.words.check.as_ref().is_some_and(|check| !check.contains(hook::FILE));
             let _turn = if checks_in_place { self.take_turn(&target).await } else { None };
             let executed = hook::run(exec, self.words.timeout).await;
             executed.map_err(|reason| {
-                format!("{} is written, but the command of --exec {reason}", path.display())
+                format!("{} was written, but the --exec command {reason}", path.display())
             })?;
             target.set_reload_due(false).map_err(failed)?;
         }
@@ -379,5 +396,14 @@ mod tests {
     #[test]
     fn the_definition_is_consistent() {
         Words::command().debug_assert();
+    }
+
+    /// `Render::read` would also open the files that an example names.
+    #[test]
+    fn the_examples_in_the_help_parse() {
+        for words in crate::help::examples(&Words::command()) {
+            assert_eq!(words[0], "render");
+            Words::try_parse_from(words).unwrap();
+        }
     }
 }

@@ -95,7 +95,7 @@ fn start() -> io::Result<Child> {
         return Ok(process);
     }
     process.kill()?;
-    Err(io::Error::other(format!("it is no renderer: {}", process.wait()?)))
+    Err(io::Error::other(format!("the rendering process did not start correctly: {}", process.wait()?)))
 }
 
 fn ask(mut process: Child, job: &Job) -> Result<Rendered, Error> {
@@ -119,14 +119,15 @@ fn ask(mut process: Child, job: &Job) -> Result<Rendered, Error> {
     let said = String::from_utf8_lossy(&said);
     if said.contains("overflowed its stack") {
         return Err(Error::Template(format!(
-            "{name}: the template is too deep: it has too long a chain of operators, filters or elif, or nests values"
+            "{name}: the template is too deep: shorten long chains of operators, filters or elif, or reduce \
+             the nesting of values"
         )));
     }
     if said.contains("memory allocation") {
         return Err(Error::Template(format!("{name}: the template needs too much memory")));
     }
     let end = exchanged.and(status).map_or_else(|error| error.to_string(), |status| status.to_string());
-    Err(Error::Process(format!("{name}: the process that renders it has failed: {end}: {}", said.trim())))
+    Err(Error::Process(format!("{name}: the rendering process failed: {end}: {}", said.trim())))
 }
 
 /// The life of the process.

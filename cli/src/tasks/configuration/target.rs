@@ -64,7 +64,7 @@ impl Target {
     pub(super) fn find(path: &Path, mode: Option<u32>, method: Method) -> io::Result<Self> {
         let (path, old) = match present(fs::metadata(path))? {
             Some(old) if old.is_file() => (fs::canonicalize(path)?, Some(old)),
-            Some(_) => return Err(io::Error::other("it is no regular file")),
+            Some(_) => return Err(io::Error::other("it is not a regular file")),
             None if path.is_symlink() => return Err(io::Error::other("it is a link to a missing file")),
             None => (std::path::absolute(path)?, None),
         };
@@ -100,7 +100,7 @@ impl Target {
             // A client that has just ended has removed the name.
             Ok(()) if present(fs::metadata(&path))?.is_some_and(|named| is_same_file(&named, &opened)) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => {
-                return Err(io::Error::other("another client renders it"));
+                return Err(io::Error::other("another client is already rendering it"));
             }
             Err(TryLockError::Error(error)) => return Err(error),
         }
@@ -140,7 +140,7 @@ impl Target {
         let new = draft.as_file().metadata()?;
         if let Some(old) = self.old.as_ref().filter(|old| (old.uid(), old.gid()) != (new.uid(), new.gid())) {
             fchown(&draft, Some(old.uid()), Some(old.gid())).map_err(|error| {
-                io::Error::other(format!("the client cannot keep its owner and group: {error}"))
+                io::Error::other(format!("the client cannot preserve its owner and group: {error}"))
             })?;
         }
         self.rules.give_to(draft.path())?;
@@ -271,7 +271,7 @@ impl Trial<'_> {
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.0.take_back() {
-            let message = format!("the refused {} cannot be taken back: {error}", self.0.path().display());
+            let message = format!("cannot roll back the rejected file {}: {error}", self.0.path().display());
             super::tell_problem(super::render::LOG, &message);
         }
     }

@@ -29,27 +29,27 @@ const CREDENTIALS: [&str; 7] = [
 /// The options that turn the names of keys into those of variables.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct Naming {
-    /// Keep small letters in the names of variables, as http_proxy needs
+    /// Preserve lower-case letters in variable names, such as http_proxy
     #[arg(long)]
     keep_case: bool,
-    /// Put this before the name of each variable: SHOP_
+    /// Prefix to add to every variable name, such as SHOP_
     #[arg(long, value_name = "TEXT", value_parser = name_prefix)]
     name_prefix: Option<String>,
-    /// Leave out the key with this name after its prefix; a final * stands for any text: 'tls/*'
+    /// Skip the key with this name, relative to its prefix; a trailing * is a wildcard, as in 'tls/*'
     #[arg(long = "exclude", value_name = "NAME", value_parser = exclusion)]
     exclusions: Vec<String>,
 }
 
 fn name_prefix(text: &str) -> Result<String, &'static str> {
     if !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-        return Err("the name of a variable has only letters, digits and _");
+        return Err("a variable name can contain only letters, digits and _");
     }
     Ok(text.to_owned())
 }
 
 fn exclusion(text: &str) -> Result<String, &'static str> {
     if text.strip_suffix('*').unwrap_or(text).contains(['*', '?']) {
-        return Err("the only pattern is a * at the end");
+        return Err("the only supported wildcard is a trailing *");
     }
     Ok(text.to_owned())
 }
@@ -75,8 +75,8 @@ impl Naming {
             };
             if let Some((_, name)) = keys().filter(|(_, name)| !self.excludes(name)).find(is_meant) {
                 return Err(format!(
-                    "--exclude {exclusion} leaves out no key: give the name after the prefix, such as {name:?}, or \
-                     its beginning with a *"
+                    "--exclude {exclusion} matches no key: specify a name relative to the prefix, such as \
+                     {name:?}, or a pattern that ends in *"
                 ));
             }
         }
@@ -117,7 +117,7 @@ impl Variables {
                 let name = checked_name(name, &value, naming)
                     .map_err(|reason| format!("the key {key:?} {reason}"))?;
                 if let Some(other) = keys.insert(name.clone(), key.clone()) {
-                    return Err(format!("the keys {other:?} and {key:?} would both be the variable {name}"));
+                    return Err(format!("the keys {other:?} and {key:?} both map to the variable {name}"));
                 }
                 if !is_kept(&name) {
                     variables.insert(name, OsStr::from_bytes(&value).to_owned());
@@ -127,9 +127,7 @@ impl Variables {
         let sizes = variables.iter().map(|(name, value)| size(name, value.len()) + size_of::<usize>());
         match sizes.sum() {
             0..=TOTAL_BYTES_MAX => Ok(Self(variables)),
-            total => {
-                Err(format!("the variables would have {total} bytes, and the limit is {TOTAL_BYTES_MAX}"))
-            }
+            total => Err(format!("the variables total {total} bytes, and the limit is {TOTAL_BYTES_MAX}")),
         }
     }
 
@@ -179,22 +177,23 @@ fn size(name: &str, value_len: usize) -> usize {
 /// The name of the variable for a key. The error completes "the key …".
 fn checked_name(key_name: &str, value: &[u8], naming: &Naming) -> Result<String, String> {
     if key_name.is_empty() {
-        return Err("has no name behind the prefix".to_owned());
+        return Err("has no name after the prefix".to_owned());
     }
     if !key_name.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
-        return Err("has a character that the name of a variable cannot have".to_owned());
+        return Err("has a character that is not allowed in a variable name".to_owned());
     }
     let name = naming.variable(key_name);
     let loads_code = ["PATH", "BASH_ENV", "GCONV_PATH"].contains(&&*name)
         || ["LD_", "DYLD_"].iter().any(|start| name.starts_with(start));
     if loads_code {
         Err(format!(
-            "would be the variable {name}, which decides what code a program runs; --exclude leaves a key out"
+            "would set the variable {name}, which controls what code a program runs; use --exclude to skip \
+             the key"
         ))
     } else if value.contains(&0) {
-        Err("has a NUL byte in its value, which a variable cannot have".to_owned())
+        Err("has a NUL byte in its value, which is not allowed in an environment variable".to_owned())
     } else if size(&name, value.len()) > VARIABLE_BYTES_MAX {
-        Err(format!("is too long: a variable has at most {VARIABLE_BYTES_MAX} bytes with its name"))
+        Err(format!("is too long: a variable is limited to {VARIABLE_BYTES_MAX} bytes, including its name"))
     } else {
         Ok(name)
     }

@@ -98,7 +98,7 @@ fn haproxy_is_reconfigured_through_failovers_and_reads_no_bad_file() {
         await_answer("two");
 
         release(&cluster, "bad", "soon");
-        await_line(&client, "haproxy.cfg is unchanged: the command of --check ended with status 1");
+        await_line(&client, "haproxy.cfg is unchanged: the --check command exited with status 1");
         await_answer("two");
 
         // Whichever node has the watch now, it fails too.

@@ -137,7 +137,7 @@ fn file_and_program_stay_while_a_right_is_revoked_and_follow_when_it_is_back() {
     administer("revoke role app from app");
     await_line(&render, "out is unchanged: [SRV-017]");
     assert_eq!(folder.read("out").unwrap(), "1");
-    await_line(&run, "keeps its variables: [SRV-017]");
+    await_line(&run, "keeps its current environment: [SRV-017]");
     administer("set app/a 2");
     administer("grant role app to app");
     await_line(&run, "started 2");

@@ -71,7 +71,7 @@ fn nginx_survives_a_bad_value_and_a_restart() {
     await_answer("2m");
 
     set(&mut connection, &[("web/size", "10 MB")]);
-    await_line(&client, "site.conf is unchanged: the command of --check ended with status 1");
+    await_line(&client, "site.conf is unchanged: the --check command exited with status 1");
     await_answer("2m");
     // The machine restarts, and the value is still bad.
     client.signal("TERM").unwrap();

@@ -65,10 +65,10 @@ fn a_revision_that_an_outage_cuts_counts_only_when_it_is_whole() {
     let large = "2".repeat(40_000);
     allowance.store(60_000, Ordering::SeqCst);
     set(&mut connection, &[("app/certificate", &large), ("other/key", &large)]);
-    await_line(&client, "out is unchanged: no server answers");
+    await_line(&client, "out is unchanged: all servers are unreachable");
     assert_eq!(folder.read("log").unwrap(), "11 ");
     allowance.store(usize::MAX, Ordering::SeqCst);
-    await_line(&client, "a server answers again");
+    await_line(&client, "a server is reachable again");
     folder.await_text("log", "11 22 ");
     // The watch of the other prefix brings no change that proves it complete.
     set(&mut connection, &[("app/certificate", "3")]);
@@ -143,12 +143,12 @@ fn without_a_server_they_wait_or_start_from_the_last_good_keys() {
     await_line(&supervising, "waiting for a server");
     supervising.signal("HUP").unwrap();
     await_line(&waiting, "waiting for a server");
-    await_line(&rendering, "starting from the local copy of the keys: [CLI-003] No Connection");
+    await_line(&rendering, "starting with the cached keys: [CLI-003] No Connection");
     folder.await_text("out", "1");
     server.restart().unwrap();
     await_line(&waiting, "got 2");
     await_line(&supervising, "got 2");
-    await_line(&rendering, "a server answers again");
+    await_line(&rendering, "a server is reachable again");
     folder.await_text("out", "2");
 }
 
@@ -216,7 +216,7 @@ fn sighup_reads_the_template_again_and_a_deleted_file_comes_back() {
     folder.await_text("out", "UTC false 1");
     folder.write("template", "{{ broken");
     client.signal("HUP").unwrap();
-    await_line(&client, "keeps the old template");
+    await_line(&client, "keeping the previous template");
     set(&mut connection, &[("app/a", "2")]);
     folder.await_text("out", "UTC false 2");
     set(&mut connection, &[("app/a", "bad")]);
@@ -240,7 +240,7 @@ fn a_program_gets_further_signals_and_ends_with_its_killed_client() {
     }
     client.signal("KILL").unwrap();
     // The output ends when the program and its child have ended.
-    await_line(&client, "its program is killed");
+    await_line(&client, "killing its program");
     assert_eq!(client.next_line().unwrap(), None);
     assert_eq!(finish(client).1, None);
 }
@@ -258,13 +258,17 @@ fn of_five_instances_four_keep_serving_while_one_refuses_a_value() {
     folder.await_text("log", &log);
 
     set(&mut connection, &[("app/a", "bad")]);
-    clients.iter().for_each(|client| await_line(client, "an instance has failed with the new ones"));
+    clients
+        .iter()
+        .for_each(|client| await_line(client, "an instance has failed or was stopped while trying"));
     log += "down\nrefused\nup 1\n";
     folder.await_text("log", &log);
 
     // One instance tries the next change.
     set(&mut connection, &[("app/b", "1")]);
-    clients.iter().for_each(|client| await_line(client, "an instance has failed with the new ones"));
+    clients
+        .iter()
+        .for_each(|client| await_line(client, "an instance has failed or was stopped while trying"));
     log += "down\nrefused\nup 1\n";
     folder.await_text("log", &log);
 
@@ -325,7 +329,7 @@ fn a_start_during_a_refused_value_takes_the_last_good_keys() {
     let script = "[ $A != bad ] || exit 3; echo $A > up; exec sleep 600";
     let words = run(&["--cache", "copy", "--restart", "--lock", "locks/app", "--min-uptime", "2"], script);
     let running = folder.start(&server, &words);
-    await_line(&running, "an instance has failed with the new ones, or was stopped");
+    await_line(&running, "an instance has failed or was stopped while trying the new values");
     folder.await_text("up", "good\n");
 
     set(&mut connection, &[("app/a", "good-again")]);

@@ -64,12 +64,18 @@ fn after_any_error_the_old_file_stays() {
         1,
     );
     check(&server, "new", &render(&["--prefix", "none/"]), "no key begins", 1);
-    check(&server, "new", &render(&["--check", "grep -q old {}"]), "--check ended with status 1", 1);
-    check(&server, "new", &render(&["--check", "exec sleep 600 < {}", "--timeout", "1"]), "did not end", 1);
+    check(&server, "new", &render(&["--check", "grep -q old {}"]), "--check command exited with status 1", 1);
+    check(
+        &server,
+        "new",
+        &render(&["--check", "exec sleep 600 < {}", "--timeout", "1"]),
+        "timed out after",
+        1,
+    );
     for (to, reason) in [
         ("./template", "overwrite"),
-        (".", "no regular file"),
-        ("-", "leave out --to"),
+        (".", "not a regular file"),
+        ("-", "omit --to"),
         ("none/out", "directory"),
         ("none/", "directory"),
     ] {
@@ -88,10 +94,10 @@ fn a_failed_reload_is_repeated_also_by_the_next_start() {
     let once = render(&[&exec[..], &["--once"]].concat());
     for _ in 0..2 {
         let (output, status) = folder.finish(&server, &once);
-        assert!(output.contains("out is written, but") && status == Some(1), "{output}");
+        assert!(output.contains("out was written, but") && status == Some(1), "{output}");
     }
     let client = folder.start(&server, &render(&exec));
-    await_line(&client, "--exec ended with status 1");
+    await_line(&client, "--exec command exited with status 1");
     // An emptied prefix is reported, and the reader still gets the last good file.
     assert_eq!(folder.finish(&server, &["del", "app/a"]).1, Some(0));
     await_line(&client, "out is unchanged: no key begins");
@@ -151,7 +157,7 @@ fn one_client_at_a_time_writes_a_file_and_clears_up_after_a_killed_one() {
     await_line(&first, "checking");
     let once = render(&["--once", "--exec", "! env | grep VAYLIX_URL"]);
     let (output, status) = folder.finish(&server, &once);
-    assert!(output.contains("another client renders it") && status == Some(1), "{output}");
+    assert!(output.contains("another client is already rendering it") && status == Some(1), "{output}");
     first.kill().unwrap();
     assert_eq!(folder.names(), [".out.lock", ".out.tmp", "template"]);
     assert_eq!(folder.finish(&server, &once).1, Some(0));

@@ -14,7 +14,8 @@ fn the_program_replaces_the_client_and_has_the_keys_but_no_login() {
     let (server, _) = server_with(&keys);
     let folder = Folder::new();
     let script = r#"echo "$$|$DB_HOST|$MOTTO|$TZ|$(env | grep -c ^VAYLIX_)"; exit 7"#;
-    let warning = "[WARN] [client.run] the environment wins over the keys for TZ; --override changes that\n";
+    let warning = "[WARN] [client.run] existing environment variables take precedence over the keys for TZ; \
+                   pass --override to replace them\n";
     for (options, zone, warning) in [(&[][..], "UTC", warning), (&["--override"], "CET", "")] {
         let words = [&["run", "--prefix", "app/", "--prefix", "prod/"], options, &["--", "sh", "-c", script]];
         let mut client = folder.client(&[server.address()], &words.concat());
@@ -34,7 +35,7 @@ fn the_program_does_not_start_without_its_keys() {
     };
     for (options, reason) in [
         (&["app/", "--prefix", "ap/"][..], r#"no key begins with "ap/""#),
-        (&["app"], "write --prefix app/"),
+        (&["app"], "use --prefix app/"),
         (&["bad/", "--restart"], "the variable PATH"),
     ] {
         let (output, status) = run(&server, options);
@@ -68,7 +69,7 @@ fn only_another_variable_restarts_the_program() {
     server.restart().unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
     set(&mut connection, &[("app/ld_preload", "x"), ("app/a", "2"), ("app/b", "2")]);
-    await_line(&client, "the program keeps its variables");
+    await_line(&client, "the program keeps its current environment");
     assert_eq!(folder.read("log").unwrap(), "start 1 1\nhup\n");
     assert_eq!(folder.finish(&server, &["del", "app/ld_preload"]).1, Some(0));
     folder.await_text("log", "start 1 1\nhup\nstop\nstart 2 2\n");

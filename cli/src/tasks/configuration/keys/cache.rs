@@ -41,7 +41,7 @@ impl Cache {
     /// Also for another kind of file, which the client must not overwrite.
     pub(super) fn read(&self, prefixes: &[String]) -> Result<Option<Snapshot>, String> {
         let path = self.path.display();
-        let foreign = || format!("--cache {path} is no copy of keys that this client has written");
+        let foreign = || format!("--cache {path} is not a cache file written by vaylix-client");
         let bytes = match fs::metadata(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Ok(found) if !found.is_file() => return Err(foreign()),
@@ -54,7 +54,7 @@ impl Cache {
             if !bytes.starts_with(format!("{{\"vaylix_cache\":{VERSION},").as_bytes()) {
                 return Err(foreign());
             }
-            tell_problem(self.log, &format!("--cache {path} is damaged, and will be written again"));
+            tell_problem(self.log, &format!("--cache {path} is damaged and will be rewritten"));
             return Ok(None);
         };
         let is_same_selection = layers.iter().map(|(prefix, _)| prefix).eq(prefixes);

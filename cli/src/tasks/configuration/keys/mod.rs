@@ -37,16 +37,17 @@ pub(super) type Values = BTreeMap<String, Value>;
 /// The options that select the keys.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Selection {
-    /// Take the keys that begin with this, under their names without it. Of several prefixes, the later wins
+    /// Read the keys under this prefix, and strip it from their names; if repeated, later prefixes take precedence
     #[arg(long = "prefix", value_name = "PREFIX", required = true, value_parser = prefix)]
     prefixes: Vec<String>,
-    /// Accept a prefix without keys, and an empty result
+    /// Do not fail if a prefix has no keys or the result is empty
     #[arg(long)]
     pub(super) allow_empty: bool,
-    /// Wait at the start until a server answers
+    /// At startup, wait until a server is reachable
     #[arg(long)]
     wait: bool,
-    /// Keep the last good keys in this file, unencrypted, and start from it if no server answers or its keys are refused
+    /// Cache the last working keys in this unencrypted file, and use them at startup if no server is reachable or
+    /// the current keys are invalid
     #[arg(long, value_name = "FILE")]
     pub(super) cache: Option<PathBuf>,
     /// The keys that it excludes stay out of that file.
@@ -56,9 +57,9 @@ pub(super) struct Selection {
 
 fn prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
-        Err("an empty prefix would select all keys of the database")
+        Err("an empty prefix would select all keys in the database")
     } else if text.contains(['*', '?']) {
-        Err("a prefix is no pattern: leave out * and ?")
+        Err("a prefix cannot contain the wildcards * or ?")
     } else {
         Ok(text.to_owned())
     }
@@ -103,10 +104,12 @@ impl Snapshot {
         for (prefix, values) in &self.layers {
             // A local copy lacks the keys that the command excludes.
             if values.is_empty() && !selection.allow_empty && !self.is_local_copy() {
-                return Err(format!("no key begins with {prefix:?}; --allow-empty accepts that"));
+                return Err(format!("no key begins with {prefix:?}; pass --allow-empty if this is expected"));
             }
             if !prefix.ends_with('/') && values.keys().any(|name| name.starts_with('/')) {
-                return Err(format!("the keys of {prefix:?} go on with a slash: write --prefix {prefix}/"));
+                return Err(format!(
+                    "the prefix {prefix:?} is missing its trailing slash: use --prefix {prefix}/"
+                ));
             }
         }
         Ok(self.layers.iter().map(|(prefix, values)| (&**prefix, values)).collect())
@@ -224,7 +227,7 @@ impl Source {
                 Err(_) => TaskError::NoState(time_max),
             };
             if let Some(copy) = copy.take() {
-                tell_problem(log, &format!("starting from the local copy of the keys: {error}"));
+                tell_problem(log, &format!("starting with the cached keys: {error}"));
                 self.outage.set_told();
                 return Ok((None, copy));
             }
@@ -269,7 +272,7 @@ impl Source {
                     if let Some((old, new)) = known.zip(cluster.as_ref()).filter(|(old, new)| old != *new) {
                         tell_problem(
                             voice.log,
-                            &format!("the keys now come from the cluster {new}, and no longer from {old}"),
+                            &format!("the keys now come from the cluster {new} instead of {old}"),
                         );
                     }
                     known = cluster;

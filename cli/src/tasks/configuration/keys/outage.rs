@@ -30,7 +30,7 @@ impl Outage {
     pub(super) fn end(&mut self) {
         self.began = None;
         if std::mem::take(&mut self.is_told) {
-            tell(self.voice.log, "a server answers again");
+            tell(self.voice.log, "a server is reachable again");
         }
     }
 
@@ -41,7 +41,7 @@ impl Outage {
         if !self.set_told() {
             tell_problem(
                 self.voice.log,
-                &format!("{}: no server answers, or has room for the watch", self.voice.consequence),
+                &format!("{}: all servers are unreachable or at their watch limit", self.voice.consequence),
             );
         }
         std::future::pending().await

@@ -32,45 +32,60 @@ use crate::tasks::words::duration;
 const LOG: &str = "client.run";
 
 /// What stays as it is when new keys do not arrive, or are refused.
-const UNCHANGED: &str = "the program keeps its variables";
+const UNCHANGED: &str = "the program keeps its current environment";
 
-/// Start a program with the keys of a prefix as its variables
+/// Run a program with the keys under a prefix as environment variables
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylix-client run",
     bin_name = "vaylix-client run",
     override_usage = "vaylix-client [OPTIONS] run --prefix PREFIX... [--override] [--restart [--lock KEY]] -- PROGRAM [ARGUMENT]...",
-    after_help = "With --prefix shop/, the key shop/db/host is the variable DB_HOST: letters become capitals without --keep-case, and other signs than \
-                  digits become _. The client refuses two keys of a prefix with one name, names that are not ASCII, NUL bytes, PATH, \
-                  LD_*, DYLD_*, BASH_ENV and GCONV_PATH. Other variables can load code too, such as NODE_OPTIONS: a user who may write \
-                  the prefix controls the program. The program does not inherit the variables with the client's login.\n\n\
-                  Without --restart, the program replaces the client. With it, the client passes signals on, and ends when the program \
-                  ends by itself. The program keeps running while no server can be reached, and when the new keys are refused. \
-                  If the client is killed, its second process kills the program.\n\n\
-                  With --lock, instances restart one at a time. A program that ends within --min-uptime has refused its new variables: \
-                  it starts again with the old ones, and the other instances keep theirs. They go on after the next change, or when \
-                  the key KEY/trial is deleted. The user must be able to read and write both keys.\n\n\
-                  The exit status is that of the program; 127 if it does not exist, and 126 if it cannot be executed."
+    after_help = "With --prefix shop/, the key shop/db/host becomes the environment variable DB_HOST. \
+                  Letters are converted to upper case unless you pass --keep-case, and characters other \
+                  than letters and digits become underscores. The program does not inherit the environment \
+                  variables that hold the client's credentials.\n\n\
+                  The client rejects non-ASCII names, values with NUL bytes, and keys under one prefix that \
+                  map to the same variable. It also refuses to set PATH, LD_*, DYLD_*, BASH_ENV and \
+                  GCONV_PATH. Other variables, such as NODE_OPTIONS, can also load code, so anyone who can \
+                  write to the prefix can control the program.\n\n\
+                  Without --restart, the program replaces the client process. With --restart, the client \
+                  supervises the program, forwards signals to it, and exits when the program exits on its \
+                  own. The program keeps running if no server is reachable or the new keys are invalid. If \
+                  the client is killed, a watchdog process kills the program.\n\n\
+                  With --lock KEY, instances restart one at a time. If a restarted program exits within \
+                  --min-uptime, it is rolled back to its previous environment, and the other instances are \
+                  not restarted. The rolling restart resumes after the next change, or when you delete the \
+                  key KEY/trial. The user needs the read and write permissions on both KEY and \
+                  KEY/trial.\n\n\
+                  The client returns the program's exit status, 127 if the program is not found, or 126 if \
+                  it cannot be executed.\n\n\
+                  Examples:\n  \
+                  # Print the environment that a program would receive\n  \
+                  vaylix-client run --prefix shop/ -- env\n  \
+                  # Override shared defaults with production values\n  \
+                  vaylix-client run --prefix shop/default/ --prefix shop/prod/ -- ./server\n  \
+                  # Restart one instance at a time whenever a key changes\n  \
+                  vaylix-client run --prefix shop/ --restart --lock locks/shop -- ./server"
 )]
 pub(crate) struct Run {
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
     naming: Naming,
-    /// Let keys replace variables that the environment already has
+    /// Let keys override environment variables that are already set
     #[arg(long = "override")]
     overrides: bool,
-    /// Stop the program and start it again when one of its variables changes
+    /// Restart the program when one of its variables changes
     #[arg(long)]
     restart: bool,
-    /// The time between SIGTERM and SIGKILL, in seconds or with a unit: 2m
+    /// Grace period between SIGTERM and SIGKILL, in seconds or with a unit, such as 2m
     #[arg(long, value_name = "SECONDS", default_value = "30", requires = "restart",
           value_parser = |text: &str| duration(text, 0))]
     grace: Duration,
-    /// Restart only while the client has this lock, and stop rolling when a program refuses its variables
+    /// Use this lock to restart instances one at a time, and halt the rolling restart if one fails
     #[arg(long, value_name = "KEY", requires = "restart", value_parser = lock)]
     lock: Option<String>,
-    /// How long the program must run until its variables count as good, for --lock and --cache
+    /// How long the program must stay up before --lock and --cache treat its environment as working
     #[arg(long, value_name = "SECONDS", default_value = "10", requires = "restart",
           value_parser = |text: &str| duration(text, 1))]
     min_uptime: Duration,
@@ -81,7 +96,7 @@ pub(crate) struct Run {
 
 fn lock(text: &str) -> Result<String, &'static str> {
     if text.is_empty() || text.contains(['*', '?']) {
-        return Err("expected a key without * and ?");
+        return Err("expected a key without the wildcards * or ?");
     }
     Ok(text.to_owned())
 }
@@ -96,7 +111,7 @@ impl Run {
         run.selection.naming = run.naming.clone();
         // That key begins with the name of the lock.
         if run.lock.as_ref().is_some_and(|lock| run.selection.contains(&rollout::trial_key(lock))) {
-            let message = "the keys of --lock would be variables: choose a lock outside of the prefixes";
+            let message = "the --lock keys would become environment variables: choose a lock key outside every --prefix";
             return Err(Self::command().error(ErrorKind::ArgumentConflict, message));
         }
         Ok(run)
@@ -115,7 +130,7 @@ impl Run {
         let mut copy = keys.take_copy().and_then(|snapshot| self.release(snapshot).ok());
         let first = self.release(keys.latest()).or_else(|reason| {
             let copy = copy.take().ok_or_else(|| TaskError::Configuration(reason.clone()))?;
-            tell_problem(LOG, &format!("starting from the local copy of the keys: {reason}"));
+            tell_problem(LOG, &format!("starting with the cached keys: {reason}"));
             Ok::<_, TaskError>(copy)
         })?;
         self.warn_of_contested(&first.snapshot);
@@ -159,7 +174,10 @@ impl Run {
             let names = names.join(", ");
             tell_problem(
                 LOG,
-                &format!("the environment wins over the keys for {names}; --override changes that"),
+                &format!(
+                    "existing environment variables take precedence over the keys for {names}; pass \
+                     --override to replace them"
+                ),
             );
         }
     }

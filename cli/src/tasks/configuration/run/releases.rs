@@ -44,7 +44,7 @@ impl<'a> Releases<'a> {
                 Ok(None) => pause = PAUSE_MIN,
                 // The cluster may come back, or an administrator may grant the right.
                 Err(error) => {
-                    tell_problem(LOG, &format!("{UNCHANGED}: the lock {}: {error}", rollout.lock));
+                    tell_problem(LOG, &format!("{UNCHANGED}: cannot use the lock {}: {error}", rollout.lock));
                     sleep(pause).await;
                     pause = PAUSE_MAX.min(2 * pause);
                 }
@@ -73,8 +73,8 @@ impl<'a> Releases<'a> {
         tell_problem(
             LOG,
             &format!(
-                "{UNCHANGED}: an instance has failed with the new ones, or was stopped while it tried them; \
-                 change them, or delete {key} to try again"
+                "{UNCHANGED}: an instance has failed or was stopped while trying the new values; change the \
+                 values, or delete {key} to try again"
             ),
         );
         tokio::select! {

@@ -82,7 +82,7 @@ impl Turn {
                     let key = &self.trial_key;
                     return tell_problem(
                         LOG,
-                        &format!("the other instances wait until {key} is deleted: {error}"),
+                        &format!("the other instances will not restart until {key} is deleted: {error}"),
                     );
                 }
             }

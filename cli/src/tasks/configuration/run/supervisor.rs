@@ -165,7 +165,8 @@ impl<'a> Supervisor<'a> {
         tell_problem(
             LOG,
             &format!(
-                "the program has ended with status {status} soon after its start: going back to the previous variables"
+                "the program exited with status {status} shortly after starting: rolling back to the \
+                 previous variables"
             ),
         );
         self.running = previous;
@@ -210,7 +211,7 @@ impl<'a> Supervisor<'a> {
                 },
                 () = until(others_due) => self.relay.end_others(program),
                 () = &mut grace => {
-                    tell_problem(LOG, &format!("the program has not ended within {:?}: killing it", self.run.grace));
+                    tell_problem(LOG, &format!("the program did not exit within {:?}: killing it", self.run.grace));
                     program.family.stop(Duration::ZERO).iter().for_each(|problem| tell_problem(LOG, problem));
                     break;
                 }

@@ -50,7 +50,12 @@ impl Tether {
 }
 
 fn warn(error: &io::Error) {
-    tell_problem(LOG, &format!("the program will outlive a client that is killed: {error}"));
+    tell_problem(
+        LOG,
+        &format!(
+            "cannot set up the watchdog, so the program will keep running if the client is killed: {error}"
+        ),
+    );
 }
 
 /// The life of the process.
@@ -62,7 +67,7 @@ pub(crate) fn serve() -> io::Result<ExitCode> {
     }
     if let Some(program) = program {
         kill_tree(program).iter().for_each(|problem| tell_problem(LOG, problem));
-        tell_problem(LOG, "the client has ended: its program is killed");
+        tell_problem(LOG, "the client exited unexpectedly: killing its program");
     }
     Ok(ExitCode::SUCCESS)
 }

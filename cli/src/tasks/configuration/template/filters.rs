@@ -106,7 +106,8 @@ fn indentation(arguments: &[Value]) -> Result<(), Error> {
 
 /// Refuses a value that is undefined, or has such a part.
 pub(super) fn check_defined(value: &Value, depth_left: u8) -> Result<(), Error> {
-    let depth_left = depth_left.checked_sub(1).ok_or_else(|| invalid("the value is too deep".to_owned()))?;
+    let depth_left =
+        depth_left.checked_sub(1).ok_or_else(|| invalid("the value is too deeply nested".to_owned()))?;
     let check = |part: Result<Value, Error>| check_defined(&part?, depth_left);
     match value.kind() {
         ValueKind::Undefined => Err(ErrorKind::UndefinedError.into()),
@@ -123,7 +124,7 @@ fn check_indent(option: &Value) -> Result<(), Error> {
     }
     match usize::try_from(option.clone()) {
         Ok(width) if width > INDENT_MAX => {
-            Err(invalid(format!("an indentation has at most {INDENT_MAX} spaces, not {width}")))
+            Err(invalid(format!("indentation must be at most {INDENT_MAX} spaces, not {width}")))
         }
         _ => Ok(()),
     }
@@ -141,18 +142,18 @@ fn integer(state: &mut State<'_, '_>, value: &Value, default: Option<Value>) -> 
         return Value::from_function(filters::int).call(state, std::slice::from_ref(value));
     };
     let number = text.trim().parse::<i128>().ok().map(Value::from);
-    number.or(default).ok_or_else(|| invalid("the value is no whole number".to_owned()))
+    number.or(default).ok_or_else(|| invalid("the value is not an integer".to_owned()))
 }
 
 fn base64(value: &Value) -> Result<String, Error> {
-    let text = value
-        .as_str()
-        .ok_or_else(|| invalid("the value is no text; string or tojson makes one".to_owned()))?;
+    let text = value.as_str().ok_or_else(|| {
+        invalid("the value is not a string: convert it with | string or | tojson".to_owned())
+    })?;
     Ok(BASE64_STANDARD.encode(text))
 }
 
 fn from_json(value: &Value) -> Result<Value, Error> {
-    let text = value.as_str().ok_or_else(|| invalid("the value is no text".to_owned()))?;
+    let text = value.as_str().ok_or_else(|| invalid("the value is not a string".to_owned()))?;
     // This limits the depth, too.
     serde_json::from_str::<serde_json::Value>(text).map_err(no_json)?;
     exact_json(text.trim())
@@ -170,12 +171,12 @@ fn exact_json(text: &str) -> Result<Value, Error> {
         fields.collect::<Result<Vec<_>, Error>>().map(Value::from_pairs)
     } else if digits.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<i64>().is_err() {
         let number = text.parse::<i128>().map(Value::from);
-        number.map_err(|_| invalid("the JSON has a whole number of more than 128 bits".to_owned()))
+        number.map_err(|_| invalid("the JSON contains an integer of more than 128 bits".to_owned()))
     } else {
         serde_json::from_str(text).map_err(no_json)
     }
 }
 
 fn no_json(error: serde_json::Error) -> Error {
-    invalid(format!("the value is no JSON: {error}"))
+    invalid(format!("invalid JSON: {error}"))
 }

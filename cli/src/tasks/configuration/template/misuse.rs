@@ -12,15 +12,15 @@ pub(super) type Check = fn(&[Value]) -> Result<(), Error>;
 
 #[derive(Debug, thiserror::Error)]
 enum Misuse {
-    #[error("a text is used as a number: convert it with | int or | float")]
+    #[error("a string is used as a number: convert it with | int or | float")]
     Number,
-    #[error("two texts are added: convert them with | int or | float, or join them with ~")]
+    #[error("cannot add two strings: convert them with | int or | float, or join them with ~")]
     Sum,
-    #[error("the text of a list or map is used as that: convert it with | fromjson")]
+    #[error("a string is used as a list or map: convert it with | fromjson")]
     Collection,
-    #[error("a text is used as true or false: convert it with | bool")]
+    #[error("a string is used as a boolean: convert it with | bool")]
     Switch,
-    #[error("a text that spells 0 counts as true: convert it with | int, or compare it with ''")]
+    #[error("a string such as '0' counts as true: convert it with | int, or compare it with ''")]
     Zero,
 }
 

@@ -87,7 +87,7 @@ impl<'a> Template<'a> {
         filters::add_to(&mut environment);
         environment.add_template(name, text).map_err(|error| {
             match error.range().and_then(|range| Lookalike::on_line(text, range.start)) {
-                Some(lookalike) => format!("{}; the line has {lookalike}", describe(&error)),
+                Some(lookalike) => format!("{}; the line contains {lookalike}", describe(&error)),
                 None => describe(&error),
             }
         })?;
@@ -171,11 +171,13 @@ fn under(keys: &BTreeMap<String, Value>, start: &str, options: &Kwargs) -> Resul
     let found: Vec<_> =
         later.map_while(|(name, value)| Some((name.strip_prefix(start)?, value.clone()))).collect();
     if found.is_empty() && !allows_empty {
-        let message = format!("no key is under {start:?}; under({start:?}, allow_empty=true) accepts that");
+        let message = format!(
+            "there are no keys under {start:?}; use under({start:?}, allow_empty=true) if this is expected"
+        );
         return Err(invalid(message));
     }
     if !start.ends_with('/') && found.iter().any(|(name, _)| name.starts_with('/')) {
-        return Err(invalid(format!("the keys go on with a slash: write under(\"{start}/\")")));
+        return Err(invalid(format!("the prefix is missing its trailing slash: use under(\"{start}/\")")));
     }
     Ok(Value::from_pairs(found))
 }
