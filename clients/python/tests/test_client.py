@@ -66,7 +66,7 @@ def test_ranges_are_read_in_pages(db: Client) -> None:
     assert db.count("range/") == 25
     assert db.delete_prefix("range/") == 25
     for call in (db.range, db.keys, db.count, db.watch, db.mirror):
-        with pytest.raises(vaylix.InvalidError, match="a meaning in patterns"):
+        with pytest.raises(vaylix.InvalidError, match="cannot contain the wildcards"):
             call("range/*")
     for call in (db.range, db.keys, db.watch, db.mirror):
         with pytest.raises(vaylix.InvalidError, match="a prefix or a pattern"):
@@ -238,7 +238,7 @@ def test_watch(db: Client) -> None:
         db.set("watch/c", 1)
         db.delete("watch/c")
         assert next(changes).cause is Cause.DELETED
-    with pytest.raises(vaylix.InvalidError, match="none of"):
+    with pytest.raises(vaylix.InvalidError, match="not one of"):
         db.watch("watch/", causes=["renamed"])
 
 

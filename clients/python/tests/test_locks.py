@@ -59,7 +59,7 @@ def test_keys_end_with_their_lease(db: Client) -> None:
     assert db.get("lease/a") is None
     forgotten = db.lease(KEPT_TTL)
     db.set("lease/b", 1, lease=forgotten)
-    with pytest.warns(RuntimeWarning, match="no reference"):  # noqa: PT031 - the collection gives the warning
+    with pytest.warns(RuntimeWarning, match="garbage-collected"):  # noqa: PT031 - the collection gives the warning
         del forgotten
         gc.collect()
     eventually(lambda: db.get("lease/b") is None)
@@ -90,12 +90,12 @@ def test_one_after_the_other(db: Client) -> None:
 def test_a_lock_that_another_program_has(db: Client) -> None:
     with db.lock("locks/taken", value="me") as lock:
         assert db.get("locks/taken") == "me"
-        with pytest.raises(vaylix.UnavailableError, match="another program has the lock"):
+        with pytest.raises(vaylix.UnavailableError, match="another client holds the lock"):
             db.lock("locks/taken", timeout=0.05)
         lock.release()
         with db.lock("locks/taken", timeout=0):
             assert not db.txn(when=[lock.is_held()], then=[key("locks/taken").get()])
-    with pytest.raises(TypeError, match="only the database knows"):
+    with pytest.raises(TypeError, match="only be evaluated by the server"):
         bool(lock.is_held())
 
 
@@ -117,7 +117,7 @@ def test_a_waiter_that_gives_up_does_not_wait_for_a_frozen_server(
 
     def in_thread() -> None:
         with vaylix.connect(server.url(), timeout=long) as waiter:
-            with pytest.raises(vaylix.UnavailableError, match="another program has the lock"):
+            with pytest.raises(vaylix.UnavailableError, match="another client holds the lock"):
                 waiter.lock("locks/frozen", ttl=long, timeout=1)
             node.thaw()
             eventually(is_place_free)
@@ -144,7 +144,7 @@ def test_a_client_has_more_watches_than_a_connection(db: Client, server: Cluster
     """A waiter for a lock needs a watch, too."""
     count = 1025
     watches = [db.watch(f"many/{number}/") for number in range(count)]
-    with db.lock("many-lock"), pytest.raises(vaylix.UnavailableError, match="another program has the lock"):
+    with db.lock("many-lock"), pytest.raises(vaylix.UnavailableError, match="another client holds the lock"):
         db.lock("many-lock", timeout=0.1)
     for number in (0, count - 1):
         db.set(f"many/{number}/k", 1)
@@ -167,10 +167,10 @@ def test_a_client_has_more_watches_than_a_connection(db: Client, server: Cluster
 def test_each_block_takes_the_lock_itself(db: Client) -> None:
     lock = db.lock("locks/once")
     with lock:
-        with pytest.raises(vaylix.InvalidError, match="for each block"):
+        with pytest.raises(vaylix.InvalidError, match="cannot be reused"):
             lock.__enter__()
         assert db.txn(when=[lock.is_held()], then=[key("locks/once").get()])
-    with pytest.raises(vaylix.InvalidError, match="for each block"):
+    with pytest.raises(vaylix.InvalidError, match="cannot be reused"):
         lock.__enter__()
 
 
@@ -181,7 +181,7 @@ def test_work_after_a_lock_was_lost_is_an_error(db: Client) -> None:
             db.call(commands.drop_lease(lock.lease.id))
             eventually(lambda: lock.is_lost)
 
-    with pytest.raises(vaylix.OutcomeUnknownError, match="lost during the work"):
+    with pytest.raises(vaylix.OutcomeUnknownError, match="lost while in use"):
         lose()
 
 
@@ -200,7 +200,7 @@ def test_a_task_is_cancelled_when_its_lock_is_deleted(server: Cluster) -> None:
             await db.delete("aio-locks/broken")
             await asyncio.Event().wait()
 
-    with pytest.raises(vaylix.OutcomeUnknownError, match="lost during the work"):
+    with pytest.raises(vaylix.OutcomeUnknownError, match="lost while in use"):
         asyncio.run(asyncio.wait_for(work(), SECONDS_MAX))
 
 
@@ -248,15 +248,15 @@ def test_each_block_of_a_task_takes_the_lock_itself(server: Cluster) -> None:
             ends = await asyncio.gather(*[enter() for _ in range(3)], return_exceptions=True)
             assert [type(end) for end in ends] == [type(None), vaylix.InvalidError, vaylix.InvalidError]
             assert len(inside) == 1
-            with pytest.raises(vaylix.InvalidError, match="for each block"):
+            with pytest.raises(vaylix.InvalidError, match="cannot be reused"):
                 await enter()
 
             taken = await db.lock("aio-locks/once")
-            with pytest.raises(vaylix.InvalidError, match="for each block"):
+            with pytest.raises(vaylix.InvalidError, match="cannot be reused"):
                 await taken
             late = db.lock("aio-locks/once", timeout=0.02)
             async with taken:
-                with pytest.raises(vaylix.InvalidError, match="for each block"):
+                with pytest.raises(vaylix.InvalidError, match="cannot be reused"):
                     await taken.__aenter__()
                 with pytest.raises(vaylix.UnavailableError):
                     await late
@@ -269,7 +269,7 @@ def test_each_block_of_a_task_takes_the_lock_itself(server: Cluster) -> None:
                 while not waiting.lease.id:
                     await asyncio.sleep(0.005)
                 await waiting.release()
-            with pytest.raises(vaylix.InvalidError, match="for each block"):
+            with pytest.raises(vaylix.InvalidError, match="cannot be reused"):
                 await task
             assert await db.get("aio-locks/once") is None
 
@@ -282,7 +282,7 @@ def test_what_a_task_forgets_is_given_back(server: Cluster) -> None:
             # Neither ends by itself within the time of this test.
             lease = await db.lease(2 * SECONDS_MAX)
             await db.set("aio-locks/leased", 1, lease=lease)
-            with pytest.warns(RuntimeWarning, match="no reference"):
+            with pytest.warns(RuntimeWarning, match="garbage-collected"):
                 del lease
             await db.lock("aio-locks/forgotten", ttl=2 * SECONDS_MAX)
             gc.collect()
@@ -292,7 +292,7 @@ def test_what_a_task_forgets_is_given_back(server: Cluster) -> None:
                 await asyncio.sleep(0.005)
             ended = await db.lease(KEPT_TTL)
             await ended.close()
-            with pytest.raises(vaylix.InvalidError, match="has ended"):
+            with pytest.raises(vaylix.InvalidError, match="no longer active"):
                 await ended
 
     asyncio.run(asyncio.wait_for(work(), SECONDS_MAX))
@@ -318,7 +318,7 @@ def test_tasks(server: Cluster) -> None:
             assert await db.get("aio-locks/leased") is None
 
             taken = await db.lock("aio-locks/job")
-            with pytest.raises(vaylix.UnavailableError, match="another program has the lock"):
+            with pytest.raises(vaylix.UnavailableError, match="another client holds the lock"):
                 await db.lock("aio-locks/job", timeout=0.05)
             await taken.release()
 
@@ -331,7 +331,7 @@ def test_tasks(server: Cluster) -> None:
                     await asyncio.sleep(SECONDS_MAX)
                     reached.append("after")
 
-            with pytest.raises(vaylix.OutcomeUnknownError, match="lost during the work"):
+            with pytest.raises(vaylix.OutcomeUnknownError, match="lost while in use"):
                 await lose()
             assert reached == ["before"], "the work is cancelled"
             # The task can go on.

@@ -306,7 +306,7 @@ def test_a_url_can_have_the_authority_itself(tmp_path: Path) -> None:
     with Cluster(flags=["--ssl", "--tls-cert", files["server.pem"], "--tls-key", files["server.key"]]) as cluster:
         with vaylix.connect(cluster.url(parameters=f"?ssl=true&ca={authority}")) as db:
             assert db.get("k") is None
-        with pytest.raises(vaylix.InvalidError, match="cut off"):
+        with pytest.raises(vaylix.InvalidError, match="truncated"):
             vaylix.connect(cluster.url(parameters=f"?ssl=true&ca={authority[:-4]}"))
 
 

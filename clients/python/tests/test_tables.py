@@ -71,4 +71,4 @@ def test_an_error_says_what_to_do() -> None:
         refusal = Refusal(code, "Name", "why")
         assert (type(refusal.to_error(False)), type(refusal.to_error(True))) == (read, write), code
     error = Refusal("SRV-102", "Writer Unknown", "why").to_error(True)
-    assert str(error) == "[SRV-102] Writer Unknown: why; the write may have happened: read before you write again"
+    assert str(error) == "[SRV-102] Writer Unknown: why; the write may have been applied: check before you retry it"

@@ -68,17 +68,17 @@ def test_a_url_that_asks_for_tls_gets_it_or_an_error() -> None:
     assert Url("vaylix://h?sslmode=disable").tls is False
     assert Url("vaylix://h").tls is None
     for asked in ("ssl=maybe", "ssl=", "sslmode=prefer", "tls=1.3", "tls_version=1.2", "tls_insecure=false"):
-        with pytest.raises(InvalidError, match="words that are not understood"):
+        with pytest.raises(InvalidError, match="unrecognized TLS option"):
             Url(f"vaylix://h?{asked}")
     for text in ("vaylix://h?ssl=false&ssl=true", "vaylixs://h?ssl=false"):
-        with pytest.raises(InvalidError, match="without it"):
+        with pytest.raises(InvalidError, match="both enables and disables TLS"):
             Url(text)
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("localhost:9173", "begins with vaylix://"),
+        ("localhost:9173", "must begin with vaylix://"),
         ("redis://a", "unsupported URL scheme"),
         ("vaylix://h:65536", "port"),
         ("vaylix://h:+1", "port"),
@@ -87,7 +87,7 @@ def test_a_url_that_asks_for_tls_gets_it_or_an_error() -> None:
         ("vaylix://[nope]", "brackets"),
         ("vaylix://::1:9173", "brackets"),
         ("vaylix://db:1:2", "brackets"),
-        ("vaylix://a b", "blank"),
+        ("vaylix://a b", "a space"),
         ("vaylix://%ff@h", "UTF-8"),
         ("vaylix://a,,b", "no host"),
         ("vaylix://a" + ",b" * SERVERS_MAX, "more than 64"),
@@ -107,13 +107,13 @@ def options(url: str, user: str | None = None, password: str | None = None, time
 
 def test_options_that_contradict_each_other() -> None:
     for url, reason in [
-        ("vaylix://h?ca_cert=ca.pem", "without ssl=true"),
-        ("vaylix://h?ssl=true&client_key=k", "belong together"),
+        ("vaylix://h?ca_cert=ca.pem", "require ssl=true"),
+        ("vaylix://h?ssl=true&client_key=k", "specified together"),
         ("vaylix://h?ssl=true&ca_cert=/nonexistent/ca.pem", "/nonexistent/ca.pem"),
     ]:
         with pytest.raises(InvalidError, match=reason):
             options(url)
-    with pytest.raises(InvalidError, match="belong together"):
+    with pytest.raises(InvalidError, match="specified together"):
         options("vaylix://h", user="ann")
     with pytest.raises(InvalidError, match="timeout"):
         options("vaylix://h", timeout=0)

@@ -284,7 +284,7 @@ def test_values_equal_bytes_and_text() -> None:
     assert Value(b"on") in {"on", "off"}
     with pytest.raises(TypeError, match="set_json"):
         commands.set("k", 1.5)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="a key is a str"):
+    with pytest.raises(TypeError, match="a key must be a str"):
         commands.get(b"k")  # type: ignore[arg-type]
 
 
@@ -295,5 +295,5 @@ def test_values_give_their_text_in_f_strings_and_are_read_as_flags() -> None:
         False
     ] * 3
     for word in (b"", b"2", b"maybe"):
-        with pytest.raises(InvalidError, match="no flag"):
+        with pytest.raises(InvalidError, match="not a boolean"):
             Value(word).as_bool()

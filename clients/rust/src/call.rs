@@ -16,7 +16,7 @@ use crate::lane::{Request, Terms};
 /// A call, which happens when it is awaited.
 ///
 /// Dropping it ends the waiting, not the call: a write may still happen. No other call is affected.
-#[must_use = "calls happen when they are awaited"]
+#[must_use = "calls do nothing unless they are awaited"]
 pub struct Call<T> {
     stage: Stage,
     read: fn(Reply) -> Result<T, Error>,
@@ -64,7 +64,7 @@ impl<T> Future for Call<T> {
             }
             stage => {
                 let Stage::New(client, command, terms) = std::mem::replace(stage, Stage::Done) else {
-                    panic!("a call was polled after it had ended")
+                    panic!("a call was polled after completion")
                 };
                 *stage = begin(&client, command?, terms)?;
                 return self.poll(cx);

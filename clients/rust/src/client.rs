@@ -228,7 +228,9 @@ impl Client {
     pub async fn delete_prefix(&self, prefix: impl AsRef<str>) -> Result<u64, Error> {
         let pattern = prefix_pattern(prefix.as_ref())?;
         if prefix.as_ref().is_empty() {
-            return Err(Error::invalid("an empty prefix would delete all keys: to do that, call CLEAR"));
+            return Err(Error::invalid(
+                "an empty prefix would delete all keys: call CLEAR if that is what you intend",
+            ));
         }
         let mut deleted = 0;
         loop {
@@ -336,7 +338,10 @@ impl Client {
             return self.command(command, Ok);
         }
         let name = command.opcode().name();
-        let message = format!("{name} concerns one connection, and tasks share those of a client");
+        let message = format!(
+            "{name} cannot be used here: it applies to a single connection, and the client shares its \
+             connections between tasks"
+        );
         Call::new(self, Err(Error::invalid(message)), Ok)
     }
 

@@ -98,19 +98,19 @@ impl Error {
     /// No answer came in time. `is_unknown`: to a write that was sent.
     pub(crate) fn timed_out(is_unknown: bool) -> Self {
         let kind = if is_unknown { ErrorKind::OutcomeUnknown } else { ErrorKind::Unavailable };
-        Self::found(kind, Code::RequestDeadlineExceeded, "no server answered in time")
+        Self::found(kind, Code::RequestDeadlineExceeded, "no server responded in time")
     }
 
     /// The task that would answer is gone.
     pub(crate) fn stopped(is_write: bool) -> Self {
         let kind = if is_write { ErrorKind::OutcomeUnknown } else { ErrorKind::Unavailable };
-        let message = "the runtime that the client was created on has ended";
+        let message = "the runtime that the client was created on has shut down";
         Self::found(kind, Code::TransportIoFailure, message)
     }
 
     /// The reply is not one to the command.
     pub(crate) fn unexpected() -> Self {
-        let message = "the server answered something else than was asked";
+        let message = "the server returned an unexpected response";
         Self::found(ErrorKind::Invalid, Code::CorruptedPayload, message)
     }
 
@@ -145,7 +145,8 @@ impl From<&Error> for ErrorReply {
         };
         if error.kind == ErrorKind::OutcomeUnknown {
             reply.message =
-                format!("{}; the write may have happened: read before you write again", reply.message).into();
+                format!("{}; the write may have been applied: check before you retry it", reply.message)
+                    .into();
         }
         reply
     }
@@ -176,15 +177,15 @@ impl fmt::Display for Advised<'_> {
             E::Connect { address, source } => write!(f, "cannot connect to {address}: {source}"),
             E::TlsHandshake { source } => write!(
                 f,
-                "TLS handshake: {}; ?ca_cert=FILE in the URL names the authority that is trusted",
+                "TLS handshake: {}; to specify a trusted CA, add ?ca_cert=FILE to the URL",
                 handshake_error(source)
             ),
             E::ClientCertificate(source) => write!(
                 f,
-                "{source}; the server accepts only clients with a certificate that it trusts: name one with \
-                 ?client_cert=FILE&client_key=FILE in the URL"
+                "{source}; the server requires a trusted client certificate (mTLS): add \
+                 ?client_cert=FILE&client_key=FILE to the URL"
             ),
-            E::NeedsTls => f.write_str("the server uses TLS: write ?ssl=true in the URL"),
+            E::NeedsTls => f.write_str("the server uses TLS: add ?ssl=true to the URL"),
             error => error.fmt(f),
         }
     }
@@ -218,10 +219,10 @@ mod tests {
         let error = Error::refused(ErrorReply::new(Code::WriterUnknown, "why"), true);
         assert_eq!(
             error.to_string(),
-            "[SRV-102] Writer Unknown: why; the write may have happened: read before you write again"
+            "[SRV-102] Writer Unknown: why; the write may have been applied: check before you retry it"
         );
         let error = Error::connection(protocol::Error::NeedsTls);
-        assert!(error.to_string().ends_with("write ?ssl=true in the URL"), "{error}");
+        assert!(error.to_string().ends_with("add ?ssl=true to the URL"), "{error}");
         assert!(!error.to_string().contains("--"), "{error}");
     }
 }

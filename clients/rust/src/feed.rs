@@ -307,7 +307,7 @@ impl Task {
                     Poll::Ready(Ok(Message::Answer(answer))) => self.on_answer(link, answer),
                     Poll::Ready(Ok(Message::Push(frame, bytes))) => self.on_push(frame, bytes, is_alone),
                     Poll::Ready(Err(error)) => {
-                        tracing::debug!(%error, "connection of the watches lost");
+                        tracing::debug!(%error, "watch connection lost");
                         Some(Leaving::Failed(Failure::Refused))
                     }
                     Poll::Pending => {
@@ -339,7 +339,7 @@ impl Task {
             return None;
         }
         if !self.sent.is_empty() {
-            tracing::warn!(server = %link.server, "the server of the watches is silent");
+            tracing::warn!(server = %link.server, "the server is not responding on the watch connection");
             return Some(Leaving::Failed(Failure::Silent));
         }
         if self.open.is_empty() && self.waiting.is_empty() {
@@ -369,7 +369,7 @@ impl Task {
                 (Err(error), Request::Watch(_, subscriber)) => {
                     subscriber.send(Item::Failed(Error::connection(error)))
                 }
-                (Err(error), _) => tracing::debug!(%error, "a request about watches was not sent"),
+                (Err(error), _) => tracing::debug!(%error, "cannot send a watch request"),
             }
         }
     }

@@ -167,7 +167,7 @@ impl Drop for Running {
             .filter(|pending| pending.is_detached && pending.generation.fits(link.generation))
             .try_for_each(|pending| link.connection.send(&pending.command));
         if sent.is_err() || !matches!(link.connection.write_now(), Poll::Ready(Ok(()))) {
-            tracing::debug!("the runtime has ended before all was sent");
+            tracing::debug!("the runtime shut down before all requests were sent");
         }
     }
 }

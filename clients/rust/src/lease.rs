@@ -178,7 +178,7 @@ async fn renew(
             Ok(Err(error))
                 if error.code() == Code::LeaseNotFound.code() || error.kind() == ErrorKind::Denied =>
             {
-                tracing::warn!(lease, %error, "a lease has ended");
+                tracing::warn!(lease, %error, "a lease was lost");
                 lost_at.send_replace(Instant::now());
                 break;
             }

@@ -29,7 +29,7 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Takes a lock when it is awaited, and waits for its turn.
 #[derive(Debug)]
-#[must_use = "the lock is taken when this is awaited"]
+#[must_use = "the lock is not acquired unless this is awaited"]
 pub struct Locking {
     client: Client,
     key: Text,
@@ -125,7 +125,7 @@ impl Locking {
             let holder = match timeout(LOOK_EVERY, next_holder(&mut watch, lease.id())).await {
                 Ok(Ok(holder)) => Ok(holder),
                 Ok(Err(error)) => {
-                    tracing::debug!(%key, %error, "a lock cannot be watched");
+                    tracing::debug!(%key, %error, "cannot watch a lock");
                     sleep(POLL_EVERY).await;
                     Ok(None)
                 }
@@ -161,11 +161,11 @@ async fn check(client: Client, key: Text, token: u64, interval: Duration, broken
                 return;
             }
             Err(error) if error.kind() == ErrorKind::Denied => {
-                tracing::warn!(%key, %error, "the client cannot notice when this lock is broken");
+                tracing::warn!(%key, %error, "the client cannot detect a forced release of this lock");
                 return;
             }
             // Without a server the lease decides.
-            Err(error) => tracing::debug!(%key, %error, "a lock was not checked"),
+            Err(error) => tracing::debug!(%key, %error, "cannot check whether a lock is still held"),
         }
     }
 }

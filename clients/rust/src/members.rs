@@ -169,7 +169,7 @@ impl Members {
                 let message = format!("the server at {address} belongs to another cluster");
                 return Err(ErrorReply::new(Code::AnotherCluster, message));
             }
-            tracing::warn!(server = %address, "the servers of the URL have become another cluster");
+            tracing::warn!(server = %address, "the servers in the URL now belong to another cluster");
             state.servers.retain(|server| server.is_seed);
             (state.cluster, state.is_finalized) = (cluster, false);
             self.generation.send_modify(Generation::advance);

@@ -54,10 +54,12 @@ impl Options {
         }
         let tls = match (url.ssl.unwrap_or(false), url.client_cert, url.client_key) {
             (false, None, None) if url.ca_cert.is_none() => None,
-            (false, ..) => return Err(Error::invalid("files for TLS are given without ssl=true")),
+            (false, ..) => return Err(Error::invalid("TLS files require ssl=true")),
             (true, None, None) => Some(None),
             (true, Some(cert), Some(key)) => Some(Some(ClientIdentity { cert, key })),
-            (true, ..) => return Err(Error::invalid("client_cert and client_key belong together")),
+            (true, ..) => {
+                return Err(Error::invalid("client_cert and client_key must be specified together"));
+            }
         };
         let tls = tls.map(|identity| TlsOptions { ca_cert: url.ca_cert, identity, trusts_anybody: false });
         let credentials = url.user.filter(|_| url.auth.unwrap_or(true));
@@ -154,8 +156,8 @@ mod tests {
         for (url, expected) in [
             ("redis://a", "unsupported URL scheme"),
             ("vaylix://a?timeout=5", "unknown URL parameter: timeout"),
-            ("vaylix://a?ca_cert=ca.pem", "without ssl=true"),
-            ("vaylix://a?ssl=true&client_key=k", "belong together"),
+            ("vaylix://a?ca_cert=ca.pem", "require ssl=true"),
+            ("vaylix://a?ssl=true&client_key=k", "specified together"),
         ] {
             let error = Options::new(url).unwrap_err();
             assert_eq!(error.kind(), crate::ErrorKind::Invalid);

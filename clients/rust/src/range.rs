@@ -22,7 +22,7 @@ const PAGE_PARTS: usize = 2;
 /// Patterns have no way to say that a star is a star.
 pub(crate) fn prefix_pattern(prefix: &str) -> Result<Text, Error> {
     if prefix.contains(['*', '?']) {
-        let message = format!("the prefix {prefix:?} has a character with a meaning in patterns: * or ?");
+        let message = format!("the prefix {prefix:?} cannot contain the wildcards * or ?");
         return Err(Error::invalid(message));
     }
     Ok(format!("{prefix}*").into())

@@ -27,7 +27,7 @@ use crate::value::Value;
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "the value is written when this is awaited"]
+#[must_use = "the value is not written unless this is awaited"]
 pub struct Set<T = ()> {
     client: Client,
     key: Text,
@@ -110,11 +110,9 @@ impl<T> IntoFuture for Set<T> {
         let Self { client, key, value, options, if_revision, lease, read } = self;
         let value = value.into_bytes();
         let command = match (if_revision, lease) {
-            (Some(_), Some(_)) => {
-                Err(Error::invalid("a write with a lease has no condition on the revision"))
-            }
+            (Some(_), Some(_)) => Err(Error::invalid("a lease cannot be combined with a revision condition")),
             (None, Some(_)) if options.expiration.is_some() || options.keep_ttl => {
-                Err(Error::invalid("a key has a lease or a TTL"))
+                Err(Error::invalid("a key cannot have both a lease and a TTL"))
             }
             (Some(revision), None) => Ok(Command::SetIf { key, revision, value, options }),
             (None, Some((lease, _))) => Ok(Command::SetLease { key, lease, value, options }),

@@ -38,7 +38,7 @@ use crate::value::Value;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "the transaction happens when it is awaited"]
+#[must_use = "transactions do nothing unless they are awaited"]
 pub struct Txn {
     client: Client,
     compares: Vec<Compare>,

@@ -41,7 +41,7 @@ impl Value {
         T: FromStr,
         T::Err: fmt::Display,
     {
-        self.as_str()?.parse().map_err(|error| Error::invalid(format!("the value cannot be read: {error}")))
+        self.as_str()?.parse().map_err(|error| Error::invalid(format!("the value cannot be parsed: {error}")))
     }
 
     /// The bytes, without copying them.
@@ -65,7 +65,7 @@ impl Value {
     pub fn from_json<T: serde::Serialize + ?Sized>(content: &T) -> Result<Self, Error> {
         let json = serde_json::to_vec(content);
         json.map(Self::from)
-            .map_err(|error| Error::invalid(format!("the value has no form in JSON: {error}")))
+            .map_err(|error| Error::invalid(format!("the value cannot be encoded as JSON: {error}")))
     }
 
     /// The content of a value in JSON.
@@ -74,8 +74,9 @@ impl Value {
     /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) when it is no such JSON.
     #[cfg(feature = "serde")]
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Error> {
-        serde_json::from_slice(&self.0)
-            .map_err(|error| Error::invalid(format!("the value is not the JSON that is expected: {error}")))
+        serde_json::from_slice(&self.0).map_err(|error| {
+            Error::invalid(format!("the value cannot be decoded as JSON of the expected type: {error}"))
+        })
     }
 
     /// The value in an answer. It is copied: a slice of the answer would keep all of its memory.

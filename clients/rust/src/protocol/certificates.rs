@@ -73,8 +73,8 @@ pub struct PemCertificate {
 pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     if let Some(text) = path.to_str().and_then(|name| name.strip_prefix(pem::INLINE_PREFIX)) {
         let damaged = || FileError::Unreadable {
-            path: "the parameter ca of the URL".into(),
-            source: io::Error::other("it is damaged or cut off: copy the whole URL again"),
+            path: "the ca parameter in the URL".into(),
+            source: io::Error::other("it is damaged or truncated: copy the whole URL again"),
         };
         return Ok(pem::from_url(text).ok_or_else(damaged)?.to_pem().into_bytes());
     }

@@ -134,7 +134,7 @@ impl Cluster {
 
     async fn start(config: ClusterConfig, always_forwards: bool) -> Result<Self, Error> {
         let Some(first) = config.seeds.first().cloned() else {
-            return Err(Error::Configuration("no server is given".to_owned()));
+            return Err(Error::Configuration("no server was specified".to_owned()));
         };
         let mut attempts = Attempts::new(&config);
         let mut cluster = Self {

@@ -65,7 +65,7 @@ pub enum Error {
     #[error("response id does not match the request id")]
     ResponseId,
     /// [`send`](super::Connection::send) while [`IN_FLIGHT_MAX`](super::IN_FLIGHT_MAX) requests are unanswered.
-    #[error("too many requests in flight: receive some answers first")]
+    #[error("too many requests in flight: receive some responses first")]
     PipelineFull,
     /// [`receive`](super::Connection::receive) with nothing to wait for.
     #[error("no request is in flight")]
@@ -164,27 +164,29 @@ fn is_closed(error: &io::Error) -> bool {
 
 /// The error for a server that stays silent.
 pub(crate) fn late() -> io::Error {
-    io::Error::new(ErrorKind::TimedOut, "the server did not answer in time")
+    io::Error::new(ErrorKind::TimedOut, "the server did not respond in time")
 }
 
 /// Advice for a TCP connection that failed with this error.
 fn connect_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => {
-            "; no server listens there: start one, or name another with --host and --port"
+            "; no server is listening at this address: start one, or specify another with --host and --port"
         }
-        io::ErrorKind::TimedOut => "; no server answers there: check the address, and firewalls on the way",
+        io::ErrorKind::TimedOut => {
+            "; no server responds at this address: check the address and your firewall rules"
+        }
         // The standard library has no kind for it.
         _ if error.to_string().contains("lookup address") => {
-            "; no address is known for this host: check its spelling"
+            "; the host name cannot be resolved: check its spelling"
         }
         _ => "",
     }
 }
 
-const CERTIFICATE_HINT: &str = "; the server accepts only clients with a certificate it trusts: name one \
-                                (--tls-client-cert and --tls-client-key)";
-const NO_TLS_HINT: &str = "; perhaps the server does not use TLS: then connect without --ssl";
+const CERTIFICATE_HINT: &str = "; the server requires a trusted client certificate (mTLS): specify one (--tls-client-cert and \
+     --tls-client-key)";
+const NO_TLS_HINT: &str = "; if the server does not use TLS, connect without --ssl";
 
 /// Advice for a TLS handshake that failed with this error.
 fn hint(error: &io::Error) -> &'static str {
@@ -196,7 +198,7 @@ fn hint(error: &io::Error) -> &'static str {
         Some(rustls::Error::InvalidMessage(_)) => NO_TLS_HINT,
         None if is_closed(error) || error.kind() == ErrorKind::UnexpectedEof => NO_TLS_HINT,
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "; name the authority that issued the server's certificate (--tls-ca-cert)"
+            "; specify the CA that issued the server's certificate (--tls-ca-cert)"
         }
         _ => "",
     }
@@ -216,10 +218,10 @@ mod tests {
             CertificateError::Other(rustls::OtherError(std::sync::Arc::new(io::Error::other(name))))
         };
         for (problem, expected) in [
-            (CertificateError::UnknownIssuer, "trusted here; name the authority that issued"),
-            (CertificateError::Revoked, "is revoked"),
-            (other("UnsupportedCertVersion"), "has the old version 1"),
-            (other("CaUsedAsEndEntity"), "is that of an authority"),
+            (CertificateError::UnknownIssuer, "trusted CA; specify the CA that issued"),
+            (CertificateError::Revoked, "has been revoked"),
+            (other("UnsupportedCertVersion"), "uses the obsolete X.509 version 1"),
+            (other("CaUsedAsEndEntity"), "is a CA certificate"),
             (other("MissingOrMalformedExtensions"), "cannot be verified"),
         ] {
             let message = handshake(problem);
@@ -232,8 +234,8 @@ mod tests {
         let message = |source| Error::Connect { address: "db:1".to_owned(), source }.to_string();
         let lookup = "failed to lookup address information: Name or service not known";
         for (source, expected) in [
-            (io::ErrorKind::ConnectionRefused.into(), "no server listens there"),
-            (io::ErrorKind::TimedOut.into(), "firewalls"),
+            (io::ErrorKind::ConnectionRefused.into(), "no server is listening"),
+            (io::ErrorKind::TimedOut.into(), "firewall rules"),
             (io::Error::other(lookup), "check its spelling"),
         ] {
             let message = message(source);

@@ -11,11 +11,11 @@ pub fn handshake_error(error: &io::Error) -> String {
         return error.to_string();
     };
     let problem = match problem {
-        CertificateError::UnknownIssuer => "was not issued by an authority that is trusted here",
+        CertificateError::UnknownIssuer => "was not issued by a trusted CA",
         CertificateError::ExpiredContext { time, not_after } => {
             let hours = time.as_secs().saturating_sub(not_after.as_secs()) / 3600;
             return format!(
-                "the certificate of the server has expired: {} days and {} hours ago",
+                "the server certificate expired {} days and {} hours ago",
                 hours / 24,
                 hours % 24
             );
@@ -23,28 +23,29 @@ pub fn handshake_error(error: &io::Error) -> String {
         CertificateError::NotValidForNameContext { expected, presented } if !presented.is_empty() => {
             let names: Vec<_> = presented.iter().map(|name| plain_name(name)).collect();
             return format!(
-                "the certificate of the server is not valid for name {:?}, only for {}",
+                "the server certificate is not valid for name {:?}, only for {}",
                 expected.to_str(),
                 names.join(", ")
             );
         }
-        CertificateError::Revoked => "is revoked",
-        CertificateError::BadEncoding => "is damaged",
-        CertificateError::BadSignature => "was not issued by the authority that it names",
+        CertificateError::Revoked => "has been revoked",
+        CertificateError::BadEncoding => "is malformed",
+        CertificateError::BadSignature => "has a signature that does not match its issuer",
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for servers"
+            "is not valid for server authentication"
         }
         CertificateError::Other(problem) if problem.to_string().contains("UnsupportedCertVersion") => {
-            "has the old version 1: it has to be issued again, with the names of the server"
+            "uses the obsolete X.509 version 1: reissue it with the server's host names as subject \
+             alternative names"
         }
         CertificateError::Other(problem) if problem.to_string().contains("CaUsedAsEndEntity") => {
-            "is that of an authority: the server needs one of its own"
+            "is a CA certificate: issue a separate certificate for the server"
         }
         CertificateError::Other(_) => "cannot be verified",
         // The rest is in words.
         _ => return error.to_string(),
     };
-    format!("the certificate of the server {problem}")
+    format!("the server certificate {problem}")
 }
 
 /// The TLS library gives the names of a certificate only as `DnsName("db-1")` or `IpAddress(127.0.0.1)`.

@@ -38,7 +38,7 @@ pub struct ClientIdentity {
 /// Runs the TLS handshake over `tcp`; the server must prove to be `host`.
 pub(super) async fn handshake(options: &TlsOptions, host: &str, tcp: TcpStream) -> Result<Stream, Error> {
     let name = ServerName::try_from(host.to_owned())
-        .map_err(|_| Error::Configuration(format!("{host} cannot be a TLS server name")))?;
+        .map_err(|_| Error::Configuration(format!("{host} is not a valid TLS server name")))?;
     let connector = TlsConnector::from(Arc::new(client_config(options)?));
     let stream = connector.connect(name, tcp).await.map_err(|source| Error::TlsHandshake { source })?;
     Ok(Stream::Tls(Box::new(stream)))

@@ -75,7 +75,7 @@ impl Url {
             _ => Error::MalformedUrl(error.message()),
         })?;
         if !matches!(parts.scheme.as_str(), "vaylix" | "vaylixs") {
-            let message = "unsupported URL scheme: write vaylix://, or vaylixs:// for TLS";
+            let message = "unsupported URL scheme: use vaylix://, or vaylixs:// for TLS";
             return Err(Error::Configuration(message.to_owned()));
         }
         let mut servers = parts.servers.into_iter();
@@ -208,7 +208,7 @@ mod tests {
     fn refuses_what_is_no_url() {
         let settings = Code::InvalidClientConfiguration;
         let scheme =
-            "invalid client configuration: unsupported URL scheme: write vaylix://, or vaylixs:// for TLS";
+            "invalid client configuration: unsupported URL scheme: use vaylix://, or vaylixs:// for TLS";
         for text in ["http://x", "https://x", "rediss://x", "tls://x"] {
             check_error(text, settings, scheme);
         }
