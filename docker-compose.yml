@@ -1,54 +1,54 @@
-# Three nodes of Vaylix on this machine, to be tried out and broken by hand: docs/demo.md is a tour.
+# A local three-node Vaylix cluster for trying out features and failures. See docs/demo.md for a tour.
 #
-#   docker compose up -d --build                    the cluster
-#   docker compose --profile lb up -d        ... and HAProxy in front of it
-#   docker compose --profile observability up -d    ... and Prometheus
-#   VAYLIX_TLS=auto docker compose up -d     all of it with TLS; docs/deployment.md says how
-#   docker compose --profile tls up -d       the same with certificates in files
-#   docker compose --profile archive up -d   all of it with a continuous archive in a volume
-#   docker compose --profile fourth --profile lb --profile observability --profile tls --profile archive down -v    everything away, the data too
+#   docker compose up -d --build                    start the cluster
+#   docker compose --profile lb up -d               ... with HAProxy in front of it
+#   docker compose --profile observability up -d    ... with Prometheus
+#   VAYLIX_TLS=auto docker compose up -d            ... with automatic TLS (see docs/docker.md)
+#   docker compose --profile tls up -d              ... with TLS certificates in files
+#   docker compose --profile archive up -d          ... with a continuous archive in a volume
+#   docker compose --profile fourth --profile lb --profile observability --profile tls --profile archive down -v    delete everything, including the data
 #
-# Ports are published on loopback alone, because the default password is public. VAYLIX_PASSWORD in the file .env is another one; in the
-# environment alone, it would be the known one again after the next `docker compose up` without it.
+# Ports are published only on loopback, because the default password is public. To change the password, set VAYLIX_PASSWORD in the
+# .env file. If you set it only in your shell, the next `docker compose up` without it restores the default password.
 
 x-environment: &environment
   VAYLIX_CLUSTER_PEERS: n1@n1:9173,n2@n2:9173,n3@n3:9173
   VAYLIX_CLUSTER_SECRET_FILE: /run/vaylix/cluster-secret
   VAYLIX_METRICS_BIND: 0.0.0.0:9176
-  # HAProxy and Prometheus ask there, and do not know whether the nodes speak TLS.
+  # Lets HAProxy and Prometheus use the metrics port whether or not the nodes use TLS.
   VAYLIX_METRICS_WITHOUT_TLS: "true"
-  # VAYLIX_ETCD_PORT=2379 in the file .env turns etcd's API on, for containers in the network `vaylix`.
+  # Set VAYLIX_ETCD_PORT=2379 in .env to enable the etcd API for containers on the `vaylix` network.
   VAYLIX_ETCD_PORT: ${VAYLIX_ETCD_PORT:-}
   VAYLIX_ETCD_BIND: 0.0.0.0
-  # VAYLIX_FLAGS_PORT=8015 does the same for the providers of OpenFeature.
+  # Set VAYLIX_FLAGS_PORT=8015 in .env to serve feature flags to OpenFeature providers on that network.
   VAYLIX_FLAGS_PORT: ${VAYLIX_FLAGS_PORT:-}
   VAYLIX_FLAGS_BIND: 0.0.0.0
-  # file:///mnt/archive rebuilds the cluster if the volumes of all nodes are empty.
+  # Set this to file:///mnt/archive to rebuild the cluster if the volumes of all nodes are empty.
   VAYLIX_RESTORE_FROM: ${VAYLIX_RESTORE_FROM:-}
   VAYLIX_RESTORE_AT: ${VAYLIX_RESTORE_AT:-}
   VAYLIX_RESTORE_CLOCK: ${VAYLIX_RESTORE_CLOCK:-}
   VAYLIX_RESTORE_CLUSTER: ${VAYLIX_RESTORE_CLUSTER:-}
-  # The certificate authority that the nodes trust, with TLS.
+  # The CA that the nodes trust when TLS is enabled.
   SSL_CERT_FILE: /run/vaylix/ca.pem
   VAYLIX_USER: vaylix
   VAYLIX_PASSWORD: ${VAYLIX_PASSWORD:-vaylix}
-  # What follows is for vaylix-client and vaylixctl inside the containers.
+  # The remaining variables are for vaylix-client and vaylixctl inside the containers.
   VAYLIX_URL: vaylix://n1,n2,n3
   VAYLIXCTL_ENDPOINTS: n1:9174,n2:9174,n3:9174
-  # Below it they find whether to speak TLS.
+  # Both tools read their TLS settings from this directory.
   XDG_CONFIG_HOME: /run/vaylix
 
-# What every container of the image has, and no more.
+# Settings shared by all Vaylix containers.
 x-container: &container
   image: ${VAYLIX_IMAGE:-vaylix:latest}
-  # The service `secrets` builds or pulls it, once for all.
+  # The `secrets` service builds or pulls the image for all other services.
   pull_policy: never
   read_only: true
   security_opt:
     - no-new-privileges:true
   cap_drop:
     - ALL
-  # For vaylix-init, which gives the volume to the server and becomes its user. The server itself has none.
+  # vaylix-init needs these to change the volume's owner and switch to the server's user. The server runs without capabilities.
   cap_add:
     - CHOWN
     - DAC_OVERRIDE
@@ -62,7 +62,7 @@ x-node: &node
       condition: service_completed_successfully
   # A leader that stops transfers leadership first; every node takes a snapshot.
   stop_grace_period: 30s
-  # Healthy: the node serves clients. This needs no login.
+  # A node is healthy when it serves clients. The check requires no authentication.
   healthcheck: &healthcheck
     test: ["CMD", "vaylixctl", "health", "--endpoint", "localhost:9174"]
     interval: 2s
@@ -70,19 +70,19 @@ x-node: &node
     retries: 5
     start_period: 30s
 
-# Makes what the nodes share, and ends. What is there is kept.
+# Generates the files that the nodes share, then exits. Existing files are kept.
 x-provision: &provision
   <<: *container
   network_mode: none
   healthcheck:
     disable: true
   environment:
-    # The directory that is given to the server's user.
+    # vaylix-init makes the server's user the owner of this directory.
     VAYLIX_DATA_DIR: /run/vaylix
     VAYLIX_BACKUP_DIR: /run/vaylix
   volumes:
     - shared:/run/vaylix
-  # It needs no data directory: without this, each container would leave a volume of its own behind.
+  # Prevents each provisioning container from leaving an anonymous data volume behind.
   tmpfs:
     - /var/lib/vaylix
 
@@ -132,7 +132,7 @@ services:
       - shared:/run/vaylix:ro
       - archive:/mnt/archive
 
-  # A fourth node, which the tour takes in. It knows where to ask, and waits until it is made a member.
+  # A fourth node for the tour. It waits until you add it as a member.
   n4:
     <<: *node
     profiles: [fourth]
@@ -147,12 +147,12 @@ services:
       - shared:/run/vaylix:ro
       - archive:/mnt/archive
 
-  # Turns history on for the keys under config/, masks the passwords among them, and ends.
+  # Enables history for the keys under config/, masks the passwords among them, then exits.
   history:
     <<: *container
     container_name: vaylix-history
     depends_on: [n1, n2, n3]
-    # It fails until a node leads. To wait for healthy nodes instead would fail every `up` while one is broken.
+    # Retry until a leader is elected. Depending on healthy nodes instead would make `up` fail whenever a node is down.
     restart: on-failure:10
     healthcheck:
       disable: true
@@ -163,20 +163,20 @@ services:
       - /var/lib/vaylix
     command: ["vaylixctl", "prefix", "set", "config/", "--secret", "*password"]
 
-  # The cluster's secret.
+  # Generates the cluster secret.
   secrets:
     <<: *provision
     container_name: vaylix-secrets
     pull_policy: if_not_present
     build:
       context: .
-      # Other bases than those of the Dockerfile, where their registries cannot be reached.
+      # Override the Dockerfile's base images if their registries are unreachable.
       args:
         BUILDER_IMAGE: ${VAYLIX_BUILDER_IMAGE:-}
         RUNTIME_IMAGE: ${VAYLIX_RUNTIME_IMAGE:-}
     command: ["vaylix", "provision", "--dir", "/run/vaylix"]
 
-  # Certificates, and settings that name them: without TLS, unless VAYLIX_TLS is `auto` or there are settings already.
+  # Generates certificates and settings files. TLS stays off unless VAYLIX_TLS is `auto` or existing settings enable it.
   settings:
     <<: *provision
     container_name: vaylix-settings
@@ -186,8 +186,8 @@ services:
     command: ["vaylix", "provision", "--dir", "/run/vaylix", "--tls-host", "n1", "--tls-host", "n2", "--tls-host", "n3",
               "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "${VAYLIX_TLS:-plain}"]
 
-  # The same with TLS. A profile can add services, and change none: so this one waits for nothing, and has written its settings
-  # before `settings`, which waits for `secrets`, looks for some.
+  # Generates settings with TLS enabled. A profile cannot modify other services, so this one has no dependencies: it writes its
+  # files while `settings` is still waiting for `secrets`.
   tls:
     <<: *provision
     profiles: [tls]
@@ -195,14 +195,14 @@ services:
     command: ["vaylix", "provision", "--dir", "/run/vaylix", "--tls-host", "n1", "--tls-host", "n2", "--tls-host", "n3",
               "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "tls"]
 
-  # A key, and settings for an archive. As `tls`, it waits for nothing.
+  # Generates an encryption key and settings for the archive. Like `tls`, it has no dependencies.
   archive:
     <<: *provision
     profiles: [archive]
     container_name: vaylix-archive
     environment:
       VAYLIX_DATA_DIR: /run/vaylix
-      # So that this volume is given to the server's user too.
+      # Makes the server's user the owner of the archive volume too.
       VAYLIX_BACKUP_DIR: /mnt/archive
     volumes:
       - shared:/run/vaylix
@@ -210,7 +210,7 @@ services:
     command: ["vaylix", "provision", "--dir", "/run/vaylix", "--tls-host", "n1", "--tls-host", "n2", "--tls-host", "n3",
               "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "plain", "--archive", "file:///mnt/archive"]
 
-  # Writes on port 9273 reach the leader, reads on 9275 any node that is up to date.
+  # Port 9273 routes writes to the leader. Port 9275 routes reads to any node that is up to date.
   haproxy:
     image: ${HAPROXY_IMAGE:-docker.io/library/haproxy:3.2-alpine}
     profiles: [lb]

@@ -1,7 +1,8 @@
-# Scrapes three nodes that were started with --metrics-bind 0.0.0.0:9176, where no login is needed: keep that port where only
-# the metrics collectors reach it. Without it, scrape the control plane (port 9174) with `basic_auth` of a user whose role has
-# the permission `metrics`. Nodes with --ssl speak TLS there too: start them with --metrics-without-tls, or set `scheme: https` and
-# `tls_config` here. The series by prefix and by user need such a login, with the permission `inspect` too.
+# Scrapes three nodes started with --metrics-bind 0.0.0.0:9176. That port is unauthenticated, so expose it only to your metrics
+# collectors. If the nodes use --ssl, either start them with --metrics-without-tls, or set `scheme: https` and `tls_config` here.
+#
+# Alternatively, scrape the control plane (port 9174) with `basic_auth`, as a user with the `metrics` permission. Per-prefix and
+# per-user series require an authenticated scrape by a user who also has the `inspect` permission.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

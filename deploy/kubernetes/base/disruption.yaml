@@ -1,4 +1,4 @@
-# Nodes of the cluster are drained one at a time: two of three must stay.
+# Evict one pod at a time, so that the cluster keeps its quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# The nodes by their own names, vaylix-0.vaylix-nodes and so on, also while they are not ready: they have to find each other first.
+# Gives each node a DNS name, such as vaylix-0.vaylix-nodes. Nodes are published before they are ready, so that they can find each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,8 +14,8 @@ spec:
     - { name: admin, port: 9174, targetPort: admin }
     - { name: metrics, port: 9176, targetPort: metrics }
 ---
-# All ready nodes: for reads, for administration, and for a first contact. Clients that are told all nodes
-# (vaylix://vaylix-0.vaylix-nodes,vaylix-1.vaylix-nodes,vaylix-2.vaylix-nodes) find the leader by themselves.
+# Routes to all ready nodes, for reads, administration and initial connections. Clients whose URL lists all nodes
+# (vaylix://vaylix-0.vaylix-nodes,vaylix-1.vaylix-nodes,vaylix-2.vaylix-nodes) find the leader automatically.
 apiVersion: v1
 kind: Service
 metadata:

@@ -7,7 +7,7 @@ metadata:
 spec:
   serviceName: vaylix-nodes
   replicas: 3
-  # No founder is ready before all three run. With this policy, a rollout ignores broken pods with lower numbers.
+  # Bootstrap requires all three initial members to be running. With this policy, a rollout ignores broken pods with lower numbers.
   podManagementPolicy: Parallel
   # A node that is ready must stay so for a moment before the next one is replaced.
   minReadySeconds: 10

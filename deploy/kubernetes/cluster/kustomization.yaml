@@ -1,4 +1,4 @@
-# Your cluster. Make every change here, then: kubectl apply -k deploy/kubernetes/cluster. docs/kubernetes.md has the steps.
+# Configure your cluster in this file, then run: kubectl apply -k deploy/kubernetes/cluster. See docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -14,7 +14,7 @@ components:
   # - ../components/flags
   # - ../components/leader-service-tls
 images:
-  # `name` is the placeholder of the base. Put your image into the other two fields.
+  # Leave `name` unchanged, and set your image in the other two fields.
   - name: registry.example.com/vaylix
     newName: registry.example.com/vaylix
     newTag: 0.14.0

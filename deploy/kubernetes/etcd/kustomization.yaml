@@ -1,4 +1,4 @@
-# The base with TLS and etcd's API, and nothing else. To combine features, use ../cluster.
+# The base with TLS and the etcd API, and nothing else. To combine features, use ../cluster.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -5,7 +5,7 @@ resources:
   - ../base
 components:
   - ../components/tls
-# Images before release 0.13 do not know VAYLIX_TLS_CA. SSL_CERT_FILE replaces the authorities of the system, also for S3.
+# Images before release 0.13 do not support VAYLIX_TLS_CA. SSL_CERT_FILE replaces the system trust store, including for S3.
 patches:
   - target: { kind: StatefulSet, name: vaylix }
     patch: |

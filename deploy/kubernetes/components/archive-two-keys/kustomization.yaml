@@ -1,6 +1,6 @@
-# Rotates the key of the archive. List it after ../archive.
+# Rotates the archive's encryption key. List this component after ../archive.
 #
-# The secret vaylix-archive also has second-key. `key` encrypts, and both decrypt.
+# The vaylix-archive Secret must also contain `second-key`. `key` encrypts new data, and both keys can decrypt.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,4 +1,4 @@
-# etcd's API on port 2379 of the service vaylix and of each node. docs/etcd.md is about its clients.
+# Serves the etcd API on port 2379 of the vaylix Service and of each node. See docs/etcd.md.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

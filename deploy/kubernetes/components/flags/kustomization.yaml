@@ -1,4 +1,4 @@
-# The listener for feature flags on port 8015 of the service vaylix. docs/flags.md is about its clients.
+# Serves feature flags on port 8015 of the vaylix Service. See docs/flags.md.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,4 +1,4 @@
-# Pods beyond the first three join the cluster by themselves.
+# Pods beyond the first three join the cluster automatically.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

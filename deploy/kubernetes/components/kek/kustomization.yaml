@@ -1,4 +1,5 @@
-# Encrypts the keyring on each volume with `kek` of the secret vaylix-kek. A volume that was written without it does not start.
+# Encrypts each volume's keyring with the key-encryption key (`kek` in the vaylix-kek Secret). A node does not start if its
+# volume was written without that key.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,4 +1,4 @@
-# The service vaylix-leader, for nodes with TLS.
+# Adds the vaylix-leader Service, for nodes with TLS.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 components:

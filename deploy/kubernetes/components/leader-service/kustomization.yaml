@@ -1,4 +1,4 @@
-# The service vaylix-leader, for clients that take one address only. With TLS, list ../leader-service-tls instead.
+# Adds the vaylix-leader Service, for clients that accept only one address. With TLS, list ../leader-service-tls instead.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

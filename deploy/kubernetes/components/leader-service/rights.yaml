@@ -4,8 +4,8 @@ metadata:
   name: vaylix
 automountServiceAccountToken: false
 ---
-# To change these pods, and no others: Kubernetes can restrict it neither to a label nor to a pod's own. There are names for nine
-# nodes, however many run; a larger cluster needs those of its further pods here.
+# Allows changes to the listed pods only. Kubernetes RBAC cannot restrict access to one label, or to the caller's own pod.
+# The list covers nine nodes. For a larger cluster, add the names of the other pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -1,4 +1,4 @@
-# The pod that has the label and is ready. A leader that lost its majority is not ready; one that was replaced takes its label away.
+# Selects the ready pod with the leader label. A leader that loses quorum is not ready, and a former leader removes its label.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# Admits clients of the same namespace, and Prometheus to the metrics. A further NetworkPolicy can admit more.
+# Allows clients in the same namespace to connect, and Prometheus to scrape metrics. Add a NetworkPolicy to allow more.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -9,11 +9,11 @@ spec:
     matchLabels: *labels
   policyTypes: [Ingress]
   ingress:
-    # The nodes are among these pods. A port that the pods do not have admits nothing.
+    # This rule also covers traffic between nodes. Listing a port that the pods do not expose has no effect.
     - from:
         - podSelector: {}
       ports: [{ port: vtp }, { port: admin }, { port: etcd }, { port: flags }]
-    # The metrics need no login.
+    # The metrics port is unauthenticated.
     - from:
         - namespaceSelector: {}
           podSelector:

@@ -38,8 +38,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
-              summary: "no node takes writes"
-              description: "See docs/clustering.md, When the majority is lost."
+              summary: "the cluster has no leader that accepts writes"
+              description: "See docs/recovery.md, Recovering from quorum loss."
       - { eval_time: 7m, alertname: VaylixNodeDown, exp_alerts: [] }
       - eval_time: 10m
         alertname: VaylixNodeDown
@@ -47,14 +47,14 @@ tests:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
               summary: "a cannot be scraped"
-              description: "A cluster of three survives one such node. See docs/clustering.md, When a node fails."
+              description: "A three-node cluster keeps its quorum with one node down. See docs/clustering.md, When a node fails."
       - eval_time: 10m
         alertname: VaylixNodeNotReady
         exp_alerts:
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "b does not serve clients"
-              description: "/readyz?verbose on its control plane says why."
+              summary: "b is not ready to serve clients"
+              description: "Request /readyz?verbose from the node's control plane to see why."
   # Another node takes over at once, and the old leader is back after two minutes.
   - interval: 15s
     input_series:
@@ -90,8 +90,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
-              summary: "no node takes writes"
-              description: "See docs/clustering.md, When the majority is lost."
+              summary: "the cluster has no leader that accepts writes"
+              description: "See docs/recovery.md, Recovering from quorum loss."
   # So are their targets, as of pods that no machine has room for.
   - interval: 15s
     input_series:
@@ -104,8 +104,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
-              summary: "no node takes writes"
-              description: "See docs/clustering.md, When the majority is lost."
+              summary: "the cluster has no leader that accepts writes"
+              description: "See docs/recovery.md, Recovering from quorum loss."
   # Four nodes became three: the removed one runs on for a while, is stopped, and is still on the list of targets.
   - interval: 15s
     input_series:
@@ -148,8 +148,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "Prometheus has 2 nodes to scrape, and more have a vote"
-              description: "Start the missing node, name it in the list of targets, or remove it from the cluster: vaylixctl member remove."
+              summary: "Prometheus has only 2 targets, fewer than the cluster has voting members"
+              description: "Start the missing node, add it to the scrape targets, or remove it from the cluster with vaylixctl member remove."
   # Node a is away three times, b crashes faster than it is scraped, and c is restarted once.
   - interval: 15s
     input_series:
@@ -164,12 +164,12 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a was away three times in half an hour"
-              description: "The end of its log says why it stopped."
+              summary: "a restarted or went down at least three times in 30 minutes"
+              description: "Check the server log to see why the node stopped."
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "b was away three times in half an hour"
-              description: "The end of its log says why it stopped."
+              summary: "b restarted or went down at least three times in 30 minutes"
+              description: "Check the server log to see why the node stopped."
   # The leader changes six times, also between two scrapes, and a node that is cut off counts terms of its own.
   - interval: 15s
     input_series:
@@ -183,8 +183,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "the leader changed more than four times in a quarter of an hour"
-              description: "A slow network, a slow disk or a busy machine. Compare vaylix_wal_sync_duration_seconds of the nodes."
+              summary: "the leader changed more than four times in 15 minutes"
+              description: "Likely causes are a slow network, a slow disk or an overloaded host. Compare vaylix_wal_sync_duration_seconds across the nodes."
   # The same without a change of the leader.
   - interval: 15s
     input_series:
@@ -212,23 +212,23 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "the state of a differed from that of the majority"
-              description: "The node repairs its state from the leader, and serves no clients until then. Check its disk and memory."
+              summary: "the state on a diverged from the rest of the cluster"
+              description: "The node stops serving clients until it has repaired its state from the leader. Check its disk and memory."
           - exp_labels: { job: vaylix, instance: b, severity: page }
             exp_annotations:
-              summary: "the state of b differed from that of the majority"
-              description: "The node repairs its state from the leader, and serves no clients until then. Check its disk and memory."
+              summary: "the state on b diverged from the rest of the cluster"
+              description: "The node stops serving clients until it has repaired its state from the leader. Check its disk and memory."
       - eval_time: 50m
         alertname: VaylixStateDiverged
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "the state of a differed from that of the majority"
-              description: "The node repairs its state from the leader, and serves no clients until then. Check its disk and memory."
+              summary: "the state on a diverged from the rest of the cluster"
+              description: "The node stops serving clients until it has repaired its state from the leader. Check its disk and memory."
           - exp_labels: { job: vaylix, instance: b, severity: page }
             exp_annotations:
-              summary: "the state of b differed from that of the majority"
-              description: "The node repairs its state from the leader, and serves no clients until then. Check its disk and memory."
+              summary: "the state on b diverged from the rest of the cluster"
+              description: "The node stops serving clients until it has repaired its state from the leader. Check its disk and memory."
       - { eval_time: 80m, alertname: VaylixStateDiverged, exp_alerts: [] }
       - { eval_time: 4m, alertname: VaylixStateUndecided, exp_alerts: [] }
       - eval_time: 6m
@@ -236,8 +236,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "nodes have different states, and no majority has the same"
-              description: "All nodes serve on. See docs/clustering.md, When a node has another state than the others."
+              summary: "node states have diverged, and no quorum agrees on one state"
+              description: "All nodes continue to serve clients. See docs/clustering.md, State divergence."
       - { eval_time: 80m, alertname: VaylixStateUndecided, exp_alerts: [] }
       - { eval_time: 4m, alertname: VaylixSnapshotsFail, exp_alerts: [] }
       - eval_time: 6m
@@ -245,12 +245,12 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a snapshot of a failed"
-              description: "The node tries again every minute, and its log grows until a snapshot succeeds. The log on standard output says why."
+              summary: "a failed to take a snapshot"
+              description: "The node retries every minute, and its write-ahead log grows until a snapshot succeeds. Check the server log for the cause."
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "a snapshot of b failed"
-              description: "The node tries again every minute, and its log grows until a snapshot succeeds. The log on standard output says why."
+              summary: "b failed to take a snapshot"
+              description: "The node retries every minute, and its write-ahead log grows until a snapshot succeeds. Check the server log for the cause."
       - { eval_time: 80m, alertname: VaylixSnapshotsFail, exp_alerts: [] }
   # A snapshot failed hours ago, and the node was restarted since.
   - interval: 15s
@@ -270,8 +270,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "the state of a differed from that of the majority"
-              description: "The node repairs its state from the leader, and serves no clients until then. Check its disk and memory."
+              summary: "the state on a diverged from the rest of the cluster"
+              description: "The node stops serving clients until it has repaired its state from the leader. Check its disk and memory."
   # Member c is behind while the leader changes from a to b; member d catches up.
   - interval: 15s
     input_series:
@@ -299,8 +299,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a has applied no log entry for an hour"
-              description: "PAUSE REPLICATION was given to it. RESUME REPLICATION ends that."
+              summary: "replication on a has been paused for an hour"
+              description: "The node was paused with PAUSE REPLICATION and is not applying log entries. Run RESUME REPLICATION on it."
   # Clocks: a is behind, b is nearly right, and c was wrong for one scrape.
   - interval: 15s
     input_series:
@@ -314,8 +314,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "the clock of a differs by 1m 30s from the time by which keys expire"
-              description: "Synchronise the clocks of all nodes. That time approaches a corrected clock slowly. See docs/clustering.md, When a node fails."
+              summary: "the clock on a differs by 1m 30s from the cluster time used for key expiry"
+              description: "Synchronise the clocks on all nodes. Cluster time adjusts gradually after a clock is corrected. See docs/clustering.md, When a node fails."
   # Only b finishes the rotation of its secret.
   - interval: 4m
     input_series:
@@ -328,8 +328,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a has accepted a second cluster secret for a day"
-              description: "The old secret still gives full access. See docs/production.md, Rotate the cluster secret."
+              summary: "cluster secret rotation on a is still unfinished after a day"
+              description: "The old secret still grants full access. See docs/production.md, Rotate the cluster secret."
   # Disks: a has each trouble from the second minute on, b for one scrape, and c has none.
   - interval: 15s
     input_series:
@@ -355,47 +355,47 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "a has no room for writes"
-              description: "Reads and deletions still work. See docs/operations.md, A full disk."
+              summary: "a is out of disk space and is rejecting writes"
+              description: "Reads and deletions still work. See docs/storage.md, Running out of disk space."
       - { eval_time: 1m, alertname: VaylixDiskFailing, exp_alerts: [] }
       - eval_time: 5m
         alertname: VaylixDiskFailing
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "the disk of a refuses writes or does not answer"
+              summary: "the disk on a is unresponsive or returning write errors"
       - { eval_time: 1m, alertname: VaylixAuditFailing, exp_alerts: [] }
       - eval_time: 5m
         alertname: VaylixAuditFailing
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "a cannot write its audit log and rejects logins"
-              description: "Open sessions continue. See docs/access.md, The audit log."
+              summary: "a cannot write its audit log and is rejecting logins"
+              description: "Existing sessions keep working. See docs/access.md, The audit log."
       - { eval_time: 1m, alertname: VaylixMemoryFull, exp_alerts: [] }
       - eval_time: 5m
         alertname: VaylixMemoryFull
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "a has no memory for new data"
-              description: "Reads and deletions still work. See docs/operations.md, Full memory."
+              summary: "a has reached its memory limit and is rejecting new data"
+              description: "Reads and deletions still work. See docs/storage.md, Running out of memory."
       - { eval_time: 1m, alertname: VaylixDamageOnDisk, exp_alerts: [] }
       - eval_time: 5m
         alertname: VaylixDamageOnDisk
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: page }
             exp_annotations:
-              summary: "files of a are not what was written"
-              description: "The server's log says which, where, and what to do; so does vaylixctl storage verify. Act before the node is restarted."
+              summary: "a has corrupted data files"
+              description: "Check the server log or run vaylixctl storage verify to see which files are affected and what to do. Resolve the problem before the node restarts."
       - { eval_time: 1m, alertname: VaylixDiskTooSlowForElections, exp_alerts: [] }
       - eval_time: 5m
         alertname: VaylixDiskTooSlowForElections
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "the disk of a is nearly too slow to elect a leader"
-              description: "HEALTH and the log of the node name an election timeout that fits. See docs/clustering.md, When a node fails."
+              summary: "the disk on a is almost too slow for leader elections to succeed"
+              description: "The HEALTH command and the server log recommend a suitable election timeout. See docs/clustering.md, When a node fails."
       - { eval_time: 2m15s, alertname: VaylixDiskFailing, exp_alerts: [] }
       - { eval_time: 2m15s, alertname: VaylixAuditFailing, exp_alerts: [] }
       - { eval_time: 2m15s, alertname: VaylixDiskTooSlowForElections, exp_alerts: [] }
@@ -413,8 +413,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "the disk of b has room for 1.211GiB more"
-              description: "That is less than two snapshots and a gigabyte. See docs/operations.md, A full disk."
+              summary: "b has only 1.211GiB of free disk space"
+              description: "Free space is below twice the snapshot size plus 1 GB. See docs/storage.md, Running out of disk space."
   # Memory: a is near its limit, b is not, and c has none.
   - interval: 15s
     input_series:
@@ -431,8 +431,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a takes more than 80 % of its memory limit"
-              description: "At the limit, writes that add data are refused. After deletes much of it may be free: then HEALTH shows no memory=high. See docs/operations.md, Full memory."
+              summary: "a is using more than 80% of its memory limit"
+              description: "At the limit, the node rejects writes that add data. After deletions, much of this memory may be reusable, in which case HEALTH does not report memory=high. See docs/storage.md, Running out of memory."
   # A scrape with a login: shop/ is nearly full, bank/ is not, and logs/ has no quota.
   - interval: 15s
     input_series:
@@ -449,8 +449,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, prefix: shop/, severity: ticket }
             exp_annotations:
-              summary: "shop/ takes 90% of its quota"
-              description: "At the quota, writes that add data are refused. vaylixctl usage lists the prefixes. See docs/limits.md, Quotas."
+              summary: "shop/ is using 90% of its quota"
+              description: "Once the quota is reached, writes that add data are rejected. Run vaylixctl usage to see the usage per prefix. See docs/limits.md, Quotas."
   # A scrape without a login, of two nodes. The fullest quota is half full for five minutes.
   - interval: 15s
     input_series:
@@ -463,8 +463,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "a prefix takes 85% of its quota"
-              description: "At the quota, writes that add data are refused. vaylixctl usage lists the prefixes. See docs/limits.md, Quotas."
+              summary: "a prefix is using 85% of its quota"
+              description: "Once the quota is reached, writes that add data are rejected. Run vaylixctl usage to see the usage per prefix. See docs/limits.md, Quotas."
   # Every tenth sync of a takes half a second; b is fast, and c writes nothing.
   - interval: 15s
     input_series:
@@ -482,7 +482,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "one in a hundred syncs of a takes longer than 100 ms"
+              summary: "99th percentile WAL sync latency on a is above 100 ms"
   # A certificate that ends in a week, one that has ended, a good one, and a server without one.
   - interval: 15s
     input_series:
@@ -500,10 +500,10 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "the certificate of a, or one of its authorities, ends in less than two weeks"
+              summary: "the TLS certificate or a CA certificate on a expires in less than two weeks"
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "the certificate of b, or one of its authorities, ends in less than two weeks"
+              summary: "the TLS certificate or a CA certificate on b expires in less than two weeks"
   # A quiet day.
   - interval: 15s
     input_series:
@@ -524,7 +524,7 @@ tests:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
               summary: "many failed logins on a"
-              description: "Possible password guessing. The audit log has the users and addresses: events of type auth with status error."
+              description: "Someone may be guessing passwords. To find the users and addresses, search the audit log for events with type auth and status error."
       - { eval_time: 30m, alertname: VaylixLoginsLocked, exp_alerts: [] }
   # Maintenance mode stays on for longer than an hour, over a restart.
   - interval: 15s
@@ -553,16 +553,16 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
-              summary: "the archive lacks writes that are older than a minute"
-              description: "vaylixctl archive status says why. See docs/recovery.md, When the archive fails."
+              summary: "the archive is more than a minute behind the cluster"
+              description: "Run vaylixctl archive status to see why. See docs/recovery.md, When the archive fails."
       - { eval_time: 15m, alertname: VaylixArchiveUnreachable, exp_alerts: [] }
       - eval_time: 17m
         alertname: VaylixArchiveUnreachable
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a cannot use the archive"
-              description: "The log of the node says why. See docs/recovery.md, When the archive fails."
+              summary: "a cannot access the archive"
+              description: "Check the node's server log for the cause. See docs/recovery.md, When the archive fails."
       - { eval_time: 19m, alertname: VaylixArchiveGap, exp_alerts: [] }
       - eval_time: 22m
         alertname: VaylixArchiveGap
@@ -570,7 +570,7 @@ tests:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
               summary: "a has left a gap in the archive"
-              description: "vaylixctl archive status shows the times that cannot be restored. See docs/recovery.md, When the archive fails."
+              description: "Run vaylixctl archive status to see which time ranges cannot be restored. See docs/recovery.md, When the archive fails."
   # One drill passes, at the start; they are due every hour. Later one fails, and a copy of a node archives too.
   - interval: 1m
     input_series:
@@ -585,15 +585,15 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
-              summary: "the last drill could not restore the archive"
-              description: "vaylixctl archive status has the reason. See docs/recovery.md, Drills."
+              summary: "the last restore drill failed"
+              description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
       - { eval_time: 99m, alertname: VaylixArchiveConflict, exp_alerts: [] }
       - eval_time: 102m
         alertname: VaylixArchiveConflict
         exp_alerts:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
-              summary: "archiving has stopped: the archive has entries that this cluster has not written"
+              summary: "archiving has stopped: the archive contains entries that this cluster did not write"
               description: "See docs/recovery.md, When the archive fails."
       - { eval_time: 180m, alertname: VaylixArchiveNotProven, exp_alerts: [] }
       - eval_time: 183m
@@ -601,8 +601,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "no drill has passed for two intervals"
-              description: "The archive deletes nothing meanwhile. See docs/recovery.md, Drills."
+              summary: "no restore drill has passed for twice the drill interval"
+              description: "Old objects are not deleted from the archive until a drill passes. See docs/recovery.md, Restore drills."
   # The archive loses an hour on the second day, and then refuses deletions.
   - interval: 2m
     input_series:
@@ -615,8 +615,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "the archive has lost times that it should restore"
-              description: "vaylixctl archive status shows them. See docs/recovery.md, When the archive fails."
+              summary: "part of the archive's retention period can no longer be restored"
+              description: "Run vaylixctl archive status to see the affected time ranges. See docs/recovery.md, When the archive fails."
       - { eval_time: 55h, alertname: VaylixArchiveLostTimes, exp_alerts: [] }
       - { eval_time: 39h, alertname: VaylixArchiveRetentionFailed, exp_alerts: [] }
       - eval_time: 41h
@@ -624,8 +624,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "the leader cannot delete old objects of the archive"
-              description: "vaylixctl archive status has the reason. See docs/recovery.md, Drills."
+              summary: "the leader cannot delete old objects from the archive"
+              description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
   # After a quarter of an hour, a node without an archive leads.
   - interval: 1m
     input_series:
@@ -638,5 +638,5 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
-              summary: "some nodes have an archive, but no leader writes it"
-              description: "Give all nodes --archive. See docs/recovery.md, The archive."
+              summary: "an archive is configured on some nodes, but no leader is writing to it"
+              description: "Set --archive on all nodes. See docs/recovery.md, The archive."
