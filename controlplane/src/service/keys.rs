@@ -54,7 +54,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         value_part,
         grouping,
     };
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify().await?.with_explained_denials();
     let page = keys::list(&mut caller, choice).await?;
     let next_token = page.next_after.as_deref().map(token_of_key).unwrap_or_default();
     let folder = |(prefix, key_count): (Text, u64)| Folder { prefix: prefix.to_string(), key_count };
@@ -176,7 +176,7 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
 }
 
 pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<GetKeyResponse> {
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify().await?.with_explained_denials();
     let found = match request.escaped {
         true => keys::get_binary(&mut caller, key_of(request.key, true)?).await?,
         false => keys::get(&mut caller, request.key.into()).await?,
@@ -290,7 +290,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
     };
     // The new version follows from the expected one.
     let version = expected_version.map_or(0, |version| version.saturating_add(1));
-    let mut caller = auth.identify_for_leader().await?;
+    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
     match caller.run(command).await.map_err(|error| expected.failure(&caller, error))? {
         Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version }),
@@ -314,7 +314,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Resu
         Expected::Anything | Expected::Version(_) => Command::Del { keys: vec![key.into()] },
     };
     let execution = Execution { if_version: expected_version, ..Execution::default() };
-    let mut caller = auth.identify_for_leader().await?;
+    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
     let result = caller.execute(command, execution).await;
     match result.map_err(|error| expected.failure(&caller, error))?.0 {
@@ -367,7 +367,7 @@ pub(crate) async fn delete_matching(
         ("", glob) => Text::from(glob),
         _ => return Err(ApiError::field("glob", "cannot be combined with a prefix")),
     };
-    let mut caller = auth.identify_for_leader().await?;
+    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };
     let keys_max = DELETED_KEYS_MAX as usize;
@@ -417,7 +417,7 @@ pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> 
         0 => Command::Persist { key },
         seconds => Command::Expire { key, seconds },
     };
-    let mut caller = auth.identify_for_leader().await?;
+    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
     match caller.run(command).await? {
         Reply::Bool(false) if ttl_ms > 0 => Err(no_such_key()),

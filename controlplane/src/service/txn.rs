@@ -19,7 +19,7 @@ pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<Tx
     let compares = each("if", conditions, compare)?;
     let command =
         Command::Txn { compares, then: each("then", then, step)?, otherwise: each("else", otherwise, step)? };
-    let mut caller = auth.identify_for_leader().await?;
+    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
     let (reply, revision) = caller.run_transaction(command, TRANSACTION_ANSWER_BYTES_MAX).await?;
     let Reply::Exec(replies) = reply else { return Err(ApiError::unexpected_reply()) };

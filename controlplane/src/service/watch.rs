@@ -28,7 +28,7 @@ impl KeyWatch {
     pub(crate) async fn begin(auth: &RequestAuth, request: WatchRequest) -> Result<Self> {
         let revealed = (request.reveal && !request.keys_only).then(|| request.pattern.clone());
         let command = command(request)?;
-        let mut caller = auth.identify().await?;
+        let mut caller = auth.identify().await?.with_explained_denials();
         auth.begin_stream(&caller, StreamKind::Watch)?;
         let watches = caller.watch(command).await?;
         if let Some(pattern) = &revealed {

@@ -303,7 +303,7 @@ impl Gateway {
         };
 
         if !is_covered(needs, identity, std::iter::empty(), operation.pattern.as_ref()) {
-            return Err(errors::denied());
+            return Err(client.deny_operation(identity, needs, operation.pattern.as_ref()));
         }
         // A backup is uploaded to be restored.
         if operation.kind == OperationKind::WriteBackup && self.memory.is_full() {

@@ -101,6 +101,14 @@ impl Caller {
         Self { leader_time_max: Some(time_max), ..self }
     }
 
+    /// Makes `SRV-017` name the missing permission and the key. Use it only where the client supplied the keys:
+    /// a key that the server derived, such as a flag's, would reveal a prefix that the user may not see.
+    #[must_use]
+    pub fn with_explained_denials(mut self) -> Self {
+        self.client.set_explained_denials();
+        self
+    }
+
     /// The node that has executed the last command: the leader, or else this one.
     #[must_use]
     pub fn executor(&self) -> Executor {

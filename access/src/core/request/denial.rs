@@ -6,7 +6,7 @@ use vaylix_proto::table::Needs;
 use vaylix_proto::{Code, Command, ErrorReply, Permission, Permissions, Text};
 
 use crate::core::rbac::grant::EVERYWHERE;
-use crate::core::{ClientContext, Identity, Keys, RequestContext};
+use crate::core::{ClientContext, Identity, Keys, RequestContext, errors};
 
 impl ClientContext {
     /// Names the denied keys of a command in its audit event. Returns the refusal, with permission and key if
@@ -21,6 +21,27 @@ impl ClientContext {
         let Some(identity) = self.identity() else { return refusal };
         let Some(missing) = missing(identity, command) else { return refusal };
         context.name_denial(Some(&refusal), || missing.keys());
+        self.name_missing(refusal, identity, missing)
+    }
+
+    /// The denial of an operation. For a key listing it names the permission and the pattern, if this client
+    /// has asked for that.
+    #[cold]
+    pub(super) fn deny_operation(
+        &self,
+        identity: &Identity,
+        needs: Needs,
+        pattern: Option<&Text>,
+    ) -> ErrorReply {
+        if let Needs::Pattern(needed) = needs
+            && let Some(missing) = missing_on_pattern(identity, needed, pattern)
+        {
+            return self.name_missing(errors::denied(), identity, missing);
+        }
+        errors::denied()
+    }
+
+    fn name_missing(&self, refusal: ErrorReply, identity: &Identity, missing: Missing<'_>) -> ErrorReply {
         if !self.explained_denials || refusal.known_code() != Some(Code::PermissionDenied) {
             return refusal;
         }
@@ -61,6 +82,18 @@ impl fmt::Display for Missing<'_> {
     }
 }
 
+/// The first of these permissions that the user lacks on a pattern, or on all keys if there is no pattern.
+fn missing_on_pattern<'a>(
+    identity: &Identity,
+    needed: Permissions,
+    pattern: Option<&'a Text>,
+) -> Option<Missing<'a>> {
+    let pattern = pattern.map_or(EVERYWHERE, |pattern| pattern);
+    let rights = identity.rights();
+    let permission = needed.iter().find(|permission| !rights.allow_pattern((*permission).into(), pattern))?;
+    Some(Missing::OnPattern(permission, pattern))
+}
+
 /// The first permission that the command needs and the user lacks.
 fn missing<'a>(identity: &Identity, command: &'a Command) -> Option<Missing<'a>> {
     let rights = identity.rights();
@@ -74,12 +107,7 @@ fn missing<'a>(identity: &Identity, command: &'a Command) -> Option<Missing<'a>>
             (!rights.allow_everywhere(permission.into())).then_some(Missing::Everywhere(permission))
         }
         Needs::Keys(needed) => command.keys().find_map(|key| on_key(needed, key)),
-        Needs::Pattern(needed) => {
-            let pattern = command.pattern().map_or(EVERYWHERE, |pattern| pattern);
-            let permission =
-                needed.iter().find(|permission| !rights.allow_pattern((*permission).into(), pattern));
-            permission.map(|permission| Missing::OnPattern(permission, pattern))
-        }
+        Needs::Pattern(needed) => missing_on_pattern(identity, needed, command.pattern()),
     };
     let read = Permission::Read.into();
     own.or_else(|| match command {
