@@ -179,7 +179,10 @@ export function audit(root, parameters) {
           ["live", "Live on this node"],
         ],
         mode,
-        (chosen) => ((mode = chosen), begin()),
+        (chosen) => {
+          mode = chosen;
+          begin();
+        },
       ),
       refresh,
       check,

@@ -90,6 +90,7 @@ export function clock(ms) {
 
 /** What a reader of a text cannot see, or is led astray by: control characters, marks of direction, spaces of no width. */
 const UNSEEN =
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: the pattern exists to find them
   /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
 
 /** A name or key from another user, with invisible characters escaped. */

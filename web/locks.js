@@ -142,7 +142,10 @@ export function locks(root) {
             expectedToken: lock.token,
           }),
         ),
-      done: () => (toast("Lock broken"), reload()),
+      done: () => {
+        toast("Lock broken");
+        reload();
+      },
     });
   }
 
@@ -156,7 +159,10 @@ export function locks(root) {
       ),
       label: "Revoke",
       act: () => remove(path`/v1/leases/${lease.id}`),
-      done: () => (toast("Lease revoked"), reload()),
+      done: () => {
+        toast("Lease revoked");
+        reload();
+      },
     });
   }
 

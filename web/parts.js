@@ -324,7 +324,7 @@ export function table({ columns, key, caption, rowAttributes = () => ({}) }) {
         if (value === null || value === false) entry.node.removeAttribute(name);
         else entry.node.setAttribute(name, value);
       }
-      columns.forEach((column, index) => drawCell(column, row, entry.cells[index]));
+      for (const [index, column] of columns.entries()) drawCell(column, row, entry.cells[index]);
       if (body.children[at] !== entry.node) body.insertBefore(entry.node, body.children[at] ?? null);
     });
     // What had the focus is gone: the next stop of Tab is still in the table.
@@ -536,7 +536,12 @@ export function formDialog({ title, intro, inputs, label, check, act, done, kind
       show(
         h(
           "form",
-          { onsubmit: (event) => (event.preventDefault(), void send(false)) },
+          {
+            onsubmit: (event) => {
+              event.preventDefault();
+              void send(false);
+            },
+          },
           typeof intro === "string" ? h("p", {}, intro) : intro,
           inputs.map((input) => field(input.label, input.control, input.hint, input.node)),
           trouble,
