@@ -17,7 +17,7 @@ images:
   # `name` is the placeholder of the base. Put your image into the other two fields.
   - name: registry.example.com/vaylix
     newName: registry.example.com/vaylix
-    newTag: 0.14.0
+    newTag: 0.15.0
 replicas:
   - name: vaylix
     count: 3
