@@ -43,6 +43,7 @@ class Cluster(VaylixCluster):
 
     def __init__(self, program: str, parent: str | None) -> None:
         super().__init__(program, parent, is_secure=True, **RETENTION)
+        self.group.tune_for_tests()
         self.nodes = self.group.nodes
         self.archive = self.group.directory / "archive"
         self.token = ""

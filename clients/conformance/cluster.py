@@ -39,7 +39,7 @@ class Cluster(Vaylix):
     ) -> None:
         super().__init__(server_program(), hosts or [LOOPBACK] * nodes, flags, parent)
         for node in self.nodes:
-            node.variables = {"VAYLIX_USER": USER, "VAYLIX_PASSWORD": PASSWORD}
+            node.variables |= {"VAYLIX_USER": USER, "VAYLIX_PASSWORD": PASSWORD}
 
     def url(self, user: str = USER, password: str = PASSWORD, parameters: str = "") -> str:
         return super().url(user, password, parameters)

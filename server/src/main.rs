@@ -40,6 +40,9 @@ use crate::startup::steps::{self, Ended};
 /// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
 const HANDLER_THREADS: usize = 2;
 
+/// The highest value of `--serving-threads`. It keeps a typing error from exhausting the system's threads.
+const SERVING_THREADS_MAX: u64 = 1024;
+
 /// The freed memory that all serving threads together keep for their next requests.
 const SERVING_CACHE_BYTES: usize = 4 << 20;
 
@@ -70,7 +73,7 @@ fn main() -> ExitCode {
 
 /// Worker threads for connections and consensus. One core is left to the thread that writes the log: with as many
 /// threads as cores, traces show them waking each other several times for one write.
-fn async_threads() -> usize {
+fn default_serving_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1))
 }
 
@@ -107,7 +110,8 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
     logging::start(config.options.log_format, telemetry.as_ref());
-    let runtime = start_runtime("serving", async_threads(), SERVING_CACHE_BYTES)?;
+    let serving_threads = config.options.serving_threads.unwrap_or_else(default_serving_threads);
+    let runtime = start_runtime("serving", serving_threads, SERVING_CACHE_BYTES)?;
     // The control plane's connections have a thread of their own, so probes are answered while all others are busy.
     let control = start_runtime("control-plane", 1, 0)?;
     let handlers = start_runtime("handlers", HANDLER_THREADS, 0)?;

@@ -66,6 +66,12 @@ pub(crate) struct Options {
           value_parser = positive::<usize>(Count))]
     pub(crate) max_connections: usize,
 
+    /// Number of threads that run Raft, the data plane and the etcd API [default: the number of CPUs minus
+    /// one, and at least 1].
+    #[arg(long, value_name = "COUNT", help_heading = NETWORK,
+          value_parser = between::<usize>(Count, 1, crate::SERVING_THREADS_MAX))]
+    pub(crate) serving_threads: Option<usize>,
+
     /// Close a connection that has not finished its hello after this many milliseconds.
     #[arg(long, default_value_t = 5_000, help_heading = NETWORK,
           value_parser = positive::<u64>(Milliseconds))]

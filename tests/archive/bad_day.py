@@ -83,7 +83,7 @@ def check(server):
     cluster = Vaylix("vaylix", THREE, [*UNLIMITED, *store, *to_flags(archive_drill_hours=0)], admin=True)
     store += to_flags(archive_key_file=both_keys)
     for node in cluster.nodes:
-        node.variables = CREDENTIALS
+        node.variables |= CREDENTIALS
         node.options["archive_key_file"] = old_key
     with cluster, showing_logs(cluster):
         succeed(cluster, "archive", "flush")

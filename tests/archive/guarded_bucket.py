@@ -55,7 +55,7 @@ def check(server):
     )
     cluster = Vaylix("vaylix", flags=[*UNLIMITED, *store], admin=True)
     [node] = cluster.nodes
-    node.variables = {"HTTPS_PROXY": f"http://{Proxy.LOGIN}@{proxy.address}"}
+    node.variables |= {"HTTPS_PROXY": f"http://{Proxy.LOGIN}@{proxy.address}"}
     with showing_logs(cluster):
         node.start()
         wait_for("the node names the certificate", lambda: "peer certificate" in node.log())

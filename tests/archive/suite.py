@@ -89,7 +89,7 @@ def check_refusals(store):
     code, output = attempt(command, stderr=subprocess.STDOUT)
     assert code == 2 and "AWS_ACCESS_KEY_ID" in output, output
     node = Server(command, HOME / "waiting")
-    node.variables = CREDENTIALS | {"AWS_SECRET_ACCESS_KEY": "wrong-secret"}
+    node.variables |= CREDENTIALS | {"AWS_SECRET_ACCESS_KEY": "wrong-secret"}
     node.start()
     wait_for("the node names the refusal", lambda: "SignatureDoesNotMatch" in node.log())
     assert "listener ready" not in node.log() and "wrong-secret" not in node.log()
@@ -185,7 +185,7 @@ def under_load(server):
     check_credential_sources(store)
     cluster = Vaylix("vaylix", THREE, [*UNLIMITED, *store], admin=True)
     for node in cluster.nodes:
-        node.variables = CREDENTIALS
+        node.variables |= CREDENTIALS
     with cluster, showing_logs(cluster):
         scenario(cluster, server, store)
 

@@ -235,7 +235,7 @@ def outage(cluster, node):
 def main():
     # The provider logs each value that an operator cannot use.
     logging.disable(logging.ERROR)
-    with flag_cluster(str(PROGRAMS / "vaylix"), 3) as cluster:
+    with flag_cluster(str(PROGRAMS / "vaylix"), 3, tuned_for_tests=True) as cluster:
         follower, token = cluster.nodes.followers()[0], cluster.token("browser", "evaluate")
         os.environ.update(cluster.settings([follower]), FLAGD_DEADLINE_MS="60000")
         api.set_provider(FlagdProvider(), "flagd")

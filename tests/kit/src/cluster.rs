@@ -106,6 +106,7 @@ impl Cluster {
 
     fn push(&mut self, name: &str, address: SocketAddr, peers: Option<&str>, mut flags: Vec<String>) {
         flags.extend(["--node-id", name].map(str::to_owned));
+        flags.push(serving_threads(self.len()).to_owned());
         if let Some(peers) = peers {
             let secret = self.dir.path().join("secret").display().to_string();
             flags.extend(["--cluster-peers", peers, "--cluster-secret-file", &secret].map(str::to_owned));
@@ -381,6 +382,13 @@ impl Drop for Cluster {
             self.keep_logs();
         }
     }
+}
+
+/// The number of serving threads of a node, as a flag for [`Server::start`]. Two nodes in three get several, as
+/// on production machines. It is a variable because earlier releases reject the option.
+#[must_use]
+pub fn serving_threads(node: usize) -> &'static str {
+    if node % 3 == 2 { "VAYLIX_SERVING_THREADS=1" } else { "VAYLIX_SERVING_THREADS=4" }
 }
 
 /// The value of `--cluster-peers` for nodes at these addresses.

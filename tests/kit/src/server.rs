@@ -155,6 +155,16 @@ impl Server {
     /// # Errors
     /// When it has no such thread.
     pub fn processor_time_of(&self, thread_name: &str) -> Result<Duration> {
+        let times = self.thread_times(thread_name)?;
+        anyhow::ensure!(!times.is_empty(), "no thread is called {thread_name}");
+        Ok(times.into_iter().sum())
+    }
+
+    /// The CPU time of each thread that has this name.
+    ///
+    /// # Errors
+    /// When the server has exited.
+    pub fn thread_times(&self, thread_name: &str) -> Result<Vec<Duration>> {
         let mut times = Vec::new();
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.id()))? {
             // Other threads come and go.
@@ -164,8 +174,7 @@ impl Server {
                 times.push(time);
             }
         }
-        anyhow::ensure!(!times.is_empty(), "no thread is called {thread_name}");
-        Ok(times.into_iter().sum())
+        Ok(times)
     }
 
     /// The part of a core that it uses, measured for `window`.
@@ -259,7 +268,7 @@ impl Server {
 }
 
 /// How the names of variables begin that a server can be started with.
-const VARIABLES: [&str; 4] = ["OTEL_", "RUST_LOG", "LD_PRELOAD", "FAKETIME_"];
+const VARIABLES: [&str; 5] = ["OTEL_", "RUST_LOG", "LD_PRELOAD", "FAKETIME_", "VAYLIX_"];
 
 /// A flag that begins like this names the server's program, instead of the one of this workspace.
 pub const PROGRAM: &str = "program=";

@@ -10,7 +10,7 @@ from pathlib import Path
 from .certificates import make_certificates
 from .measuring import THREE, unlimited
 from .processes import attempt, run, to_flags, wait_for
-from .servers import Etcd, Group, Server, free_port
+from .servers import Etcd, Group, Server, Vaylix, free_port
 
 ROOT, ROOT_PASSWORD = "root", "root-password-1"
 # The user of the load, who has this prefix only.
@@ -68,6 +68,8 @@ class EtcdApiCluster(ABC):
 
 
 class VaylixCluster(EtcdApiCluster):
+    group: Vaylix
+
     def __init__(self, program: str, parent: str | None, *, is_secure: bool, **settings: object) -> None:
         super().__init__(unlimited(program, parent, len(THREE), admin=False, **settings), is_secure=is_secure)
         self._client = str(Path(program).with_name("vaylix-client"))

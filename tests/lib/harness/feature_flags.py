@@ -74,8 +74,10 @@ def flags_address(node: Server) -> str:
 
 
 @contextlib.contextmanager
-def flag_cluster(program: str, nodes: int, **settings: Any) -> Iterator[FlagCluster]:
+def flag_cluster(program: str, nodes: int, *, tuned_for_tests: bool = False, **settings: Any) -> Iterator[FlagCluster]:
     group = unlimited(program, None, nodes, admin=True, **settings)
+    if tuned_for_tests:
+        group.tune_for_tests()
     for node in group.nodes:
         node.options["flags_port"] = free_port()
     with group:

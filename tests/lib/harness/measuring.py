@@ -80,7 +80,7 @@ def unlimited(
 ) -> Vaylix:
     """Durable servers without rate limits."""
     flags = [*UNLIMITED, *to_flags(wal_sync="sync", **settings)]
-    return Vaylix(program, [LOOPBACK] * nodes, flags, parent, admin=admin)
+    return Vaylix(program, [LOOPBACK] * nodes, flags, parent, admin=admin, tuned_for_tests=False)
 
 
 def log_in(node: Server) -> str:

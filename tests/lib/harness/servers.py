@@ -226,6 +226,7 @@ class Vaylix(Group):
     """A cluster with a node on each host, or a standalone server on one.
 
     The address `http` of a node is its control plane with `admin`, and has only the probes without.
+    Benchmarks pass `tuned_for_tests=False`, so that they measure the server's defaults.
     """
 
     def __init__(
@@ -236,6 +237,7 @@ class Vaylix(Group):
         parent: str | Path | None = None,
         *,
         admin: bool = False,
+        tuned_for_tests: bool = True,
     ) -> None:
         super().__init__(parent)
         for number, host in enumerate(hosts):
@@ -253,6 +255,14 @@ class Vaylix(Group):
             peers = ",".join(f"{node.name}@{node.address}" for node in self.nodes)
             for node in self.nodes:
                 node.options.update(node_id=node.name, cluster_peers=peers, cluster_secret_file=secret)
+        if tuned_for_tests:
+            self.tune_for_tests()
+
+    def tune_for_tests(self) -> None:
+        """Gives two nodes in three several serving threads, as on production machines."""
+        for number, node in enumerate(self.nodes):
+            # A variable, because earlier releases reject the option.
+            node.variables["VAYLIX_SERVING_THREADS"] = ("4", "4", "1")[number % 3]
 
     def url(self, user: str = USER, password: str = PASSWORD, parameters: str = "") -> str:
         return f"vaylix://{user}:{password}@{','.join(node.address for node in self.nodes)}{parameters}"

@@ -44,6 +44,7 @@ mod soak;
 mod support;
 mod syscalls;
 mod telemetry;
+mod threads;
 mod tls;
 mod tls_support;
 mod transcripts;

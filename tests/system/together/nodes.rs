@@ -143,6 +143,7 @@ impl Nodes {
         if self.count() > 1 {
             flags.extend(["--cluster-peers", &peers, "--cluster-secret-file", &key]);
             flags.extend(ELECTIONS_UNDER_LOAD);
+            flags.push(vaylix_testkit::cluster::serving_threads(node));
         }
         flags.extend(LONG_ACK_TIMEOUT);
         flags.extend(more);
