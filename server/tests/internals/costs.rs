@@ -14,6 +14,7 @@ use vaylix_proto::watch::{Push, WatchOptions};
 use vaylix_proto::{Command, Compare, Opcode, Operand, Permission, RangeOutput, Relation, Reply, Text};
 use vaylix_testkit::measurement::print_measurement;
 use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Mount, Server, http};
 
@@ -380,7 +381,7 @@ fn logins_leave_no_memory_behind() {
     /// Half of what one hash takes.
     const GROWTH_MAX: u64 = 10 << 20;
     let control = Server::start(&["--disable-auth"]).unwrap();
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&[REAL_HASHES]).unwrap();
     // The control plane hashes the password of each request.
     let login = [("authorization", &*http::basic("vaylix", "vaylix"))];
     for _ in 0..8 {

@@ -132,6 +132,7 @@ pub(crate) fn clear_environment(command: &mut Command) {
     }
     command.env("HOME", NO_HOME).env("LC_ALL", "C.UTF-8").env("TZ", "UTC");
     command.env("SSL_CERT_FILE", SYSTEM_AUTHORITIES);
+    command.env("VAYLIX_TEST_HASHES", "cheap");
 }
 
 /// Lines a process has printed and the test has not read yet.

@@ -270,6 +270,10 @@ impl Server {
 /// How the names of variables begin that a server can be started with.
 const VARIABLES: [&str; 5] = ["OTEL_", "RUST_LOG", "LD_PRELOAD", "FAKETIME_", "VAYLIX_"];
 
+/// A flag for tests that depend on the time or memory of a password hash. Without it, a debug build hashes at
+/// the lowest cost.
+pub const REAL_HASHES: &str = "VAYLIX_TEST_HASHES=real";
+
 /// A flag that begins like this names the server's program, instead of the one of this workspace.
 pub const PROGRAM: &str = "program=";
 

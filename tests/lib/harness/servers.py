@@ -259,10 +259,11 @@ class Vaylix(Group):
             self.tune_for_tests()
 
     def tune_for_tests(self) -> None:
-        """Gives two nodes in three several serving threads, as on production machines."""
+        """Gives two nodes in three several serving threads, and asks debug builds for cheap hashes."""
         for number, node in enumerate(self.nodes):
             # A variable, because earlier releases reject the option.
             node.variables["VAYLIX_SERVING_THREADS"] = ("4", "4", "1")[number % 3]
+            node.variables["VAYLIX_TEST_HASHES"] = "cheap"
 
     def url(self, user: str = USER, password: str = PASSWORD, parameters: str = "") -> str:
         return f"vaylix://{user}:{password}@{','.join(node.address for node in self.nodes)}{parameters}"

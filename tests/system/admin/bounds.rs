@@ -17,6 +17,7 @@ use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
 use vaylix_admin_proto::v1::{CreateRoleRequest, GetStatusRequest, GetStatusResponse};
 use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::{Server, grpc, http, skip, wait};
 
 use crate::measurement::print_measurement;
@@ -309,7 +310,7 @@ fn password_guessing_does_not_block_other_clients() {
     }
     // More than the permits for first logins and the share of one address together.
     const GUESSERS: usize = 130;
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&[REAL_HASHES]).unwrap();
     let address = admin_address(&server);
     let (user, password) = ADMIN;
     let authorization = log_in(&server, ADMIN);

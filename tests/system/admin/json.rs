@@ -1,6 +1,7 @@
 //! The JSON API.
 
 use serde_json::json;
+use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::{Server, http, wait};
 
 use crate::support::{ADMIN, admin_address, call, call_as, shared_server, unused_address};
@@ -175,7 +176,7 @@ fn lists_are_paged() {
 
 #[test]
 fn the_deadline_of_a_client_is_enforced() {
-    let server = Server::start(&["--auth-failure-limit", "10000"]).unwrap();
+    let server = Server::start(&["--auth-failure-limit", "10000", REAL_HASHES]).unwrap();
     // A password that has not been right before is hashed, which takes longer.
     let authorization = http::basic(ADMIN.0, "wrong");
     let headers = [("authorization", authorization.as_str()), ("grpc-timeout", "100u")];

@@ -54,10 +54,11 @@ fn the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
 fn the_programs_are_built_without_the_features_for_tests() {
     let for_tests = |edges: &str| {
         let packages = packages(&["--package=vaylix", "--package=vaylix-cli", "--package=vaylix-ctl", edges]);
-        ["[simulation]", ",test-util,"].map(|feature| packages.iter().any(|line| line.contains(feature)))
+        ["[simulation]", "[cheap-hashes]", ",test-util,"]
+            .map(|feature| packages.iter().any(|line| line.contains(feature)))
     };
-    assert_eq!(for_tests("--edges=normal,dev"), [true, true]);
-    assert_eq!(for_tests("--edges=normal"), [false, false]);
+    assert_eq!(for_tests("--edges=normal,dev"), [true; 3]);
+    assert_eq!(for_tests("--edges=normal"), [false; 3]);
 }
 
 /// Each crate of the server depends on the engine.

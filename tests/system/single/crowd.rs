@@ -11,6 +11,7 @@ use std::thread;
 
 use rustix::process::{Resource, getrlimit};
 use vaylix_proto::{Command, ErrorReply, Reply};
+use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Server, skip, wait};
 
@@ -86,7 +87,7 @@ fn idle_connections_are_cheap_and_new_ones_delay_no_client() {
 
 #[test]
 fn logins_delay_no_client_that_is_logged_in() {
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&[REAL_HASHES]).unwrap();
     let mut ordinary = Connection::login(server.address()).unwrap();
     assert_eq!(ordinary.call(&set_command("k", "v")).unwrap(), Ok(Reply::Ok));
     let (names, refused) = (AtomicU64::new(0), AtomicU64::new(0));

@@ -23,6 +23,7 @@ mod etcd_operators;
 mod feature_flags;
 mod files;
 mod first_steps;
+mod hashes;
 mod keys;
 mod library;
 mod lifecycle;

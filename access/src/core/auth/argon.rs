@@ -4,6 +4,8 @@
 //! that size from its heaps, which keep them: each thread that has hashed would hold 19 MiB for good. glibc
 //! does so only up to 32 MiB. So a hash reserves more than that, and touches only what it needs.
 
+use std::sync::LazyLock;
+
 use argon2::password_hash::phc::{Output, ParamsString, PasswordHash, Salt};
 use argon2::password_hash::{Error, try_generate_salt};
 use argon2::{Algorithm, Argon2, Block, Params, Version};
@@ -18,11 +20,35 @@ const LANES: u32 = 1;
 /// The address space that a hash reserves at least, in blocks of 1 KiB.
 const RESERVED_BLOCKS_MIN: usize = 33 * 1024;
 
+/// The hash that passwords of unknown users are compared with, so that the work is the same. Its salt and
+/// output are all zeros.
+pub(super) static DECOY: LazyLock<String> = LazyLock::new(|| {
+    let Cost { memory_kib, passes } = Cost::of_new_hashes();
+    format!("$argon2id$v=19$m={memory_kib},t={passes},p={LANES}${}${}", "A".repeat(22), "A".repeat(43))
+});
+
+struct Cost {
+    memory_kib: u32,
+    passes: u32,
+}
+
+impl Cost {
+    fn of_new_hashes() -> Self {
+        // `cargo test --release` and `--all-features` enable the feature too, so it is not enough on its own.
+        #[cfg(all(feature = "cheap-hashes", debug_assertions))]
+        if std::env::var_os("VAYLIX_TEST_HASHES").is_some_and(|cost| cost == "cheap") {
+            return Self { memory_kib: Params::MIN_M_COST, passes: Params::MIN_T_COST };
+        }
+        Self { memory_kib: MEMORY_KIB, passes: PASSES }
+    }
+}
+
 /// The PHC string of `password` with a fresh salt.
 pub(super) fn hash(password: &[u8]) -> Result<String, Error> {
     let algorithm = Algorithm::Argon2id;
     let version = Version::V0x13;
-    let params = Params::new(MEMORY_KIB, PASSES, LANES, None)?;
+    let cost = Cost::of_new_hashes();
+    let params = Params::new(cost.memory_kib, cost.passes, LANES, None)?;
     let salt = Salt::new(&try_generate_salt().map_err(|_| Error::Crypto)?)?;
     let hash = PasswordHash {
         algorithm: algorithm.ident(),

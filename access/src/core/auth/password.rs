@@ -24,16 +24,13 @@ use tokio::time::timeout;
 use vaylix_consensus::throttle;
 use vaylix_proto::{ErrorReply, Text};
 
-use super::argon::{self, MEMORY_KIB, PASSES};
+use super::argon::{self, DECOY, MEMORY_KIB, PASSES};
 use super::hash_queues::{HashQueues, Place, Source};
 use super::lockout;
 use super::password_cache::PasswordCache;
 use super::secret::Secret;
 use crate::core::errors;
 
-/// The hash that passwords of unknown users are compared with, so that the work is the same. It is all zeros.
-const DECOY: &str =
-    "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Most concurrent hashes, however many cores there are.
 const CONCURRENCY_MAX: usize = 4;
 /// Several concurrent hashes take at most this part of the memory limit (1/8).
@@ -150,7 +147,7 @@ impl Hasher {
     }
 
     fn is_cached(&self, password: &Secret, hash: Option<&str>) -> bool {
-        let hash = hash.unwrap_or(DECOY);
+        let hash = hash.unwrap_or(&DECOY);
         let proof = self.cache.proof(hash, password);
         proof.is_some_and(|proof| self.cache.contains(hash, &proof, Instant::now()))
     }
@@ -162,7 +159,7 @@ impl Hasher {
         hash: Option<String>,
     ) -> Result<bool, ErrorReply> {
         let is_known = hash.is_some();
-        let hash = hash.unwrap_or_else(|| DECOY.to_owned());
+        let hash = hash.unwrap_or_else(|| DECOY.clone());
         let proof = self.cache.proof(&hash, &password);
         let expected = hash.clone();
         let is_right = run_job(permit, Arc::clone(&self.low_priority), move || {
@@ -307,7 +304,7 @@ mod tests {
     async fn the_decoy_costs_as_much_as_a_real_hash() {
         let hash = Hasher::new(None).unwrap().hash("correct horse".into()).await.unwrap();
         let parameters = |hash: &str| hash.rsplitn(3, '$').last().map(str::to_owned);
-        assert_eq!((parameters(DECOY), DECOY.len()), (parameters(&hash), hash.len()));
+        assert_eq!((parameters(&DECOY), DECOY.len()), (parameters(&hash), hash.len()));
     }
 
     #[tokio::test]

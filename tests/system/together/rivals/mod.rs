@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use vaylix_testkit::measurement::print_measurement;
+use vaylix_testkit::server::REAL_HASHES;
 
 use self::bystander::Bystander;
 use self::requests::{Request, Size, Work};
@@ -71,7 +72,7 @@ impl Contest {
         let duration = Duration::from_secs(crate::number("VAYLIX_RIVALS_SECONDS").unwrap_or(0));
         let connections = if duration.is_zero() { 2 } else { 64 };
         let sizes = Size::both(if duration.is_zero() { 1_000 } else { 10_000 });
-        let nodes = Nodes::start_plain(node_count, &[])?;
+        let nodes = Nodes::start_plain(node_count, &[REAL_HASHES])?;
         let mut clients =
             (0..node_count).map(|node| Client::connect(&nodes, node)).collect::<Result<Vec<_>>>()?;
         let leader = nodes.leader()?;
