@@ -16,6 +16,7 @@ use crate::support::{
 
 /// The system probes both ends of a connection, so that the connection of a machine that has failed ends.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 async fn silent_connections_are_probed_with_keepalives() {
     let server = Server::start_without_login().await;
     let _client = Connection::connect(&client_config(&server)).await.unwrap();

@@ -153,6 +153,7 @@ fn socket_bytes_max() -> u64 {
 /// The client asks for far more than it reads: the server must stop asking for more work, keep
 /// serving others, and deliver everything once it is read.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 async fn a_slow_reader_gets_everything_and_costs_little() {
     let server = Server::start_without_login().await;
     let mut writer = server.connect().await;

@@ -36,6 +36,7 @@ fn owner(path: &Path) -> (u32, u32) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn directories_are_created_and_the_command_takes_its_place() {
     let folder = tempfile::tempdir().unwrap();
     let (data, backups) = (folder.path().join("a/data"), folder.path().join("b/backups"));

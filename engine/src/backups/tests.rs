@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{CWD, Mode, RenameFlags};
+use rustix::fs::{CWD, RenameFlags};
 
 use vaylix_proto::Code;
 
@@ -297,7 +297,7 @@ fn a_directory_that_is_swapped_for_a_link_leads_nowhere() {
 fn what_is_not_a_regular_file_is_refused_without_blocking() {
     let parent = scratch();
     let dir = open(parent.path());
-    rustix::fs::mkfifoat(CWD, parent.path().join("pipe"), Mode::RUSR | Mode::WUSR).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(parent.path().join("pipe")).status().unwrap().success());
     fs::create_dir(parent.path().join("dir")).unwrap();
     for path in ["pipe", "dir", "", "missing", "missing/x", "pipe/x"] {
         let error = dir.open(path).map(|_| ()).unwrap_err();

@@ -124,7 +124,9 @@ pub(crate) fn with_shell_setup(command: &Command) -> Command {
 
 /// Takes away what the test process has inherited, and sets what programs look for.
 pub(crate) fn clear_environment(command: &mut Command) {
-    stop_passing_on_ignored_signals();
+    if cfg!(target_os = "linux") {
+        stop_passing_on_ignored_signals();
+    }
     // One by one, and not with `env_clear`: `get_envs` then tells everything to tests that wrap the command
     // into another.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name != "PATH") {

@@ -10,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 #[derive(Debug)]
 pub struct Refusing {
     address: SocketAddr,
-    _socket: Socket,
+    _socket: Option<Socket>,
 }
 
 impl Refusing {
@@ -22,7 +22,8 @@ impl Refusing {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
         let address = socket.local_addr()?.as_socket().context("not an address with a port")?;
-        Ok(Self { address, _socket: socket })
+        // macOS ignores a connection to a bound port instead of refusing it, so the port is released there.
+        Ok(Self { address, _socket: cfg!(target_os = "linux").then_some(socket) })
     }
 
     /// The address.

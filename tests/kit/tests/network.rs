@@ -1,5 +1,7 @@
 //! The network applies the faults that are set to the bytes that it carries.
 
+// The network finds the process behind a connection through /proc.
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::io::{ErrorKind, Read, Write};

@@ -129,7 +129,7 @@ fn fingerprint(path: &Path) -> Fingerprint {
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::{CWD, Mode, mkfifoat};
+    use std::process::Command;
 
     use super::*;
 
@@ -161,7 +161,7 @@ mod tests {
     fn a_pipe_is_opened_once() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("pipe");
-        mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR).unwrap();
+        assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
         let renewed = thread::scope(|scope| {
             scope.spawn(|| fs::write(&path, "once").unwrap());
             Renewed::follow(&path, load).unwrap()

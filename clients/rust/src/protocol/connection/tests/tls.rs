@@ -84,6 +84,7 @@ async fn a_server_of_another_authority_is_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "listens on 127.0.0.2")]
 async fn a_server_with_another_name_is_refused() {
     let error = connect("127.0.0.2", trusting(), false).await.unwrap_err();
     let expected = "not valid for name \"127.0.0.2\", only for localhost, 127.0.0.1";
