@@ -23,20 +23,27 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     container:
       image: rust:1.95.0-bookworm
-      # The tests make network namespaces and boot systems.
-      options: --privileged
+      # The tests make network namespaces and boot systems. They also need a process that reaps orphans.
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # The chart's upgrade test takes an earlier chart from the history.
+          fetch-depth: 0
       - name: The tag is the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: .ci/run
-      # The same suites and the longer ones, with a release build.
-      - run: tests/slow
+      # .ci/install gets Go, Helm, MinIO and Kubernetes from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+      - run: .ci/run release
 
   packages:
     strategy:

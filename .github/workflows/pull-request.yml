@@ -1,0 +1,33 @@
+# Runs the quick tier of tests/slow for each pull request.
+name: pull request
+
+on: pull_request
+
+permissions:
+  contents: read
+
+concurrency:
+  group: pull-request-${{ github.event.number }}
+  cancel-in-progress: true
+
+jobs:
+  quick:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    env:
+      CARGO_INCREMENTAL: 0
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install the pinned Rust toolchain
+        working-directory: .ci
+        run: |
+          rustup toolchain install --no-self-update
+          echo "RUSTUP_TOOLCHAIN=$(rustup show active-toolchain | awk 'NR == 1 { print $1 }')" >> "$GITHUB_ENV"
+      - run: cargo fmt --all --check
+      - run: cargo quick --locked --no-fail-fast
