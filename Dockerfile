@@ -10,7 +10,7 @@
 #   RUNTIME_IMAGE   the C library, libgcc and the certificates of public authorities; nothing else is needed
 #   BINARIES        an image with the finished programs under /out, instead of building them
 #
-# docs/deployment.md says how to build without a registry.
+# docs/docker.md says how to build without a registry.
 
 ARG BUILDER_IMAGE
 ARG RUNTIME_IMAGE

@@ -158,7 +158,8 @@ impl RequestAuth {
     /// `SRV-030` for requests that do not come over HTTP.
     pub(crate) fn set_cookie(&self, token: &str) -> Result<()> {
         let line = self.session_cookie.as_ref().and_then(|cookie| cookie.store_header(token));
-        let line = line.ok_or_else(|| ApiError::field("cookie", "cookies are available only through the JSON API"))?;
+        let line =
+            line.ok_or_else(|| ApiError::field("cookie", "cookies are available only through the JSON API"))?;
         *self.set_cookie_header.lock() = Some(line);
         Ok(())
     }

@@ -38,10 +38,7 @@ pub(crate) fn check_forwarded(request: &dyn Any, auth: &RequestAuth) -> Result<(
     let is_early =
         || auth.lifecycle.gateway().is_none_or(|gateway| gateway.feature_level() < FeatureLevel::BINARY_KEYS);
     if is_escaped && is_early() {
-        return Err(ApiError::field(
-            "escaped",
-            "keys that are not UTF-8 require feature level 5",
-        ));
+        return Err(ApiError::field("escaped", "keys that are not UTF-8 require feature level 5"));
     }
     Ok(())
 }

@@ -186,7 +186,8 @@ impl ApiError {
 
     /// The body exceeds the limit.
     pub(crate) fn too_large(bytes_max: usize) -> Self {
-        let message = format!("request exceeds configured quotas: a request body can have at most {bytes_max} bytes");
+        let message =
+            format!("request exceeds configured quotas: a request body can have at most {bytes_max} bytes");
         Self::new(Code::QuotaExceeded, message).with_status(StatusCode::PAYLOAD_TOO_LARGE)
     }
 

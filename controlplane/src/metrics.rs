@@ -153,7 +153,11 @@ fn members(page: &mut Page, report: &MetricsReport) {
         let is_leader = status.role == Role::Leader;
         overview.members.iter().filter(move |member| is_leader && member.node != status.identity.node)
     };
-    page.family("vaylix_peer_lag_entries", "gauge", "Replication lag of a follower, in log entries (leader only).");
+    page.family(
+        "vaylix_peer_lag_entries",
+        "gauge",
+        "Replication lag of a follower, in log entries (leader only).",
+    );
     for member in followers() {
         // A new leader does not know what a member has that does not answer.
         if let Some(matched) = member.matched_index {

@@ -115,7 +115,8 @@ fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
         // Only in words: a choice of schemas would change the type that programs generate for the plain request.
         described["responses"]["200"]["description"] =
             json!(format!("The key or, if `after` is set, its changes as a `WatchResponse`. {token}"));
-        let unchanged = format!("`after` was set, and the key did not change before the `wait` timeout. {token}");
+        let unchanged =
+            format!("`after` was set, and the key did not change before the `wait` timeout. {token}");
         described["responses"]["204"] = json!({ "description": unchanged });
     }
     if operation.is(Mark::Leader) {

@@ -77,7 +77,10 @@ pub(crate) fn txn(request: TxnRequest, len_max: usize) -> Result<Txn> {
         check_overlaps(branch)?;
     }
     if txn.writes() && txn.steps().any(|step| matches!(step, Step::Range(range) if range.revision > 0)) {
-        return Err(Status::own(Code::Unimplemented, "a transaction that writes cannot read at a specific revision"));
+        return Err(Status::own(
+            Code::Unimplemented,
+            "a transaction that writes cannot read at a specific revision",
+        ));
     }
     Ok(txn)
 }
@@ -100,8 +103,12 @@ fn weight(txn: &Txn, depth: usize) -> usize {
 fn nested(request: TxnRequest, len_max: usize, depth_max: usize) -> Result<Txn> {
     let len = request.compare.len().max(request.success.len()).max(request.failure.len());
     let len_max = len_max.checked_sub(len).ok_or(Status::TOO_MANY_OPERATIONS)?;
-    let too_deep =
-        || Status::own(Code::InvalidArgument, format_args!("transactions can be nested at most {DEPTH_MAX} deep"));
+    let too_deep = || {
+        Status::own(
+            Code::InvalidArgument,
+            format_args!("transactions can be nested at most {DEPTH_MAX} deep"),
+        )
+    };
     let depth_max = depth_max.checked_sub(1).ok_or_else(too_deep)?;
     let step = |operation: pb::RequestOp| match operation.request.ok_or(Status::KEY_NOT_FOUND)? {
         Request::RequestRange(request) => range(request).map(Step::Range),

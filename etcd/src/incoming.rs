@@ -126,7 +126,11 @@ impl Incoming {
 
     /// The body has ended.
     fn end(&self) -> Result<Option<Bytes>> {
-        if self.buffer.is_empty() { Ok(None) } else { Err(invalid("the request ends in the middle of a message")) }
+        if self.buffer.is_empty() {
+            Ok(None)
+        } else {
+            Err(invalid("the request ends in the middle of a message"))
+        }
     }
 
     /// Reads more, after the buffer was found to have no whole message. `false` at the end of the body.
@@ -169,7 +173,10 @@ fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>> 
 }
 
 fn too_large(bytes_max: usize) -> Status {
-    Status::own(Code::ResourceExhausted, format_args!("a message for this call can have at most {bytes_max} bytes"))
+    Status::own(
+        Code::ResourceExhausted,
+        format_args!("a message for this call can have at most {bytes_max} bytes"),
+    )
 }
 
 impl Form {

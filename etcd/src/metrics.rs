@@ -131,7 +131,11 @@ impl Metrics {
                 "Writes that failed because there was no leader or no quorum.",
                 &self.failed_changes,
             ),
-            ("etcd_network_client_grpc_received_bytes_total", "Bytes received from etcd clients.", &self.received_bytes),
+            (
+                "etcd_network_client_grpc_received_bytes_total",
+                "Bytes received from etcd clients.",
+                &self.received_bytes,
+            ),
             ("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to etcd clients.", &self.sent_bytes),
         ] {
             page.counter(name, help, count.load(Ordering::Relaxed));
@@ -169,14 +173,22 @@ impl Metrics {
 
 fn write_member(page: &mut MetricsPage, report: &NodeReport) {
     let status = &report.status;
-    page.family("etcd_server_version", "gauge", "The etcd version whose API is served, as a label. The value is always 1.");
+    page.family(
+        "etcd_server_version",
+        "gauge",
+        "The etcd version whose API is served, as a label. The value is always 1.",
+    );
     page.sample("etcd_server_version", &format!("{{server_version=\"{VERSION}\"}}"), 1);
     page.family("etcd_server_id", "gauge", "This member's id, as a label. The value is always 1.");
     page.sample("etcd_server_id", &format!("{{server_id=\"{:x}\"}}", status.identity.node.get()), 1);
     for (name, help, is_so) in [
         ("etcd_server_has_leader", "1 if the node has a leader.", status.leader.is_some()),
         ("etcd_server_is_leader", "1 if the node is the leader.", status.role == Role::Leader),
-        ("etcd_server_is_learner", "1 if the node is a learner (a non-voting member).", status.role == Role::Learner),
+        (
+            "etcd_server_is_learner",
+            "1 if the node is a learner (a non-voting member).",
+            status.role == Role::Learner,
+        ),
     ] {
         page.gauge(name, help, u8::from(is_so));
     }
@@ -212,7 +224,11 @@ fn write_store(page: &mut MetricsPage, Figures { report, key_count, compacted }:
     let size = if report.fill.quota_bytes.is_some() { Some(report.fill.size_bytes) } else { resident };
     for (name, help, value) in [
         ("etcd_mvcc_db_total_size_in_bytes", "Memory usage that the leader counts towards the quota.", size),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Equal to etcd_mvcc_db_total_size_in_bytes, because Vaylix needs no defragmentation.", size),
+        (
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Equal to etcd_mvcc_db_total_size_in_bytes, because Vaylix needs no defragmentation.",
+            size,
+        ),
         (
             "etcd_server_quota_backend_bytes",
             "Memory usage at which the leader may start to refuse a user's writes.",
@@ -220,7 +236,11 @@ fn write_store(page: &mut MetricsPage, Figures { report, key_count, compacted }:
         ),
         ("process_resident_memory_bytes", "Resident memory of the process.", resident),
         ("etcd_debugging_mvcc_keys_total", "Number of keys.", Some(*key_count)),
-        ("etcd_debugging_mvcc_current_revision", "Current revision of the store.", Some(report.status.revision)),
+        (
+            "etcd_debugging_mvcc_current_revision",
+            "Current revision of the store.",
+            Some(report.status.revision),
+        ),
         ("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", Some(*compacted)),
     ] {
         if let Some(value) = value {

@@ -266,7 +266,10 @@ async fn serve(
 fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
     // Calls in JSON need no content type, so any page could make a browser send them.
     if request.headers().contains_key(ORIGIN) {
-        return Err(Status::own(Code::PermissionDenied, "the etcd API does not accept requests from browsers"));
+        return Err(Status::own(
+            Code::PermissionDenied,
+            "the etcd API does not accept requests from browsers",
+        ));
     }
     let path = request.uri().path();
     let json =
@@ -289,10 +292,7 @@ fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
         }
         None => {
             let code = if form == Form::Grpc { Code::Unimplemented } else { Code::NotFound };
-            Err(Status::own(
-                code,
-                format_args!("{shown} is not supported: this port serves the etcd v3 API"),
-            ))
+            Err(Status::own(code, format_args!("{shown} is not supported: this port serves the etcd v3 API")))
         }
     }
 }

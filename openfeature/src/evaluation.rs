@@ -67,8 +67,10 @@ pub(crate) async fn answer(
         _ => return Err(rpc::unknown_method()),
     };
     if form != Form::Grpc && is_stream != matches!(form, Form::Stream(_)) {
-        return Err(invalid("the Content-Type application/connect+json or +proto is required for EventStream and not allowed \
-             for other methods"));
+        return Err(invalid(
+            "the Content-Type application/connect+json or +proto is required for EventStream and not allowed \
+             for other methods",
+        ));
     }
     let selector = percent_decode_str(path.selector).decode_utf8_lossy();
     let Login { mut caller, set, .. } = listener.identify(connection, headers, &selector).await?;
@@ -123,7 +125,8 @@ fn one<'e>(
     })?;
     let value = match value_of(&found) {
         Some(value) => Some(
-            typed(value, kind).ok_or_else(|| fail(Status::InvalidArgument, "the flag does not have the requested type"))?,
+            typed(value, kind)
+                .ok_or_else(|| fail(Status::InvalidArgument, "the flag does not have the requested type"))?,
         ),
         None if may_lack_value => None,
         // A provider of v1 would take a missing value for `false` or 0.

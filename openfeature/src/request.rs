@@ -54,7 +54,9 @@ impl Listener {
             Some(Ok(Ok(body))) => body.to_bytes(),
             Some(Ok(Err(error))) if error.is::<LengthLimitError>() => {
                 let bytes_max = vaylix_flags::CONTEXT_BYTES_MAX;
-                return Err(errors::quota_exceeded(format_args!("an evaluation context can have at most {bytes_max} bytes")));
+                return Err(errors::quota_exceeded(format_args!(
+                    "an evaluation context can have at most {bytes_max} bytes"
+                )));
             }
             Some(Ok(Err(error))) => return Err(invalid(format_args!("the body cannot be read: {error}"))),
             Some(Err(_elapsed)) => return Err(errors::too_late()),
@@ -136,7 +138,11 @@ impl<'a> Selector<'a> {
                 Some(("flagSetId" | "source", set)) if selector.set.is_empty() => selector.set = set,
                 None if selector.set.is_empty() => selector.set = part.trim(),
                 Some(("token", token)) if selector.token.is_none() => selector.token = Some(token),
-                _ => return Err(invalid("a selector must have the form flagSetId=NAME or flagSetId=NAME,token=TOKEN")),
+                _ => {
+                    return Err(invalid(
+                        "a selector must have the form flagSetId=NAME or flagSetId=NAME,token=TOKEN",
+                    ));
+                }
             }
         }
         Ok(selector)

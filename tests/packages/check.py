@@ -150,7 +150,7 @@ def root_uses_a_new_server_without_a_password(host: Host) -> None:
     host.follow("use")
     password = host.must("cat /etc/vaylix/password")
     log = host.journal()
-    require("the administrator vaylix has the password in /etc/vaylix/password" in log, f"the log does not say where the password is:\n{log}")
+    require("the password for the administrator vaylix is in /etc/vaylix/password" in log, f"the log does not say where the password is:\n{log}")
     require(len(password) == 32 and password not in log, f"the log has the password:\n{log}")
     listening = re.findall(r"(\S+):(917\d) ", host.enter(["--net"], ["ss", "-Hltn"]).stdout.decode())
     require(sorted(listening) == [("127.0.0.1", "9173"), ("127.0.0.1", "9174")], f"it listens on {listening}")

@@ -1,4 +1,4 @@
-"""What the image promises, with the engine: the example of docs/deployment.md, credentials, users, signals, volumes, size, start.
+"""What the image promises, with the engine: the example of docs/docker.md, credentials, users, signals, volumes, size, start.
 
 usage: image.py    with VAYLIX_IMAGE in the environment
 """
@@ -92,8 +92,8 @@ def expect(what, found, wanted):
 
 
 def documented():
-    """The commands of the shortest example, as docs/deployment.md has them."""
-    text = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")
+    """The commands of the shortest example, as docs/docker.md has them."""
+    text = (ROOT / "docs/docker.md").read_text(encoding="utf-8")
     block = re.search(r"<!-- run by tests/tour/image.py -->\n```console\n(.*?)```", text, re.S)
     return block[1].splitlines()
 
@@ -315,7 +315,7 @@ def tls_can_be_turned_on_later():
         expect("answer", compose("exec", "n2", "vaylix-client", "--", "set", "before", "1").stdout.strip(), "OK")
         compose("up", "-d")
         expect("status", docker("wait", "vaylix-tls").stdout.strip(), "0")
-        # As docs/deployment.md says.
+        # As docs/docker.md says.
         compose("restart", "n1", "n2", "n3")
         check_tls(compose)
         expect("answer", compose("exec", "n2", "vaylix-client", "--", "get", "before").stdout.strip(), "1")

@@ -184,7 +184,9 @@ impl Backups {
         let parse = move || {
             let document = Document::parse(&text).map_err(|error| dump_error(&error, Purpose::Restore))?;
             if document.summary().etcd_leases.is_some() {
-                return Err(errors::invalid("a backup that contains etcd_leases can be restored only from a file"));
+                return Err(errors::invalid(
+                    "a backup that contains etcd_leases can be restored only from a file",
+                ));
             }
             if let Some(mut sizes) = sizes {
                 document.entries().iter().for_each(|entry| sizes.add(entry));

@@ -190,12 +190,14 @@ fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) 
         let is_narrower = |pattern: &&String| kept.contains(pattern) && !caseless.contains(pattern);
         let narrower: Vec<_> = settings.caseless_secrets.iter().filter(is_narrower).collect();
         if !narrower.is_empty() {
-            warnings
-                .push(format!("secrets are unmasked: the patterns {narrower:?} of the prefix {prefix:?} are case-sensitive"));
+            warnings.push(format!(
+                "secrets are unmasked: the patterns {narrower:?} of the prefix {prefix:?} are case-sensitive"
+            ));
         }
         if settings.audit && !after.covering(prefix.as_bytes()).any(|managed| managed.rules.audit) {
-            warnings
-                .push(format!("reads and writes are not audited: the prefix {prefix:?} has auditing disabled"));
+            warnings.push(format!(
+                "reads and writes are not audited: the prefix {prefix:?} has auditing disabled"
+            ));
         }
         warnings.extend(set_loss(prefix, flag_set_of(settings).as_ref(), set_after(prefix)));
     }

@@ -204,11 +204,16 @@ impl Wanted<'_> {
                      until you delete them"
                 )
             }),
-            named(&self.expiring)
-                .map(|keys| format!("{keys} will still expire: use `vaylixctl key persist` to remove the expiry")),
-            named(&self.changed_secrets)
-                .map(|keys| format!("the secrets {keys} will be overwritten, because the source has different values for them")),
-            named(&self.paused_flags).map(|keys| format!("{keys} will stay paused: use `vaylixctl flag resume` to resume a flag")),
+            named(&self.expiring).map(|keys| {
+                format!("{keys} will still expire: use `vaylixctl key persist` to remove the expiry")
+            }),
+            named(&self.changed_secrets).map(|keys| {
+                format!(
+                    "the secrets {keys} will be overwritten, because the source has different values for them"
+                )
+            }),
+            named(&self.paused_flags)
+                .map(|keys| format!("{keys} will stay paused: use `vaylixctl flag resume` to resume a flag")),
             named(&self.skipped_flags).map(|keys| {
                 format!(
                     "the paused flags {keys} are skipped, because the source deletes them, disables them \
@@ -451,7 +456,10 @@ impl<'a> Planner<'a> {
         };
         // The error names no key: the user may not know them.
         if records.iter().any(|record| check_key(self.identity, Permission::Read, &record.key).is_err()) {
-            return Err(super::denied(Permission::Read, "all keys of the revision; specify a key or a prefix"));
+            return Err(super::denied(
+                Permission::Read,
+                "all keys of the revision; specify a key or a prefix",
+            ));
         }
         let history = self.root.key_history();
         let dropped =

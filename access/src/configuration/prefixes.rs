@@ -313,7 +313,9 @@ pub(super) fn check(
     }
     if let Some(HistoryLimits { age_ms, bytes }) = rules.history {
         if age_ms < HISTORY_AGE_MS_MIN || !HISTORY_BYTES.contains(&bytes) {
-            return Err(invalid("the history retention must be at least one second, and the history size must be from 64 KiB to 256 MiB"));
+            return Err(invalid(
+                "the history retention must be at least one second, and the history size must be from 64 KiB to 256 MiB",
+            ));
         }
         let used: u64 =
             others().filter_map(|managed| managed.rules.history).map(|history| history.bytes).sum();
@@ -342,7 +344,10 @@ pub(super) fn check(
         return Err(invalid("a flag set requires history to be enabled"));
     }
     match others().find(|managed| managed.rules.flags.as_ref().is_some_and(|set| set.name == *name)) {
-        Some(other) => Err(invalid(format_args!("the flag set {name} already exists under the prefix {:?}", &*other.prefix))),
+        Some(other) => Err(invalid(format_args!(
+            "the flag set {name} already exists under the prefix {:?}",
+            &*other.prefix
+        ))),
         None => Ok(()),
     }
 }

@@ -211,7 +211,10 @@ pub(crate) fn user_limit(max: usize, what: &str, option: &str) -> ErrorReply {
 #[must_use]
 pub fn invalid_token(token: &str) -> ErrorReply {
     let token = redact(token);
-    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {token:?} is not a valid watch token"))
+    ErrorReply::new(
+        Code::InvalidArguments,
+        format!("invalid arguments: {token:?} is not a valid watch token"),
+    )
 }
 
 /// A write reached a node that is not the leader. The message ends with the leader in a form that programs may parse:
@@ -223,10 +226,10 @@ pub fn not_leader(leader: Option<&LeaderHint>) -> ErrorReply {
         Some(leader) if !leader.address.is_empty() => {
             format!("{MESSAGE}; leader={} address={}", leader.name, leader.address).into()
         }
-        _ => format!(
-            "{MESSAGE}; no leader is known: an election is in progress, or the cluster has no quorum"
-        )
-        .into(),
+        _ => {
+            format!("{MESSAGE}; no leader is known: an election is in progress, or the cluster has no quorum")
+                .into()
+        }
     };
     ErrorReply::new(Code::FollowerWriteRejected, message)
 }

@@ -22,10 +22,7 @@ impl Etcd {
     ) -> CallFuture<'a, Option<bool>> {
         Box::pin(async move {
             if self.gateway.feature_level() < FeatureLevel::BINARY_KEYS {
-                return Err(errors::invalid(
-                    "keys that are not UTF-8 require feature level 5",
-                )
-                .into());
+                return Err(errors::invalid("keys that are not UTF-8 require feature level 5").into());
             }
             let span = Span { key: key.into_bytes(), end: Bytes::new() };
             let compare = |operand| Compare { span: span.clone(), relation: Relation::Equal, operand };

@@ -438,9 +438,9 @@ impl Etcd {
         let refusal = match answer {
             Ok(answer) => return Ok((answer, revision)),
             Err(state::EtcdError::Refused(refusal)) => refusal,
-            Err(state::EtcdError::Exceeded(Exceeded::Bytes)) => {
-                Refusal::OverBudget(format!("a response can have at most {bytes_max} bytes; paginate the read"))
-            }
+            Err(state::EtcdError::Exceeded(Exceeded::Bytes)) => Refusal::OverBudget(format!(
+                "a response can have at most {bytes_max} bytes; paginate the read"
+            )),
             Err(state::EtcdError::Exceeded(Exceeded::KeysExamined)) => Refusal::OverBudget(format!(
                 "a read can scan all keys at most {READ_PASSES_MAX} times; long keys and value comparisons count extra"
             )),

@@ -213,7 +213,10 @@ impl SpanWatches {
                 && let Err(error) =
                     self.etcd.call(&mut self.caller, &LeaderCall::Change(Change::Pass(revision))).await
             {
-                tracing::debug!(?error, "cannot advance past a revision whose events are no longer available");
+                tracing::debug!(
+                    ?error,
+                    "cannot advance past a revision whose events are no longer available"
+                );
             }
             Ok(revision)
         })
@@ -226,7 +229,9 @@ impl SpanWatches {
         }
         let limits = gateway.limits();
         if self.each.len() >= WATCHES_MAX {
-            return Err(errors::quota_exceeded(format_args!("a stream can have at most {WATCHES_MAX} watches")));
+            return Err(errors::quota_exceeded(format_args!(
+                "a stream can have at most {WATCHES_MAX} watches"
+            )));
         }
         if subject.span.key.len().max(subject.span.end.len()) > 2 * limits.key_bytes_max {
             return Err(errors::key_or_value_too_long());

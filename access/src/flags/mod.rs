@@ -200,8 +200,7 @@ fn check_permission(caller: &mut Caller, set: &SetName, needed: Permission) -> R
     if allows(caller.logged_in()?, set, needed) {
         return Ok(());
     }
-    let message =
-        format!("permission denied: this needs {needed} on the flag set's prefix");
+    let message = format!("permission denied: this needs {needed} on the flag set's prefix");
     Err(ErrorReply::new(Code::PermissionDenied, message))
 }
 
@@ -237,7 +236,10 @@ fn choose(
             invalid("there is no flag set; create one with vaylixctl prefix set PREFIX --flags NAME")
         }
         [] => ErrorReply {
-            message: format!("permission denied: the user does not have the {needed} permission on any flag set").into(),
+            message: format!(
+                "permission denied: the user does not have the {needed} permission on any flag set"
+            )
+            .into(),
             ..errors::denied()
         },
         _ if name.is_empty() => invalid(format_args!("specify one of the flag sets: {names}")),

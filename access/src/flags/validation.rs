@@ -38,7 +38,9 @@ pub(crate) fn check_values(
         let Some(set) = prefixes.deciding(key).filter(|managed| managed.rules.flags.is_some()) else {
             continue;
         };
-        let Ok(key) = str::from_utf8(key) else { return Err(refusal(key, "a flag name must be valid UTF-8")) };
+        let Ok(key) = str::from_utf8(key) else {
+            return Err(refusal(key, "a flag name must be valid UTF-8"));
+        };
         match value {
             Value::Given(value) => {
                 let name = &key[set.prefix.len()..];

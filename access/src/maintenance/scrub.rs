@@ -181,9 +181,10 @@ impl ScrubProgress<'_> {
                     code: error.code().code(),
                     file: file.display().to_string(),
                     offset: None,
-                    advice: "compare the audit log with a copy kept elsewhere; the server continues to write the \
+                    advice:
+                        "compare the audit log with a copy kept elsewhere; the server continues to write the \
                          log, but will not restart while the hash chain is broken"
-                        .to_owned(),
+                            .to_owned(),
                     message: error.to_string(),
                 });
                 0

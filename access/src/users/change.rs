@@ -103,14 +103,18 @@ pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
         )));
     }
     if api_token::redact(name) != name {
-        return Err(errors::membership("a name must not contain an API token, because names appear in listings and backups"));
+        return Err(errors::membership(
+            "a name must not contain an API token, because names appear in listings and backups",
+        ));
     }
     Ok(())
 }
 
 pub(super) fn check_user_name(name: &str) -> Result<(), ErrorReply> {
     if name == ANONYMOUS {
-        return Err(errors::membership(format_args!("the name {ANONYMOUS} is reserved for unauthenticated clients")));
+        return Err(errors::membership(format_args!(
+            "the name {ANONYMOUS} is reserved for unauthenticated clients"
+        )));
     }
     check_name(name)
 }

@@ -127,7 +127,9 @@ fn read(
         match name.as_str() {
             // Operations with a body take all fields in it.
             _ if has_body => {
-                let problem = format!("{name:?} is not accepted as a query parameter: this method takes its fields in the body");
+                let problem = format!(
+                    "{name:?} is not accepted as a query parameter: this method takes its fields in the body"
+                );
                 return Err(ApiError::field("query", problem));
             }
             "pageSize" => {

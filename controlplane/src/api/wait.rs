@@ -109,13 +109,21 @@ fn choice(parameters: BTreeMap<String, String>) -> Result<(String, Duration)> {
     for (name, value) in parameters {
         match name.as_str() {
             "after" if value.is_empty() => {
-                return Err(ApiError::field("after", format!("must not be empty; use the token from the {TOKEN_HEADER} header of a GET response")));
+                return Err(ApiError::field(
+                    "after",
+                    format!(
+                        "must not be empty; use the token from the {TOKEN_HEADER} header of a GET response"
+                    ),
+                ));
             }
             "after" => after = value,
             "wait" => {
                 wait = duration(&value).filter(|wait| *wait <= CHANGE_WAIT_MAX).ok_or_else(|| {
                     let max = CHANGE_WAIT_MAX.as_secs();
-                    ApiError::field("wait", format!("expected a duration such as 30s or 500ms, at most {max}s"))
+                    ApiError::field(
+                        "wait",
+                        format!("expected a duration such as 30s or 500ms, at most {max}s"),
+                    )
                 })?;
             }
             _ => return Err(query::unknown(&name)),

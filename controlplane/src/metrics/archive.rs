@@ -14,11 +14,7 @@ pub(super) fn write(page: &mut Page, ArchiveReport { schedule, status, .. }: &Ar
         "1 if this node's last attempt to access the archive with its encryption keys and credentials succeeded.",
         u64::from(status.error.is_none() || is_conflict),
     );
-    page.family(
-        "vaylix_archive_gaps_total",
-        "counter",
-        "Gaps that this node has left in the archive.",
-    );
+    page.family("vaylix_archive_gaps_total", "counter", "Gaps that this node has left in the archive.");
     page.sample("vaylix_archive_gaps_total", "", status.gaps);
     if status.phase == Phase::Standby {
         return;

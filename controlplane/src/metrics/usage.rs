@@ -14,7 +14,9 @@ const OF_PREFIXES: [Gauge<PrefixUse>; 3] = [
         "Bytes under a prefix that count towards its quota. Requires the inspect permission, or read on the prefix.",
         |used| Some(used.bytes),
     ),
-    ("vaylix_prefix_keys", "Number of keys under a prefix. The empty prefix counts all keys.", |used| Some(used.key_count)),
+    ("vaylix_prefix_keys", "Number of keys under a prefix. The empty prefix counts all keys.", |used| {
+        Some(used.key_count)
+    }),
     ("vaylix_prefix_quota_bytes", "Quota of a prefix, in bytes.", |used| used.quota_bytes),
 ];
 
@@ -32,7 +34,11 @@ const OF_USERS: [Gauge<UserUse>; 3] = [
 pub(crate) fn text(fullest_quota: Option<f64>, report: &UsageReport) -> String {
     let mut page = Page::default();
     if let Some(ratio) = fullest_quota {
-        page.gauge("vaylix_quota_fullest_ratio", "Highest ratio of usage to quota among all prefixes; 0 if there are no quotas.", ratio);
+        page.gauge(
+            "vaylix_quota_fullest_ratio",
+            "Highest ratio of usage to quota among all prefixes; 0 if there are no quotas.",
+            ratio,
+        );
     }
     for gauge in OF_PREFIXES {
         write(&mut page, gauge, "prefix", report.prefixes.iter().map(|used| (&used.prefix, used)));

@@ -86,7 +86,10 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
     let caller = auth.identify().await?;
     match auth.token() {
         Some(token) if api_token::id_of(token).is_some() => {
-            return Err(ApiError::field("authorization", "an API token cannot be logged out; revoke it instead"));
+            return Err(ApiError::field(
+                "authorization",
+                "an API token cannot be logged out; revoke it instead",
+            ));
         }
         Some(token) => caller.gateway().end_token(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),

@@ -107,17 +107,24 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
     let ApplyRequest { prefix, entries, prune, undo_revision, key, force, expected_plan, .. } = request;
     let at = at_of(("to_revision", request.to_revision), request.to_time_ms)?;
     if (undo_revision.is_some() || at.is_some()) && (prune || !entries.is_empty()) {
-        return Err(ApiError::field("entries", "entries and prune cannot be combined with undo_revision, to_revision or to_time_ms"));
+        return Err(ApiError::field(
+            "entries",
+            "entries and prune cannot be combined with undo_revision, to_revision or to_time_ms",
+        ));
     }
     if undo_revision.is_none() && !key.is_empty() {
         return Err(ApiError::field("key", "requires undo_revision"));
     }
     let key = key_of(key, request.escaped)?;
     let source = match (undo_revision, at) {
-        (Some(_), Some(_)) => return Err(ApiError::field("undo_revision", "cannot be combined with to_revision or to_time_ms")),
+        (Some(_), Some(_)) => {
+            return Err(ApiError::field("undo_revision", "cannot be combined with to_revision or to_time_ms"));
+        }
         (Some(revision), None) => PlanSource::Undo { revision, key: Some(key).filter(|key| !key.is_empty()) },
         (None, Some(at)) => PlanSource::Return(at),
-        (None, None) if force => return Err(ApiError::field("force", "requires undo_revision, to_revision or to_time_ms")),
+        (None, None) if force => {
+            return Err(ApiError::field("force", "requires undo_revision, to_revision or to_time_ms"));
+        }
         (None, None) if entries.is_empty() && prefix.is_empty() => {
             return Err(ApiError::field("entries", "specify entries or a prefix"));
         }

@@ -240,7 +240,9 @@ impl Expected {
     fn conflict(self) -> ApiError {
         let problem = match self {
             Self::Version(0) | Self::Revision(0) => "the key already exists",
-            Self::Revision(_) => "the key is not at the expected revision: it was changed or deleted concurrently",
+            Self::Revision(_) => {
+                "the key is not at the expected revision: it was changed or deleted concurrently"
+            }
             _ => "the key is not at the expected version: it was changed or deleted concurrently",
         };
         ApiError::conflict(self.field(), problem)
@@ -355,7 +357,10 @@ pub(crate) async fn delete_matching(
     }
     let pattern = match (prefix.as_str(), glob.as_str()) {
         ("", "") => {
-            return Err(ApiError::field("prefix", "a prefix or a pattern is required; use CLEAR to delete all keys"));
+            return Err(ApiError::field(
+                "prefix",
+                "a prefix or a pattern is required; use CLEAR to delete all keys",
+            ));
         }
         (prefix, "") if prefix.contains(['*', '?']) => {
             return Err(ApiError::field(

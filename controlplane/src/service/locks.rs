@@ -66,9 +66,10 @@ pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> 
             Ok(BreakLockResponse { header: header(&caller), done: !validate_only, lock })
         }
         BrokenLock::NoLock => Err(ApiError::missing("key", "there is no such lock")),
-        BrokenLock::OtherHolder => {
-            Err(ApiError::conflict("expected_token", "the lock does not have the expected token: another lease holds it now"))
-        }
+        BrokenLock::OtherHolder => Err(ApiError::conflict(
+            "expected_token",
+            "the lock does not have the expected token: another lease holds it now",
+        )),
     }
 }
 
@@ -76,7 +77,9 @@ pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Re
     let EndLeaseRequest { id, validate_only } = request;
     let mut caller = auth.identify().await?;
     let ended = locks::end_lease(&mut caller, id, validate_only).await?;
-    let ended = ended.ok_or_else(|| ApiError::missing("id", "there is no such lease; it may have expired or been revoked"))?;
+    let ended = ended.ok_or_else(|| {
+        ApiError::missing("id", "there is no such lease; it may have expired or been revoked")
+    })?;
     Ok(EndLeaseResponse { header: header(&caller), done: !validate_only, lease: Some(lease(ended)) })
 }
 

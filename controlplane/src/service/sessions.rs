@@ -69,7 +69,10 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     let is_asked = |member: &MemberStatus| node.is_none_or(|node| node == member.name);
     let answers = ask_all(&auth, &caller, |member| is_asked(member).then(|| question.clone())).await?;
     let ended_count = answers.given.iter().map(|(_, answer)| answer.ended_count).sum();
-    check_complete(&answers.missing, &format!("{ended_count} terminated, but other sessions may still be open"))?;
+    check_complete(
+        &answers.missing,
+        &format!("{ended_count} terminated, but other sessions may still be open"),
+    )?;
     Ok(EndSessionsResponse { header: header(&caller), ended_count })
 }
 

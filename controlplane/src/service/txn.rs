@@ -61,7 +61,8 @@ fn compare(condition: TxnCondition) -> Result<Compare, Invalid> {
         }
         Some(WantedOperand::LockToken(token)) => Operand::Lock(token),
         None => {
-            let problem = "set one of exists, value, text, version, createdRevision, modifiedRevision or lockToken";
+            let problem =
+                "set one of exists, value, text, version, createdRevision, modifiedRevision or lockToken";
             return Err(Invalid { field: "", problem });
         }
     };
@@ -70,7 +71,8 @@ fn compare(condition: TxnCondition) -> Result<Compare, Invalid> {
 
 fn step(mut step: TxnStep) -> Result<Command, Invalid> {
     let invalid = |field, problem| Invalid { field, problem };
-    let actions = "set one of get, exists, put, delete, deleteGlob, increment, decrement, expire, persist or rename";
+    let actions =
+        "set one of get, exists, put, delete, deleteGlob, increment, decrement, expire, persist or rename";
     // What an action needs is taken out, so that the rest is what does not belong to it.
     let action = step.action.take().ok_or(invalid("", actions))?;
     let command = match action {

@@ -9,8 +9,8 @@ use crate::error::{ApiError, Result};
 
 pub(crate) async fn set_quota(auth: RequestAuth, request: SetQuotaRequest) -> Result<SetQuotaResponse> {
     let SetQuotaRequest { prefix, quota_bytes, validate_only } = request;
-    let bytes =
-        quota_bytes.ok_or_else(|| ApiError::field("quota_bytes", "a value is required; 0 removes the quota"))?;
+    let bytes = quota_bytes
+        .ok_or_else(|| ApiError::field("quota_bytes", "a value is required; 0 removes the quota"))?;
     let mut caller = auth.identify().await?;
     let change = auth
         .access()?

@@ -247,7 +247,7 @@ fn deadlines_in_seconds_are_refused_and_those_of_a_clock_without_a_date_are_not(
         let error = Document::parse(&document(NOW_MS, seconds)).unwrap_err();
         assert!(matches!(error, DumpError::DeadlineInSeconds { position: 1, .. }), "{error}");
         assert_eq!(error.code(Purpose::Restore), Code::SnapshotDeserializationFailure);
-        assert!(error.to_string().contains("it counts milliseconds"), "{error}");
+        assert!(error.to_string().contains("must be in milliseconds"), "{error}");
     }
     for (created, expires) in [(NOW_MS, 1), (NOW_MS, 100_000_000_000), (5_000_000, 1_000_000_500)] {
         assert!(Document::parse(&document(created, expires)).is_ok(), "{created} {expires}");
@@ -336,11 +336,11 @@ fn users_come_first_and_fit_together() {
     assert!(!has_access(&format!("{{{keys}}}")) && !has_access("") && !has_access("[1"));
     for (document, problem) in [
         (format!("{{{keys},{users}}}"), "must be the first member"),
-        (whole.replace(user, &format!("{user},{user}")), "user al is there twice"),
+        (whole.replace(user, &format!("{user},{user}")), "user al is listed twice"),
         (whole.replace(r#"["r"]"#, r#"["q"]"#), "role q, which is missing"),
         (whole.replace("read", "fly"), "unknown permission fly"),
         (whole.replace(r#""user":"al""#, r#""user":"bo""#), "user bo, who is missing"),
-        (whole.replace(r#""password_hash":null"#, r#""password_hash":"plain""#), "not one of Argon2id"),
+        (whole.replace(r#""password_hash":null"#, r#""password_hash":"plain""#), "not an Argon2id hash"),
         (whole.replace("0123", "012"), "malformed id"),
         (whole.replace(r#""name":"","#, r#""name":"","only":true,"#), "unknown field `only`"),
     ] {

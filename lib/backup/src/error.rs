@@ -38,7 +38,9 @@ pub enum DumpError {
         error: base64::DecodeError,
     },
     /// Key and value of an entry are longer than any that could be stored and read again.
-    #[error("entry {position}: the key and value total {bytes} bytes, more than the limit of {ENTRY_BYTES_MAX}")]
+    #[error(
+        "entry {position}: the key and value total {bytes} bytes, more than the limit of {ENTRY_BYTES_MAX}"
+    )]
     EntryTooLarge {
         /// Which entry, counted from 1.
         position: u64,

@@ -159,7 +159,9 @@ impl<R: Read + Seek> Snapshot<R> {
     }
 
     fn bucket(&mut self, name: &[u8]) -> Result<Bucket, Error> {
-        self.database.bucket(name)?.ok_or(Error::Foreign("the file is a bbolt database without etcd's buckets"))
+        self.database
+            .bucket(name)?
+            .ok_or(Error::Foreign("the file is a bbolt database without etcd's buckets"))
     }
 }
 

@@ -47,8 +47,10 @@ impl Context {
         let mut context = Value::Object(properties);
         let (values, depth) = extent(&context);
         if values > CONTEXT_VALUES_MAX || depth > CONTEXT_DEPTH_MAX {
-            refuse!("an evaluation context can have at most {CONTEXT_VALUES_MAX} values and {CONTEXT_DEPTH_MAX} \
-                 levels of nesting");
+            refuse!(
+                "an evaluation context can have at most {CONTEXT_VALUES_MAX} values and {CONTEXT_DEPTH_MAX} \
+                 levels of nesting"
+            );
         }
         context.sort_all_objects();
         let search_cost = width(&context) / PROPERTIES_PER_COST;

@@ -72,14 +72,18 @@ impl Flag {
         let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
         let is_pair = |names: &Vec<String>| names.len() < 2 || names.len() == 2 && names.contains(&variant);
         let Some(names) = names.filter(is_pair) else {
-            refuse!("the existing fractional rule is not a split between {variant:?} and one other variant: edit \
-                 the flag's key directly");
+            refuse!(
+                "the existing fractional rule is not a split between {variant:?} and one other variant: edit \
+                 the flag's key directly"
+            );
         };
         let default = self.default_variant().map(str::to_owned);
         let pair = self.variants().map(str::to_owned).filter(|_| self.variants.len() == 2);
         let others = names.iter().cloned().chain(variant_name(place)).chain(default.clone()).chain(pair);
         let Some(other) = others.into_iter().find(|name| *name != variant) else {
-            refuse!("cannot determine which variant the remaining users should receive: first switch the flag to that variant");
+            refuse!(
+                "cannot determine which variant the remaining users should receive: first switch the flag to that variant"
+            );
         };
         let mut new = [json!([variant, weight]), json!([other, rest])];
         if names.first() == Some(&other) {
@@ -197,8 +201,12 @@ fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
     let place = last_branch(targeting);
     match operation(place) {
         Some(("fractional", _)) => {}
-        Some(_) => refuse!("the targeting is neither an `if` nor a `fractional` rule: edit the flag's key directly"),
-        None if has_split => refuse!("the flag's rollout is nested under a condition: edit the flag's key directly"),
+        Some(_) => {
+            refuse!("the targeting is neither an `if` nor a `fractional` rule: edit the flag's key directly")
+        }
+        None if has_split => {
+            refuse!("the flag's rollout is nested under a condition: edit the flag's key directly")
+        }
         None => {}
     }
     Ok(place)

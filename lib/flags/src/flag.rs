@@ -187,12 +187,16 @@ fn variants(json: &RawValue) -> Result<BTreeMap<String, Box<RawValue>>, Invalid>
             Value::Bool(_) => "a boolean",
             Value::Number(_) => "a number",
             Value::String(_) => "a string",
-            _ if extent(&value).1 > DEPTH_MAX => refuse!("variant {name:?} has more than {DEPTH_MAX} levels of nesting"),
+            _ if extent(&value).1 > DEPTH_MAX => {
+                refuse!("variant {name:?} has more than {DEPTH_MAX} levels of nesting")
+            }
             Value::Array(_) | Value::Object(_) => "a structure",
         };
         let (first_name, first_kind) = *first.get_or_insert((name, kind));
         if kind != first_kind {
-            refuse!("variants must all have the same type: {first_name:?} is {first_kind}, {name:?} is {kind}");
+            refuse!(
+                "variants must all have the same type: {first_name:?} is {first_kind}, {name:?} is {kind}"
+            );
         }
     }
     // Some providers refuse a whole number where the application asks for a float.

@@ -259,7 +259,9 @@ impl Expansion {
 
     fn reach(&mut self, depth: usize) -> Result<(), Invalid> {
         if depth > DEPTH_MAX {
-            refuse!("with its evaluators expanded, the rule has more than {DEPTH_MAX} levels or refers to itself");
+            refuse!(
+                "with its evaluators expanded, the rule has more than {DEPTH_MAX} levels or refers to itself"
+            );
         }
         self.depth = self.depth.max(depth);
         Ok(())

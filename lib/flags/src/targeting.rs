@@ -102,7 +102,9 @@ impl Condition {
             Test::OneOf(values) if !values.is_empty() && values.iter().all(is_scalar) => {
                 json!({ "in": [property, values] })
             }
-            Test::Equals(_) | Test::OneOf(_) => refuse!("a rule can compare only strings, numbers or booleans"),
+            Test::Equals(_) | Test::OneOf(_) => {
+                refuse!("a rule can compare only strings, numbers or booleans")
+            }
             Test::StartsWith(text) | Test::EndsWith(text) if text.is_empty() => {
                 refuse!("the prefix or suffix must not be empty, because it would match every string")
             }

@@ -99,9 +99,7 @@ impl UrlError {
             Self::Tls => {
                 "the URL has an unrecognized TLS option: use ssl=true, or ssl=false for a connection without TLS"
             }
-            Self::TlsAndNone => {
-                "the URL both enables and disables TLS: remove one of the two options"
-            }
+            Self::TlsAndNone => "the URL both enables and disables TLS: remove one of the two options",
         }
     }
 }

@@ -59,7 +59,7 @@ def move_keys(source: Store, target: Store) -> None:
     for slip, reason in (
         ("--lease-owner=/lock/5=reader", "reader may not write /lock/5"),
         ("--lease-owner=/=nobody", "has no user nobody"),
-        ("--prefix=typo", "no key of etcd begins with typo"),
+        ("--prefix=typo", "no key in etcd begins with typo"),
     ):
         status, _, said = attempt(*command, "--leave-out", slip)
         check(status == 1 and reason in said, f"{slip.split('=')[0]} is checked first: {reason}", said)
@@ -81,7 +81,7 @@ def move_keys(source: Store, target: Store) -> None:
     status, _, said = attempt(*target.etcdctl(ROOT), "get", "/k/0/1", f"--rev={old.revision()}")
     check(status and "has been compacted" in said, "a revision of etcd is compacted", said)
     status, _, said = attempt(*command, "--leave-out")
-    check(status == 1 and "needs one without any" in said, "a cluster with keys is not overwritten", said)
+    check(status == 1 and "requires an empty cluster" in said, "a cluster with keys is not overwritten", said)
 
 
 def fill(source: Store) -> None:
@@ -129,7 +129,7 @@ def arrive_by_snapshot(source: Store, target: Store) -> None:
     check(plans[0] == plans[1], "the file of a stopped member has the same", plans)
     Path("cut.db").write_bytes(Path("etcd.db").read_bytes()[:-100_000])
     status, _, said = attempt(*importing("--snapshot=cut.db", target))
-    check(status == 1 and "is cut off" in said, "a part of a snapshot is refused", said)
+    check(status == 1 and "is truncated" in said, "a part of a snapshot is refused", said)
 
     output(*importing("--snapshot=etcd.db", target))
     root = target.clients[0].log_in(*ROOT)

@@ -11,5 +11,5 @@ def main() -> None:
     release.upgrade()
     shell("helm rollback vaylix 1")
     release.lose_volumes(0, 1, 2)
-    retry("kubectl logs vaylix-0", "none has a founding file")
+    retry("kubectl logs vaylix-0", "none has a bootstrap file")
     release.upgrade(newCluster=True)

@@ -24,4 +24,4 @@ def main() -> None:
     labels = release.pods()[0]["metadata"]["labels"]
     selector = get("service first")["spec"]["selector"]
     assert not selector.items() <= labels.items(), "the service selects another release"
-    Release("s3").try_upgrade().refused("the Secret s3 is not from this chart")
+    Release("s3").try_upgrade().refused("the Secret s3 was not created by this chart")

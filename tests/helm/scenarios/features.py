@@ -24,7 +24,7 @@ def main() -> None:
         a_fourth_pod_joins_and_the_secrets_stay(release)
         fewer_replicas_are_refused_until_the_member_is_removed(release)
     shell("kubectl delete secret db")
-    release.try_upgrade().refused("a new one would split it")
+    release.try_upgrade().refused("would split the cluster")
     shell("helm uninstall db")
     release.try_upgrade(removedMembers=[]).refused("volumes exist for db-3")
 
@@ -75,7 +75,7 @@ def a_fourth_pod_joins_and_the_secrets_stay(release: Release) -> None:
 
 
 def fewer_replicas_are_refused_until_the_member_is_removed(release: Release) -> None:
-    refusal = release.try_upgrade(replicas=3).refused("would keep its vote")
+    refusal = release.try_upgrade(replicas=3).refused("would remain a voting member")
     release.wait_for_refusal("still a member", replicas=3, removedMembers=["db-3"])
     (advice,) = re.findall(r"`(kubectl exec [^`]*)", refusal)
     # An attempt whose outcome is unknown may have removed the member.

@@ -57,6 +57,6 @@ def an_upgrade_stops_no_second_pod(release: Release) -> None:
     release.break_pod(0)
     release.wait_for_ready(1, 2)
     before = release.uids()
-    release.wait_for_refusal("which the majority needs", settings={"max-connections": 2000})
+    release.wait_for_refusal("cause quorum loss", settings={"max-connections": 2000})
     release.try_upgrade(networkPolicy={"enabled": False}).succeeded()
     assert release.uids() == before, "an upgrade without a change of the pods has replaced one"

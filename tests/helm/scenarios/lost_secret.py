@@ -61,7 +61,7 @@ def a_failed_rotation_loses_no_key(release: Release) -> None:
 
 def a_deleted_key_is_not_replaced(release: Release) -> None:
     patch(f"secret {release.name}", {"data": {"cluster-secret": None}})
-    release.try_upgrade().refused("a new one would split it")
+    release.try_upgrade().refused("would split the cluster")
 
 
 def a_deleted_secret_is_not_replaced(release: Release) -> None:

@@ -31,7 +31,7 @@ def a_repair_replaces_the_broken_pod_first(release: Release) -> None:
     release.break_pod(0)
     release.wait_for_ready(1, 2)
     release.set_values(settings={"max-connections": 2345})
-    release.try_upgrade().refused("which the majority needs")
+    release.try_upgrade().refused("cause quorum loss")
     eventually("the budget is used up", lambda: get("pdb vaylix")["status"]["disruptionsAllowed"] == 0)
     try_shell(eviction(1)).refused("disruption budget")
     with section("Rollouts") as take:

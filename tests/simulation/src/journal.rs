@@ -31,14 +31,14 @@ pub(crate) const RARE_STATES: [(&str, &str); 12] = [
     ("a leader without a quorum", "no quorum: stepping down"),
     ("a full window", "the window is full"),
     ("a leader whose disk hangs", "disk unresponsive"),
-    ("an early election", "the process of the leader has ended"),
-    ("founders that wait for their volumes", "none has a founding file"),
-    ("a leader that is not ready and hands over", "has handed its leadership over"),
+    ("an early election", "the leader's process has exited"),
+    ("founders that wait for their volumes", "none has a bootstrap file"),
+    ("a leader that is not ready and hands over", "is not ready and has transferred leadership"),
     ("a node on an old copy", "the data directory is an old copy"),
     ("a node beside old copies", "has applied writes that its leader lacks"),
-    ("a member that returns without its data", "member rejoins without data"),
+    ("a member that returns without its data", "member is rejoining without data"),
     ("a membership change that another leader finishes", "finishing interrupted membership change"),
-    ("a crash between a snapshot and a conflicting log", "the installation of a snapshot was interrupted"),
+    ("a crash between a snapshot and a conflicting log", "a snapshot installation was interrupted"),
 ];
 
 #[derive(Default)]

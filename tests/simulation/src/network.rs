@@ -129,7 +129,7 @@ impl PeerTransport for Transport {
     ) -> PeerResponseFuture<'a> {
         Box::pin(async move {
             let answer = timeout(within, self.exchange(peer, call, body)).await;
-            answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("no answer in time")))
+            answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("timed out waiting for a response")))
         })
     }
 

@@ -193,7 +193,7 @@ fn a_member_is_removed_as_planned_and_only_with_the_current_membership(cluster: 
             expected_config_version: 0,
         };
         let unreachable = client.add_member(by_admin(unreachable)).await.unwrap().into_inner().plan.unwrap();
-        let is_named = |warning: &String| warning.contains(&format!("answers at {}", unused_address()));
+        let is_named = |warning: &String| warning.contains(&format!("responds at {}", unused_address()));
         assert!(unreachable.warnings.iter().any(is_named), "{unreachable:?}");
         let stale = AddMemberRequest { name: new_name, address, validate_only, expected_config_version };
         let addition = client.add_member(by_admin(stale)).await.unwrap_err();

@@ -75,7 +75,7 @@ fn a_plan_is_executed_as_it_was_seen_or_not_at_all() {
     assert_eq!(keys(&server, ""), ["shop/a 1", "shop/b 1", "shop/c 1"]);
 
     let other = request(json!({ "expectedPlan": plan["planId"], "entries": entries(&[("shop/b", "3")]) }));
-    assert!(refused(try_apply(&server, other), 409, "SRV-108").contains("other input"));
+    assert!(refused(try_apply(&server, other), 409, "SRV-108").contains("different input"));
     set(server.address(), "shop/new", b"x").unwrap();
     let late =
         refused(try_apply(&server, request(json!({ "expectedPlan": plan["planId"] }))), 409, "SRV-108");
@@ -309,7 +309,7 @@ fn no_listener_returns_a_forgotten_value_also_after_a_restart() {
     let forgotten = change(&server, "POST", "/v1/history/forget", json!({ "key": "shop/k" }));
     let warnings = forgotten["warnings"].to_string();
     assert!(
-        ["Replace the secret", "monday.json", "snapshots"].iter().all(|text| warnings.contains(text)),
+        ["Rotate the secret", "monday.json", "snapshots"].iter().all(|text| warnings.contains(text)),
         "{warnings}"
     );
     assert_eq!(answers(&server), [false; 5]);
@@ -354,7 +354,7 @@ fn slips_and_partial_results_are_refused() {
     (0..10).for_each(|round| drop(put(&server, &[("shop/port", &round.to_string().repeat(250_000))])));
     for prefix in ["", "shop/"] {
         let torn = try_apply(&server, json!({ "undoRevision": both, "prefix": prefix }));
-        assert!(refused(torn, 409, "SRV-108").contains("only a part"));
+        assert!(refused(torn, 409, "SRV-108").contains("only partly undone"));
     }
     let back = apply(&server, json!({ "prefix": "shop/", "toRevision": both, "force": true }));
     assert_eq!(back["skippedKeys"], json!(["shop/port"]));

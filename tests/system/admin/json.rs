@@ -103,19 +103,19 @@ fn invalid_requests_return_a_problem_document() {
 fn an_invalid_field_is_named_with_the_expected_type() {
     let server = shared_server();
     for (method, path, body, field, problem) in [
-        ("PUT", "/v1/keys/a", r#"{"value":"hello"}"#, "value", "it is bytes, written in base64"),
+        ("PUT", "/v1/keys/a", r#"{"value":"hello"}"#, "value", "expected base64-encoded bytes"),
         (
             "PUT",
             "/v1/keys/a",
             r#"{"value":"","expectedVersion":-1}"#,
             "expectedVersion",
-            "it is a whole number, from 0",
+            "expected a non-negative integer",
         ),
-        ("PUT", "/v1/keys/a", r#"{"value":"","ttl_ms":"soon"}"#, "ttl_ms", "it is a whole number, from 0"),
+        ("PUT", "/v1/keys/a", r#"{"value":"","ttl_ms":"soon"}"#, "ttl_ms", "expected a non-negative integer"),
         ("PUT", "/v1/keys/a", r#"{"value":"","TtlMs":60}"#, "TtlMs", "unknown field `TtlMs`"),
         ("PUT", "/v1/keys/a", r#"{"value":"","ttlms":60}"#, "ttlms", "unknown field `ttlms`"),
-        ("PUT", "/v1/maintenance", r#"{"enabled":"yes"}"#, "enabled", "it is true or false"),
-        ("POST", "/v1/roles", r#"{"name":7}"#, "name", "it is a text"),
+        ("PUT", "/v1/maintenance", r#"{"enabled":"yes"}"#, "enabled", "expected true or false"),
+        ("POST", "/v1/roles", r#"{"name":7}"#, "name", "expected a string"),
         ("POST", "/v1/roles", r#"{"nam":"a"}"#, "nam", "unknown field `nam`"),
         ("DELETE", "/v1/roles/a?validateOnly", "", "validateOnly", "unknown field `validateOnly`"),
     ] {

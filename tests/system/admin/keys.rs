@@ -198,6 +198,30 @@ fn keys_are_listed_in_order_and_paged() {
     assert_eq!(call(&server, "GET", "/v1/keys?expectedVersion=1", "").0, 400, "it is for others");
 }
 
+#[test]
+fn a_denial_names_the_missing_permission_and_only_keys_from_the_request() {
+    let server = Server::start(&[]).unwrap();
+    create_user(&server, "al", &[("read", "app:*")]);
+    let authorization = log_in(&server, ("al", PASSWORD));
+    let denial = |method: &str, path: &str, body: &str| {
+        let (status, problem) = call_with(&server, Some(authorization.as_str()), method, path, body);
+        assert_eq!(status, 403, "{method} {path}: {problem}");
+        problem["detail"].as_str().unwrap().to_owned()
+    };
+    for (method, path, body, missing) in [
+        ("GET", "/v1/keys/other", "", r#"`read` permission on the key "other""#),
+        ("GET", "/v1/keys?prefix=other", "", r#"`read` permission on the keys "other*""#),
+        ("PUT", "/v1/keys/app:1", r#"{"text":"x"}"#, r#"`write` permission on the key "app:1""#),
+        ("DELETE", "/v1/keys/app:1", "", r#"`write` permission on the key "app:1""#),
+        ("POST", "/v1/txn", r#"{"then":[{"delete":"b"}]}"#, r#"`write` permission on the key "b""#),
+    ] {
+        assert_eq!(denial(method, path, body), format!("permission denied: the user al lacks the {missing}"));
+    }
+    // The key of a flag would reveal the prefix of its set.
+    assert_eq!(call(&server, "POST", "/v1/prefixes", r#"{"prefix":"hidden/","flags":"shop"}"#).0, 200);
+    assert_eq!(denial("POST", "/v1/flags", r#"{"set":"shop","name":"a"}"#), "permission denied");
+}
+
 /// A user has the same permissions on keys as on the data plane.
 #[test]
 fn permissions_are_those_of_the_data_plane() {

@@ -229,7 +229,7 @@ fn users_manage_their_own_tokens_and_no_one_gains_rights_by_them() {
         set_password(json!({ "password": admin_token }))["detail"]
             .as_str()
             .unwrap()
-            .contains("is an API token")
+            .contains("an API token cannot be set")
     );
     let alike = format!("vxt_{admin_id}_{}", "7".repeat(72));
     change(&server, "PUT", "/v1/users/al/password", json!({ "password": alike }));

@@ -100,43 +100,51 @@ fn every_step_says_what_it_did() {
 fn a_mistake_is_named_with_its_place() {
     let server = Server::start(&[]).unwrap();
     for (body, field, problem) in [
-        (
-            json!({ "if": [{ "key": "a", "exists": true }, { "key": "a" }] }),
-            "if[1]",
-            "it needs one of exists,",
-        ),
+        (json!({ "if": [{ "key": "a", "exists": true }, { "key": "a" }] }), "if[1]", "set one of exists,"),
         (
             json!({ "if": [{ "key": "a", "version": 1, "relation": "==" }] }),
             "if[0].relation",
-            "it is =, !=, < or >",
+            "expected =, !=, < or >",
         ),
-        (json!({ "if": [{ "key": "a", "version": 1, "text": "x" }] }), "if[0]", "excludes another field"),
-        (json!({ "if": [{ "key": "a", "version": "one" }] }), "if[0].version", "it is a whole number"),
+        (
+            json!({ "if": [{ "key": "a", "version": 1, "text": "x" }] }),
+            "if[0]",
+            "cannot be combined with another field",
+        ),
+        (
+            json!({ "if": [{ "key": "a", "version": "one" }] }),
+            "if[0].version",
+            "expected a non-negative integer",
+        ),
         (json!({ "if": [{ "key": "a", "lockToken": 1, "relation": "<" }] }), "if[0].relation", "= or !="),
-        (json!({ "if": { "key": "a" } }), "if", "it is a list"),
+        (json!({ "if": { "key": "a" } }), "if", "expected a list"),
         (
             json!({ "then": [{ "get": "a" }, { "set": "a", "text": "x" }] }),
             "then[1].set",
             "unknown field `set`",
         ),
-        (json!({ "then": [{ "put": "a", "text": 9 }] }), "then[0].text", "it is a text"),
-        (json!({ "then": [{ "text": "x" }] }), "then[0]", "it needs one of get,"),
-        (json!({ "then": [{ "put": "a" }] }), "then[0].value", "missing"),
-        (json!({ "then": [{ "put": "a", "text": "x", "value": "eA==" }] }), "then[0].text", "exclusive"),
+        (json!({ "then": [{ "put": "a", "text": 9 }] }), "then[0].text", "expected a string"),
+        (json!({ "then": [{ "text": "x" }] }), "then[0]", "set one of get,"),
+        (json!({ "then": [{ "put": "a" }] }), "then[0].value", "set `value` or `text`"),
+        (
+            json!({ "then": [{ "put": "a", "text": "x", "value": "eA==" }] }),
+            "then[0].text",
+            "cannot be combined",
+        ),
         (
             json!({ "then": [{ "put": "a", "text": "x", "ttlMs": 1, "keepTtl": true }] }),
             "then[0].keepTtl",
-            "exclusive",
+            "cannot be combined",
         ),
-        (json!({ "then": [{ "expire": "a" }] }), "then[0].ttlMs", "missing"),
-        (json!({ "then": [{ "rename": "a" }] }), "then[0].to", "missing"),
-        (json!({ "else": [{ "get": "a", "ttlMs": 1 }] }), "else[0].ttlMs", "does not belong"),
-        (json!({ "otherwise": [{ "delete": "a", "to": "b" }] }), "else[0].to", "does not belong"),
-        (json!({ "then": [{ "get": "a", "put": "b" }] }), "then[0]", "excludes another field"),
+        (json!({ "then": [{ "expire": "a" }] }), "then[0].ttlMs", "is required"),
+        (json!({ "then": [{ "rename": "a" }] }), "then[0].to", "is required"),
+        (json!({ "else": [{ "get": "a", "ttlMs": 1 }] }), "else[0].ttlMs", "does not apply"),
+        (json!({ "otherwise": [{ "delete": "a", "to": "b" }] }), "else[0].to", "does not apply"),
+        (json!({ "then": [{ "get": "a", "put": "b" }] }), "then[0]", "cannot be combined with another field"),
         (json!({ "when": [] }), "when", "unknown field `when`"),
-        (json!({ "then": ["put a"] }), "then[0]", "it is an object"),
-        (json!({ "then": [{ "put": "a", "value": "x" }] }), "then[0].value", "what is text goes into `text`"),
-        (json!({}), "then", "missing"),
+        (json!({ "then": ["put a"] }), "then[0]", "expected an object"),
+        (json!({ "then": [{ "put": "a", "value": "x" }] }), "then[0].value", "use `text` for plain text"),
+        (json!({}), "then", "at least one condition or step"),
     ] {
         let (status, answer) = txn(&server, &body);
         assert_eq!(

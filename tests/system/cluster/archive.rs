@@ -158,7 +158,7 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     succeed(&again(&elsewhere.location, &[]).unwrap(), &["archive", "flush"]);
     for archive in [&place.location, &elsewhere.location] {
         let refusal = format!("{:#}", again(archive, &[]).unwrap_err());
-        assert!(refusal.contains("may have followed"), "{refusal}");
+        assert!(refusal.contains("may have superseded"), "{refusal}");
     }
     again(&place.location, &["--archive-shared"]).unwrap();
 }
@@ -199,7 +199,7 @@ fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
     let file = place.root.path().join("old.json");
     let export =
         |prefix| place.tool(&["export", "--at", &time, "--prefix", prefix, "--to", file.to_str().unwrap()]);
-    assert!(export("typo/").1.contains("no key began with") && !file.exists());
+    assert!(export("typo/").1.contains("no keys with the prefix") && !file.exists());
     assert!(export("shop/").1.contains("keys=2\n"));
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let exported = fs::read_to_string(&file).unwrap();
@@ -257,7 +257,7 @@ fn an_archive_leaves_room_on_its_disk() {
     });
     assert!(refusal.unwrap().1.contains("nearly full"));
     let (status, said) = ctl(&server, &["archive", "drill"]);
-    assert!(status == Some(1) && said.contains("only an earlier state"), "{said}");
+    assert!(status == Some(1) && said.contains("did not cover the latest writes"), "{said}");
     fs::write(mount.ballast(), vec![0; 200_000]).unwrap();
 }
 
@@ -270,7 +270,7 @@ fn settings_that_cannot_work_are_refused_before_any_request() {
         ["--archive", "s3://bucket", "--archive-endpoint", "http://127.0.0.1:1", "--archive-key-file", key];
     for (arguments, expected) in [
         (vec!["--archive", &place.location], "--archive-key-file"),
-        (vec!["--archive", &within, "--archive-key-file", key], "within the data directory"),
+        (vec!["--archive", &within, "--archive-key-file", key], "inside the data directory"),
         (vec!["--archive", "/mnt/archive"], "file:///DIRECTORY"),
         (vec!["--restore-at", "1h"], "--restore-from"),
         (vec!["--restore-from", &place.location, "--restore-at", "9999-01-01"], "in the future"),

@@ -74,7 +74,7 @@ fn a_node_with_the_data_of_another_cluster_is_refused_and_serves_none_of_it() {
     copy(&foreign, cluster.nodes[mistaken].dir());
     cluster.nodes[mistaken].start();
     for node in &cluster.nodes {
-        let log_line = node.server.as_ref().unwrap().wait_for_log("foreign data directory").unwrap();
+        let log_line = node.server.as_ref().unwrap().wait_for_log("wrong data directory").unwrap();
         assert!(log_line.contains("SRV-030"), "{}: {log_line}", node.name);
     }
 

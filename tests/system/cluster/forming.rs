@@ -277,7 +277,8 @@ fn a_cluster_without_a_secret_or_with_contradicting_settings_does_not_start() {
     let open = run(&[&password[..], &["--bind", "0.0.0.0"]].concat(), 2);
     assert!(open.contains("--user and --password"), "{open}");
     assert!(
-        run(&[&password[..], &["--replication-advertise-addr", "127.0.0.1:11"]].concat(), 2).contains("says")
+        run(&[&password[..], &["--replication-advertise-addr", "127.0.0.1:11"]].concat(), 2)
+            .contains("but --replication-advertise-addr is")
     );
 }
 
@@ -286,7 +287,7 @@ fn write_ack_mode_local_acknowledges_like_majority() {
     let mut cluster = Cluster::start(3, &["--write-ack-mode", "local"]);
     for node in &cluster.nodes {
         let log = node.server.as_ref().unwrap().startup_log();
-        assert!(log.iter().any(|line| line.contains("acknowledges writes like majority")), "{log:?}");
+        assert!(log.iter().any(|line| line.contains("behaves like majority")), "{log:?}");
     }
     cluster.set("k", b"v");
     let leader = cluster.leader();

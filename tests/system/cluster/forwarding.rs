@@ -73,12 +73,12 @@ fn a_forwarded_write_has_the_rights_of_its_user_and_ends_with_it() {
         assert_eq!(call(line), Ok(Reply::Ok), "{line}");
     }
     for (line, missing) in [
-        ("mset shop/a 2 bank/a 2", r#"write on the key "bank/a""#),
-        ("getdel shop/a", r#"read on the key "shop/a""#),
-        ("range shop/*", r#"read on the keys "shop/*""#),
-        ("create role other", "role_admin"),
+        ("mset shop/a 2 bank/a 2", r#"`write` permission on the key "bank/a""#),
+        ("getdel shop/a", r#"`read` permission on the key "shop/a""#),
+        ("range shop/*", r#"`read` permission on the keys "shop/*""#),
+        ("create role other", "`role_admin` permission"),
     ] {
-        let message = format!("permission denied: the user ann lacks the permission {missing}");
+        let message = format!("permission denied: the user ann lacks the {missing}");
         assert_eq!(call(line).unwrap_err().message, message);
     }
     cluster.call_leader(&command("drop user ann"));

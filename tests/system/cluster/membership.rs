@@ -57,11 +57,11 @@ fn founders_without_disks_form_no_empty_cluster_beside_a_node_that_has_joined() 
     let has_logged = |cluster: &mut Cluster, text: &str| {
         until(text, || cluster.log(0).iter().any(|line| line.contains(text)).then_some(()));
     };
-    has_logged(&mut cluster, "n3 is left of an earlier cluster");
+    has_logged(&mut cluster, "n3 still has the data of an earlier cluster");
     cluster.kill(joined);
     cluster.nodes[1].start();
     until("the other founder knows", || {
-        cluster.log(1).iter().any(|line| line.contains("n3 is left")).then_some(())
+        cluster.log(1).iter().any(|line| line.contains("n3 still has the data")).then_some(())
     });
     (0..2).for_each(|founder| cluster.kill(founder));
     (0..2).for_each(|founder| cluster.nodes[founder].start());
@@ -82,7 +82,7 @@ fn an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one
     let leader = cluster.leader();
     cluster.nodes[joined].start();
     let mut server = cluster.nodes[leader].server.take().unwrap();
-    server.wait_for_log("n3 is left of an earlier cluster").unwrap();
+    server.wait_for_log("n3 still has the data of an earlier cluster").unwrap();
     assert_eq!(server.wait().unwrap().code(), Some(3));
 
     cluster.kill(joined);
@@ -92,7 +92,7 @@ fn an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one
     (0..2).for_each(|founder| cluster.nodes[founder].expect("k", b"w"));
     cluster.nodes[joined].start();
     for founder in 0..2 {
-        cluster.server(founder).unwrap().wait_for_log("foreign data directory").unwrap();
+        cluster.server(founder).unwrap().wait_for_log("wrong data directory").unwrap();
     }
     cluster.set("k", b"x");
 }
@@ -111,7 +111,9 @@ fn a_sole_member_calls_its_seeds_so_that_they_form_no_empty_cluster() {
     }
     // The first seed needs the other one, so this test does not depend on how soon the call arrives.
     cluster.nodes[0].start();
-    until("the call", || cluster.log(0).iter().any(|line| line.contains("n3 is left")).then_some(()));
+    until("the call", || {
+        cluster.log(0).iter().any(|line| line.contains("n3 still has the data")).then_some(())
+    });
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn emptied_hosts_found_no_second_cluster_until_the_operator_says_so() {
     hosts[0].set_up(&["init", &addresses[0], &addresses[1], &addresses[2]], "").unwrap();
     hosts[1].join(&hosts[0], &[]);
     hosts.iter_mut().for_each(Host::start);
-    hosts.iter_mut().for_each(|host| host.await_log("none has a founding file"));
+    hosts.iter_mut().for_each(|host| host.await_log("none has a bootstrap file"));
 
     fs::write(hosts[2].file("data/new-cluster"), "").unwrap();
     hosts[0].await_voters(3);
@@ -46,7 +46,7 @@ fn clients_need_nothing_but_a_printed_url_or_an_exported_context() {
     write_with(&url).unwrap();
     let laptop = Host::new();
     assert_eq!(laptop.run(&CLIENT, &["--url", &url, "get", "shop/k"], "").unwrap(), "v");
-    assert!(write_with(&url[..url.len() - 4]).unwrap_err().contains("cut off"));
+    assert!(write_with(&url[..url.len() - 4]).unwrap_err().contains("truncated"));
 
     let export = hosts[1].ctl(&["context", "export"]).unwrap();
     assert!(
@@ -95,7 +95,7 @@ fn a_new_node_joins_by_itself_and_a_removed_one_stays_out() {
         replacement.text("vaylix.toml").replace("cluster-join = false", "cluster-join = true");
     fs::write(replacement.file("vaylix.toml"), as_further_node).unwrap();
     replacement.start();
-    replacement.await_log("give this node another --node-id");
+    replacement.await_log("choose another --node-id for this node");
     replacement.stop();
     fs::remove_dir_all(replacement.file("data")).unwrap();
     replacement.join(&hosts[0], &["--replace", &hosts[2].name()]);
@@ -173,7 +173,7 @@ fn the_secret_changes_while_clients_of_both_authorities_write() {
     let new_url = roll(&["new", "cluster-secret"], &old_url);
     roll(&["new"], &new_url);
     let refusal = write_with(&old_url).unwrap_err();
-    assert!(refusal.contains("not issued by an authority that is trusted"), "{refusal}");
+    assert!(refusal.contains("not issued by a trusted CA"), "{refusal}");
 
     let mut stranger = Host::new();
     stranger.join(&hosts[0], &[]);
@@ -202,12 +202,12 @@ fn a_repetition_changes_nothing_and_data_is_not_touched() {
     host.ctl(&["whoami"]).unwrap();
     assert!(host.set_up(&init, "").unwrap().starts_with("nothing to change"));
     let other_kek = ["init", &address, "--kek-file", &format!("{}.2", kek.display())];
-    assert!(host.set_up(&other_kek, "").unwrap_err().contains("another key-encryption key"));
+    assert!(host.set_up(&other_kek, "").unwrap_err().contains("a different key-encryption key"));
     let stranger = Host::new();
     stranger.set_up(&["init", "127.0.0.1:1", &address], "").unwrap();
     let invitation = stranger.set_up(&["invite"], "").unwrap();
     assert!(host.set_up(&["join", &address], &invitation).unwrap_err().contains("only an empty node"));
-    assert!(host.set_up(&["invite"], "").unwrap_err().contains("run `vaylix init` with the hosts"));
+    assert!(host.set_up(&["invite"], "").unwrap_err().contains("run `vaylix init` with the cluster's hosts"));
     assert!(host.set_up(&["join", &address], "").unwrap_err().contains("no invitation"));
     assert_eq!(host.text("vaylix.toml"), settings);
     for (line, reason) in
@@ -259,8 +259,8 @@ fn init_and_join_say_which_host_they_assume_and_join_corrects_it() {
     }
     let invitation = first.set_up(&["invite"], "").unwrap();
     let said = second.set_up(&["join", "192.0.2.2"], &invitation).unwrap();
-    assert!(said.contains("if this host is one of db-1:9173, db-2:9173"), "{said}");
-    assert!(!second.set_up(&["join", "db-2"], &invitation).unwrap().contains("further node"));
+    assert!(said.contains("if this host should be one of db-1:9173, db-2:9173"), "{said}");
+    assert!(!second.set_up(&["join", "db-2"], &invitation).unwrap().contains("additional node"));
     assert_eq!(second.name(), "db-2");
     assert_eq!(second.text("cluster-secret"), first.text("cluster-secret"));
 }
@@ -304,7 +304,7 @@ fn a_server_with_data_grows_to_three_nodes_and_keeps_its_name_and_secrets() {
     write_with(&url).unwrap();
 
     let refusal = |arguments: &[&str], input: &str| hosts[1].set_up(arguments, input).unwrap_err();
-    assert!(refusal(&["init", &first, &second, &third], "").contains("it belongs to the node"));
+    assert!(refusal(&["init", &first, &second, &third], "").contains("the data belongs to node"));
     assert!(refusal(&["init", &second], "").contains("cannot become a single server"));
     fs::write(hosts[0].file("cluster-secret"), "another secret, of at least 32 bytes").unwrap();
     let invitation = hosts[0].set_up(&["invite"], "").unwrap();
@@ -398,6 +398,35 @@ fn a_repetition_during_a_rotation_leaves_each_secret_in_its_file() {
     let mut invite = SERVER.command().unwrap();
     invite.args(["invite", "--dir"]).arg(hosts[0].file(""));
     outcome_with_input(invite, b"").failed(0, "finish the rotation");
+}
+
+#[test]
+fn the_bootstrap_file_has_an_alias_and_generated_files_have_the_released_name() {
+    let (first, second) = (Host::new(), Host::new());
+    let init = ["init", "db-1", "db-2", "db-3"];
+    first.set_up(&init, "").unwrap();
+    let aliased = first.text("vaylix.toml").replace("cluster-founding-file", "cluster-bootstrap-file");
+    fs::write(first.file("vaylix.toml"), &aliased).unwrap();
+    first.set_up(&init, "").unwrap();
+    assert_eq!(first.text("vaylix.toml"), aliased);
+    second.join(&first, &[]);
+    assert!(second.text("vaylix.toml").contains("cluster-founding-file = \"new-cluster\""));
+
+    let print_config = |variables: &[(&str, &str)]| {
+        let mut server = SERVER.command().unwrap();
+        server.arg("--config").arg(first.file("vaylix.toml")).arg("--print-config");
+        let output = server.envs(variables.iter().copied()).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert!(print_config(&[]).contains("cluster-founding-file = \"new-cluster\""));
+    for (released, expected) in [("", "a"), ("b", "b")] {
+        let variables = [("VAYLIX_CLUSTER_BOOTSTRAP_FILE", "a"), ("VAYLIX_CLUSTER_FOUNDING_FILE", released)];
+        assert!(print_config(&variables).contains(&format!("cluster-founding-file = \"{expected}\"")));
+    }
+
+    fs::write(first.file("vaylix.toml"), aliased + "cluster-founding-file = 'b'\n").unwrap();
+    assert!(print_config(&[]).contains("are the same setting"));
+    assert!(first.set_up(&init, "").unwrap_err().contains("are the same setting"));
 }
 
 #[test]

@@ -50,6 +50,6 @@ fn a_node_reports_a_wrong_clock_until_it_is_right_again() {
     let nearly_half_an_hour = Duration::from_secs(29 * 60).as_millis();
     assert!(u128::from(offset) > nearly_half_an_hour, "{offset} ms");
     clocks.set(0, "+0");
-    server.wait_for_log("the wall clock is right again").unwrap();
+    server.wait_for_log("the wall clock matches the cluster time again").unwrap();
     assert_eq!(node.health().get("clock_offset_ms"), None);
 }

@@ -75,7 +75,7 @@ fn a_folder_returns_to_a_time(node: &SingleNode) {
         browser.click(SUBMIT);
     };
     plan("shpo");
-    browser.await_text("dialog .problem-title", "no key began with");
+    browser.await_text("dialog .problem-title", "no keys with the prefix");
     browser.click("dialog .icon-button");
     plan("shop");
     browser.await_texts("#plan-counts", &["1 key to create, 1 key to update, 1 key to delete"]);

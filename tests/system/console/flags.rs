@@ -76,7 +76,7 @@ fn rules_are_forms(node: &SingleNode) {
     browser.choose("#rule-operator", "version >=");
     browser.type_into("#rule-values", "2.x beta");
     browser.click(SUBMIT);
-    browser.await_text("dialog .problem", "is no semantic version");
+    browser.await_text("dialog .problem", "is not a semantic version");
     assert!(!browser.text("dialog .problem").contains("Sem_ver"));
     browser.choose("#rule-operator", "ends_with");
     browser.type_into("#rule-values", "@example.com");

@@ -108,7 +108,10 @@ fn a_copy_of_a_secret_stays_masked(node: &SingleNode) {
     node.set("shop/zone", br#"{"password":"a"}"#);
     let request = r#"{"entries":[{"key":"shop/zone","text":"{\"pw\":\"a\"}"}],"validateOnly":true}"#;
     assert!(
-        node.call("POST", "/v1/apply", request)["warning"].as_str().unwrap().contains("stops being masked")
+        node.call("POST", "/v1/apply", request)["warning"]
+            .as_str()
+            .unwrap()
+            .contains("will no longer be masked")
     );
     node.run("del shop/zone");
     // Other users cannot make it a secret.

@@ -120,7 +120,8 @@ fn vaylixctl_names_them_with_escapes_and_leaves_text_as_it_is() {
         !(run(&server, "key list --values").ok() + &run(&server, "key history").ok()).contains("hunter2")
     );
 
-    run(&server, r"key delete --escaped a/\x80 --expected-version 2").failed(1, "another version");
+    run(&server, r"key delete --escaped a/\x80 --expected-version 2")
+        .failed(1, "not at the expected version");
     run(&server, r"key delete --escaped a/\x80 --expected-version 1").ok();
     run(&server, r"key delete --escaped a/\x80 --yes").failed(1, "no such key");
     let events = run(&server, r"audit list --key a/\x80 --output json").ok();
@@ -142,7 +143,7 @@ fn grants_and_flag_sets_cover_them() {
     run(&server, "prefix set shop/ --flags shop").ok();
     let flag = r#"{"state":"ENABLED","variants":{"on":true},"defaultVariant":"on"}"#;
     app.put(b"shop/pay", flag).unwrap();
-    assert!(app.put(b"shop/\xfe", flag).unwrap_err().contains("the name of a flag is UTF-8"));
+    assert!(app.put(b"shop/\xfe", flag).unwrap_err().contains("a flag name must be valid UTF-8"));
     assert_eq!(
         run(&server, "flag list --output json").json()["sets"][0]["flags"].as_array().unwrap().len(),
         1
@@ -182,8 +183,8 @@ fn a_restart_and_a_backup_keep_them() {
 #[test]
 fn an_escaped_name_finds_its_events_and_is_no_prefix() {
     let server = Server::start(&FLAGS).unwrap();
-    run(&server, r"prefix set p/\xfd --audit").failed(0, "is taken as text");
-    run(&server, r"key delete --prefix p/\xfd --yes").failed(0, "is taken as text");
+    run(&server, r"prefix set p/\xfd --audit").failed(0, "are not interpreted");
+    run(&server, r"key delete --prefix p/\xfd --yes").failed(0, "are not interpreted");
     run(&server, "prefix set p/ --audit").ok();
     for (key, shown) in [("p/\u{1}", r"p/\x01"), ("p/\u{200b}", r"p/\xe2\x80\x8b")] {
         Etcd::of_admin(&server).put(key.as_bytes(), "v").unwrap();

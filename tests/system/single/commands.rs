@@ -89,7 +89,8 @@ fn shown(line: &str) -> String {
 fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
     for (title, examples) in sections() {
-        write!(page, "## {title}\n\n| Command | Description | Requires | Rules |\n|---|---|---|---|\n").unwrap();
+        write!(page, "## {title}\n\n| Command | Description | Requires | Rules |\n|---|---|---|---|\n")
+            .unwrap();
         let mut session = String::new();
         for example in examples {
             let opcode = Opcode::ALL.iter().find(|opcode| opcode.name() == example.name);

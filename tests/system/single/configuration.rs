@@ -178,11 +178,11 @@ fn large_input_is_applied_up_to_the_limit_with_and_without_a_login() {
     for flags in [&[][..], &["--disable-auth"]] {
         let desk = Desk { server: Server::start(flags).unwrap(), folder: TempDir::new().unwrap() };
         desk.write("a.env", &lines(84));
-        desk.run("key apply a.env --prefix shop/ --yes").failed(2, "one apply holds 8.0 MiB");
+        desk.run("key apply a.env --prefix shop/ --yes").failed(2, "a single apply is limited to 8.0 MiB");
         desk.write("a.env", &lines(83));
         assert!(desk.run("key apply a.env --prefix shop/ --yes").ok().contains("83 created"));
         desk.run("key diff a.env --prefix shop/").ok();
-        desk.run("key apply a.env --prefix shop/ --expect wrong").failed(1, "id of a plan");
+        desk.run("key apply a.env --prefix shop/ --expect wrong").failed(1, "invalid plan id");
         assert!(!desk.run("session list").ok().contains("token-"));
     }
 }
@@ -318,7 +318,7 @@ fn a_rollback_warns_of_an_earlier_password() {
     desk.run("key put shop/host db2").ok();
     assert!(!desk.run(&rollback).stderr.contains("earlier value"));
     desk.run("key put shop/password hunter2").ok();
-    desk.run(&rollback).fails(0, &["the secret shop/password its earlier value"]);
+    desk.run(&rollback).fails(0, &["an earlier value of the secret shop/password"]);
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn a_slip_gets_advice_and_shows_no_secret() {
         assert!(text.contains("password") && !text.contains("hunter"), "{line}: {text}");
     }
     desk.write("a.env", "A=1\nB=2");
-    desk.run("key apply a.env --plan").failed(0, "--prefix gives these keys one");
+    desk.run("key apply a.env --plan").failed(0, "use --prefix to put these keys under a prefix");
     desk.run("key history shop/").failed(0, "--prefix");
     desk.run("prefix set shop --plan").failed(0, "lacks a separator");
     desk.write("flags.json", r#"{"flags": {"a": {}}}"#);

@@ -147,7 +147,7 @@ fn a_program_runs_for_one_change_after_the_other() {
     assert_eq!(value(&watch), "1");
     expect(
         &watch,
-        &["[WARN] [client.watch] \"app/a\" created: the program ended with status 1", "begin created app/b"],
+        &["[WARN] [client.watch] \"app/a\" created: the program exited with status 1", "begin created app/b"],
     );
     assert_eq!(value(&watch), "1");
 
@@ -155,7 +155,7 @@ fn a_program_runs_for_one_change_after_the_other() {
     put(&server, "app/c", "1");
     expect(&watch, &["begin created app/c"]);
     watch.signal("TERM").unwrap();
-    expect(&watch, &["[WARN] [client.watch] \"app/c\" created: the program ended with status 143"]);
+    expect(&watch, &["[WARN] [client.watch] \"app/c\" created: the program exited with status 143"]);
     assert_eq!(watch.wait().unwrap().signal(), Some(15));
 }
 
@@ -228,7 +228,7 @@ fn a_program_is_stopped_when_its_lock_may_be_lost() {
     expect(&holder, &["ready"]);
     server.signal("STOP").unwrap();
     let line = holder.next_line().unwrap().unwrap();
-    assert_eq!(line, "[WARN] [client.lock] the program was stopped: job may pass to another client");
+    assert_eq!(line, "[WARN] [client.lock] the program was stopped: another client may acquire the lock job");
     assert_eq!(holder.wait().unwrap().code(), Some(137));
     server.signal("CONT").unwrap();
     wait::until("the lock passes on", || get(&server, "job").is_none().then_some(()));
@@ -264,13 +264,13 @@ fn a_lock_is_kept_until_all_descendants_have_ended() {
     first.stdin(Stdio::piped());
     let mut first = Process::spawn(first).unwrap();
     let notice = first.next_line().unwrap().unwrap();
-    assert!(notice.contains("job stays locked until these processes"), "{notice}");
+    assert!(notice.contains("job stays locked until the program's remaining processes"), "{notice}");
     first.signal("TERM").unwrap();
     expect(&first, &["ending"]);
     let attempt = || run(client(&server, &["lock", "job", "--wait", "0", "--", "echo", "next"]));
     assert_eq!(
         attempt(),
-        ("job could not be locked in time: the program was not started\n".to_owned(), Some(75))
+        ("timed out waiting for the lock job: the program was not started\n".to_owned(), Some(75))
     );
     assert_eq!(waiting(&server), 0, "who gives up leaves the queue");
     drop(first.take_stdin());
@@ -383,7 +383,7 @@ fn a_lost_lock_stops_the_children_of_a_program_at_a_terminal() {
 fn a_program_is_stopped_when_its_lock_is_broken() {
     let server = Server::start(&[]).unwrap();
     let words = ["lock", "job", "--", "sh", "-c", "echo ready; exec sleep 1000"];
-    let stopped = "[WARN] [client.lock] the program was stopped: job may pass to another client";
+    let stopped = "[WARN] [client.lock] the program was stopped: another client may acquire the lock job";
     let mut first = start(&server, &words);
     expect(&first, &["ready"]);
     let mut second = start(&server, &words);
@@ -461,7 +461,7 @@ fn older_command_lines_mean_the_same() {
     // In a script the lines after a watch would never run.
     let (mut session, _) = session::Session::open(server.address(), &[]).unwrap();
     let session::Answer::Lines(lines) = session.type_line("watch *").unwrap() else { panic!() };
-    assert!(lines.len() == 1 && lines[0].contains("a watch does not end"), "{lines:?}");
+    assert!(lines.len() == 1 && lines[0].contains("watch cannot be used in a script"), "{lines:?}");
     let answer = session.type_line("set b 1 if lock lock 5").unwrap();
     assert_eq!(answer, session::Answer::Lines(vec!["false".to_owned()]));
 }

@@ -56,7 +56,7 @@ fn one_command_gives_an_application_its_url() {
 
     // A server in the environment of the application must not make it an administrator.
     let refused = Server::start(&["--user", "shop", "--password", token]).map(drop).unwrap_err();
-    assert!(format!("{refused:?}").contains("is an API token"), "{refused:?}");
+    assert!(format!("{refused:?}").contains("an API token cannot be set"), "{refused:?}");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn applications_log_in_as_before_on_new_nodes() {
         "backup create all.json",
         "backup delete all.json --yes",
     ] {
-        run_by(&nightly, &old, line).failed(1, "needs the permission admin");
+        run_by(&nightly, &old, line).failed(1, "requires the `admin` permission");
     }
     run_by(&nightly, &old, "backup download plain.json -").ok();
     drop(old);

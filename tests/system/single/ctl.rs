@@ -113,7 +113,7 @@ fn an_answer_says_what_has_happened() {
     says("key put app/a 1 --ttl 1h", "key app/a is written\n");
     says(
         "key delete --prefix app/ --plan",
-        &format!("at {at}; nothing is changed:\n1 key begins with app/\n"),
+        &format!("dry run at {at}; nothing was changed:\n1 key begins with app/\n"),
     );
     says("key delete --prefix app/ --yes", &format!("at {at}:\n1 key begins with app/\n1 key deleted\n"));
     wait::until("the audit log has both plans and the deletion", || {
@@ -148,7 +148,7 @@ fn a_local_file_is_not_taken_for_a_backup_of_the_node() {
     for line in
         ["backup verify ./b", "backup restore ./b --yes", "backup delete ./b --yes", "backup create -"]
     {
-        run(line).failed(2, "is on this machine");
+        run(line).failed(2, "is a path on this machine");
     }
     run("backup verify --file b").failed(1, "not a backup");
     run("backup download b b --replace").ok();
@@ -334,7 +334,7 @@ fn keys_are_written_and_read_as_text_and_as_bytes() {
     ctl(&at, &["key", "put", "app:x", "v", "--stdin"]).failed(2, "--stdin");
     ctl(&at, &["key", "put", "app:x", "--file", "/nonexistent/value"]).failed(1, "/nonexistent/value");
     ctl_with_input(&at, &["key", "put", "app:x", "--stdin"], &vec![0; 1024 * 1024 + 1])
-        .failed(1, "longer than 1 MiB");
+        .failed(1, "limit of 1 MiB");
     ctl_with_input(&at, &["key", "put", "app:x", "--stdin"], &vec![0; 512 * 1024])
         .failed(1, "vaylixctl: SRV-013 ");
     ctl(&at, &["key", "get", "app:x"]).failed(1, "vaylixctl: SRV-030 ");
@@ -391,7 +391,7 @@ fn keys_change_only_from_the_version_that_is_expected() {
     ctl(&at, &["key", "delete", "k", "--yes"]).failed(1, "vaylixctl: SRV-030 ");
     ctl(&at, &["key", "put", "k", "4"]).ok();
     let deleted = ctl(&at, &["key", "delete", "k", "--yes"]);
-    assert!(deleted.stderr.contains("key k is deleted"), "{deleted:?}");
+    assert!(deleted.stderr.contains("key k will be deleted"), "{deleted:?}");
     deleted.ok();
     ctl(&at, &["key", "get", "k"]).failed(1, "vaylixctl: SRV-030 ");
 }
@@ -662,7 +662,7 @@ fn a_cluster_is_changed_as_planned_at_its_leader() {
     ctl(&at(leader), &["backup", "create", "all.vdbk"]).ok();
     ctl(&all, &["backup", "restore", "all.vdbk", "--yes"]).ok();
     let advice = format!(
-        "none of the endpoints is the leader; name the control plane of the leader with --endpoint. \
+        "none of the endpoints is the leader; pass the leader's control plane address to --endpoint. \
          The leader is {}",
         cluster::node_name(leader)
     );
@@ -715,7 +715,7 @@ fn a_frozen_endpoint_is_skipped_before_a_request_is_sent() {
     // No request was sent there, so the change may be sent to another endpoint.
     ctl(&both, &["role", "create", "readers"]).ok();
     assert!(ctl(&both, &["role", "list"]).ok().contains("readers"));
-    ctl(&at, &["role", "create", "readers"]).failed(3, "it accepts connections but does not answer");
+    ctl(&at, &["role", "create", "readers"]).failed(3, "the server accepts connections but does not respond");
 
     // `top` shows the other node without waiting for it.
     let watching = Process::spawn(program(&both, &["top", "--output", "json"])).unwrap();
@@ -793,25 +793,25 @@ fn tls_needs_a_trusted_certificate_that_names_the_server() {
             .failed(3, "vaylixctl: TLS failed with every endpoint: ");
         assert!(errors.contains(expected), "{errors}");
     };
-    expect_tls_error(&at, "other.pem", "trusted here (name the certificate authority");
+    expect_tls_error(&at, "other.pem", "trusted here (specify the server's CA certificate");
     let tls = ["--ssl", "--tls-cert", &cert, "--tls-key", &key];
     let elsewhere = Server::start(&[&tls[..], &["--admin-bind", "127.0.0.2"]].concat()).unwrap();
     expect_tls_error(&admin_address(&elsewhere), "ca.pem", "not valid for name \"127.0.0.2\"");
     expect_tls_error(
         &admin_address(&elsewhere),
         "ca.pem",
-        "(use a host name from the server's certificate: --endpoint)",
+        "(set --endpoint to a host name listed in the server's certificate)",
     );
     let plain = Server::start(&[]).unwrap();
-    expect_tls_error(&admin_address(&plain), "ca.pem", "perhaps the server does not speak TLS");
-    expect_tls_error(&format!("{at},{}", admin_address(&plain)), "other.pem", "trusted here");
-    ctl(&at, &["status"]).failed(3, "the server speaks TLS: --ssl");
+    expect_tls_error(&admin_address(&plain), "ca.pem", "the server may not have TLS enabled");
+    expect_tls_error(&format!("{at},{}", admin_address(&plain)), "other.pem", "not issued by a trusted CA");
+    ctl(&at, &["status"]).failed(3, "the server requires TLS: use --ssl");
     // One server that runs, and one that does not.
     let mixed = format!("{},{}", refusing_address(), admin_address(&plain));
     ctl(&mixed, &["status", "--ssl", "--tls-ca-cert", &files.path("ca.pem")])
         .failed(3, "vaylixctl: cannot reach any endpoint: ");
     let seen = ctl(&at, &["top", "--once"]);
-    assert!(seen.stdout.contains("TLS failed: the server speaks TLS: --ssl"), "{seen:?}");
+    assert!(seen.stdout.contains("TLS failed: the server requires TLS: use --ssl"), "{seen:?}");
     seen.failed(3, "TLS failed with every endpoint");
 }
 
@@ -847,7 +847,7 @@ fn unusable_tls_files_are_named_before_a_server_is_called() {
         command.env_remove("VAYLIX_PASSWORD").env("VAYLIX_USER", "ann");
         assert_eq!(outcome(command).failed(2, expected).lines().count(), 1);
     };
-    refused("ca.pem", "client.pem", "other.key", "other.key does not belong to the first certificate in");
+    refused("ca.pem", "client.pem", "other.key", "other.key does not belong to any certificate in");
     refused("ca.pem", "client.pem", "locked.key", "locked.key is encrypted");
     refused("ca.pem", "client.pem", "rubbish", "rubbish contains no private key");
     refused("ca.pem", "client.pem", "empty", "empty contains no private key");
@@ -882,7 +882,7 @@ fn a_client_certificate_identifies_the_user() {
     let trust = ["--ssl", "--tls-ca-cert", &ca];
     let (client_cert, client_key) = (files.path("client.pem"), files.path("client.key"));
     let show = ["--tls-cert", client_cert.as_str(), "--tls-key", client_key.as_str()];
-    let untrusted = "the server requires a client certificate that it trusts: --tls-cert and --tls-key";
+    let untrusted = "the server requires a client certificate that it trusts: use --tls-cert and --tls-key";
     ctl(&at, &[&["status"], &trust[..]].concat()).failed(3, untrusted);
     // The server has not even read what was asked.
     ctl(&at, &[&["role", "create", "readers"], &trust[..]].concat()).failed(3, untrusted);

@@ -134,7 +134,7 @@ async fn a_connection_ends_with_its_certificate_and_one_without_a_user_can_ask_f
         seconds *= 2;
         assert!(seconds < 60, "no certificate is accepted");
     };
-    let closed = move || server.wait_for_log("closed a connection: its client certificate expires");
+    let closed = move || server.wait_for_log("closed a connection: its client certificate is expiring");
     tokio::task::spawn_blocking(closed).await.unwrap().unwrap();
 }
 

@@ -58,7 +58,7 @@ fn a_long_key_is_named_with_its_limit_and_a_long_value_gets_the_words_of_etcd() 
     assert_eq!(put("k", &"v".repeat(2001)), "etcdserver: request is too large");
     let message = put(&format!("shop/{}", "k".repeat(1020)), "v");
     assert!(message.starts_with("etcdserver: request is too large: the key \"shop/kkk"), "{message}");
-    assert!(message.ends_with("has 1025 bytes where 1024 are allowed (--max-key-bytes)"), "{message}");
+    assert!(message.ends_with("has 1025 bytes, but the limit is 1024 (--max-key-bytes)"), "{message}");
 }
 
 #[test]

@@ -215,12 +215,12 @@ async fn the_import_takes_a_snapshot_and_no_damaged_one() {
     let mut flipped = file.clone();
     flipped[file.len() / 2] ^= 1;
     for (bytes, reason) in
-        [(&file[..9000], "is cut off"), (&flipped, "is damaged"), (b"{}", "is no snapshot")]
+        [(&file[..9000], "is truncated"), (&flipped, "is damaged"), (b"{}", "not an etcd snapshot")]
     {
         import(bytes).failed(1, reason);
     }
     target.ctl("prefix set shop/ --quota 100").ok();
-    import(&file).failed(1, "the keys under shop/ would take");
+    import(&file).failed(1, "the keys under shop/ would use");
     target.ctl("prefix set shop/ --quota off").ok();
     import(&file).ok();
     let keys = target.admin().await.range(everything()).await.kvs;
@@ -321,7 +321,7 @@ async fn the_import_of_a_running_vaylix_warns_of_lost_expiries() {
     let source = Node::start(&["--disable-auth"]);
     source.client("").await.put("a", "1", 0).await;
     let line = format!("--yes import etcd http://{} --plan", source.address);
-    Node::start(&[]).ctl(&line).failed(0, "its keys would never expire");
+    Node::start(&[]).ctl(&line).failed(0, "the imported keys would never expire");
 }
 
 #[tokio::test]

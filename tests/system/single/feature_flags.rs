@@ -83,7 +83,7 @@ fn a_script_needs_a_confirmation_to_end_a_pause_by_a_switch() {
     assert!(ctl(&at, &["flag", "on", "f"]).failed(2, "use --yes").contains("flag resume"));
     run(&at, "flag resume f");
     run(&at, "flag off f");
-    ctl(&at, &["flag", "on", "f"]).failed(0, "warning: only some users had");
+    ctl(&at, &["flag", "on", "f"]).failed(0, "warning: flags/f was on for only some users");
     // Scripts may end a rollout, and switch a flag that has none.
     for line in ["flag on f --yes", "flag off f", "flag on f", "flag rollout f 30", "flag on f", "flag on f"]
     {

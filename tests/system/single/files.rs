@@ -19,10 +19,10 @@ fn an_export_is_like_the_file_that_it_names_or_replaces() {
     desk.run("key diff shop.yaml --prefix shop/ --prune --skip-secrets").ok();
 
     export("--to plain.yaml").failed(0, "all values are written as strings");
-    export("--like shop.yaml --to shop.json").failed(2, "in the format of the export");
+    export("--like shop.yaml --to shop.json").failed(2, "in the same format as the export");
     export("--like missing.yaml").failed(2, "missing.yaml");
     desk.write("broken.yaml", "a: [");
-    export("--to broken.yaml --replace").failed(0, "nothing of the old file is kept");
+    export("--to broken.yaml --replace").failed(0, "layout and comments cannot be preserved");
     desk.write("profiles.yaml", "pool: 1\n---\npool: 2\n");
     export("--to profiles.yaml --replace").failed(2, "--document");
     export("--to profiles.yaml --replace --document 1").ok();
@@ -92,9 +92,9 @@ fn an_export_without_secrets_and_its_apply_change_no_secret() {
     desk.write("base.yaml", "pool: 1\npassword: dev\n");
     desk.write("prod.yaml", "password: hunter2\n");
     let export = "key export --prefix shop/ --skip-secrets --like base.yaml --like prod.yaml";
-    desk.run(export).failed(2, "the value of the shared base");
+    desk.run(export).failed(2, "the value from the shared base");
     desk.run("key apply base.yaml --prefix shop/ --prune --skip-secrets --plan")
-        .failed(0, "and replaces them");
+        .failed(0, "will be overwritten");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn the_flags_of_several_files_keep_their_shared_rules() {
     assert_eq!(desk.run("flag eval a --json a=true").json()["variant"], "on");
     desk.run("key apply a.json b.json c.json --format flagd --prefix f/ --plan")
         .failed(0, "shared rule staff");
-    desk.run("prefix set f/ --no-flags").failed(0, "no longer get the flag set shop");
+    desk.run("prefix set f/ --no-flags").failed(0, "the flag set shop will no longer be served");
 }
 
 #[test]
@@ -178,12 +178,12 @@ fn a_flag_that_was_switched_off_gets_a_warning_also_after_other_edits() {
     {
         desk.run(line).ok();
     }
-    desk.run("flag on k").failed(0, "only some users had f/k");
+    desk.run("flag on k").failed(0, "f/k was on for only some users");
     for line in ["prefix set f/ --secret *password", "flag create password", "flag rollout password 5"] {
         desk.run(line).ok();
     }
     desk.run("flag off password").ok();
-    desk.run("flag on password").failed(0, "only some users had f/password");
+    desk.run("flag on password").failed(0, "f/password was on for only some users");
     desk.run("flag rule add k org --equals 1234567890123456789").ok();
     assert!(desk.run("key get f/k --raw").ok().contains(r#""1234567890123456789""#));
 }
@@ -201,7 +201,7 @@ fn an_export_keeps_no_default_that_an_apply_would_store_over_a_secret() {
     desk.write("base.yaml", "pool: 1\nenv: []\n");
     desk.write("prod.yaml", "env: [{name: password, value: x}]\n");
     let export = "key export --prefix shop/ --like base.yaml --like prod.yaml --to new.yaml --skip-secrets";
-    desk.run(export).failed(2, "the value of the shared base");
+    desk.run(export).failed(2, "the value from the shared base");
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn a_placeholder_never_becomes_a_secret() {
         desk.write("git.yaml", &format!("pool: 1\npassword: '{text}'\n"));
         desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
     };
-    apply("${PW}").failed(1, "has a placeholder in the secret");
+    apply("${PW}").failed(1, "has a placeholder or a missing part in the secret");
     assert!(!desk.run("key list").ok().contains("password"));
     apply("pa$$word").ok();
     for text in ["$PW", "${PW:changeme}", "${env:PW}", "${{ secrets.PW }}", "op://shop/db/password"] {
@@ -234,7 +234,7 @@ fn an_export_warns_of_other_documents_and_decrypts_no_file() {
     desk.apply("host: a\npassword: dev\n");
     desk.write("both.yaml", "host: a\npassword: dev\n---\nhost: b\npassword: hunter2\n");
     desk.run("key export --prefix shop/ --skip-secrets --like both.yaml --document 1")
-        .failed(0, "other documents are copied unread");
+        .failed(0, "other documents are copied verbatim");
     desk.write("sops.yaml", "password: ENC[a]\nsops:\n  mac: ENC[b]\n");
     desk.run("key export --prefix shop/ --to sops.yaml --replace --reveal").failed(2, "sops");
     desk.run("key export --prefix shop/ --to sops.yaml --like both.yaml --document 1 --replace --reveal")

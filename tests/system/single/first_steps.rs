@@ -93,12 +93,13 @@ fn refusals_say_which_permissions_there_are_and_which_one_is_missing() {
     admin.call(&Request::CreateRole { role: "app".into() }).unwrap().unwrap();
     for permission in ["reads", "read;write", "all"] {
         let grant = ["grant", "permission", permission, "on", "app:*", "to", "app"];
-        client(server.address(), &grant).fails(1, &["there are read, write, admin", "one at a time"]);
+        client(server.address(), &grant)
+            .fails(1, &["valid permissions are read, write, admin", "one at a time"]);
     }
     for (line, missing) in [("get app:a", "read"), ("del app:a", "write"), ("show users", "user_admin")] {
         let login = ["--user", "app", "--password", "sample-pass-1"];
         let words: Vec<_> = login.into_iter().chain(line.split(' ')).collect();
-        client(server.address(), &words).fails(1, &[&format!("takes the permission {missing}")]);
+        client(server.address(), &words).fails(1, &[&format!("requires the {missing} permission")]);
     }
 }
 
@@ -108,10 +109,10 @@ fn a_request_body_that_is_not_understood_is_refused_by_field() {
     for (body, expected) in [
         (r#"{"value":"aGk=","ttl":60}"#, "ttl: unknown field `ttl`, expected one of"),
         (r#"{"Value":"aGk="}"#, "Value: unknown field `Value`, expected one of"),
-        (r#"{"value":"aGk=","ttl_ms":"1h"}"#, "ttl_ms: it is a whole number"),
-        (r#"{"value":"hi!"}"#, "value: it is bytes, written in base64"),
-        ("value=1", "body: it is no JSON"),
-        ("{}", "value: it and text are missing"),
+        (r#"{"value":"aGk=","ttl_ms":"1h"}"#, "ttl_ms: expected a non-negative integer"),
+        (r#"{"value":"hi!"}"#, "value: expected base64-encoded bytes"),
+        ("value=1", "body: invalid JSON"),
+        ("{}", "value: set `value` or `text`"),
     ] {
         let address = server.admin_address().unwrap();
         let headers = [("content-type", "application/json")];
@@ -180,11 +181,15 @@ fn a_connection_that_fails_leads_to_the_cause() {
     let (control, metrics) = (plain.admin_address().unwrap(), plain.metrics_address().unwrap());
     let (nowhere, closing) = (support::refusing_address(), closing_server());
     for (address, options, expected) in [
-        (nowhere, &[][..], "no server listens there: start one, or name another with --host and --port"),
-        (control, &[], "9174 is that of vaylixctl and browsers"),
-        (metrics, &[], "the port is 9173 by default"),
+        (
+            nowhere,
+            &[][..],
+            "no server is listening at this address: start one, or specify another with --host and --port",
+        ),
+        (control, &[], "9174 is the control plane"),
+        (metrics, &[], "the default port is 9173"),
         (tls.address(), &[], "connect with TLS (vaylix-client --ssl)"),
-        (plain.address(), &["--ssl"], "perhaps the server does not use TLS"),
+        (plain.address(), &["--ssl"], "if the server does not use TLS"),
         (tls.address(), &["--ssl"], "--tls-ca-cert"),
         (closing, &[], "the server closed the connection"),
     ] {
@@ -194,12 +199,16 @@ fn a_connection_that_fails_leads_to_the_cause() {
         client(address, &[options, &["--", "get", "a"]].concat()).fails(1, &[expected]);
     }
     for (address, options, expected) in [
-        (nowhere, &[][..], "no server listens there: start one, or name another with --endpoint"),
-        (plain.address(), &[], "Its port is 9174 by default, and 9173 that of vaylix-client"),
+        (
+            nowhere,
+            &[][..],
+            "no server is listening there: start one, or specify another address with --endpoint",
+        ),
+        (plain.address(), &[], "vaylixctl uses port 9174 and vaylix-client uses port 9173"),
         (metrics, &[], "is that the control plane? Its port is 9174 by default"),
-        (closing, &[], "closed the connection without an answer"),
-        (tls.admin_address().unwrap(), &[], "the server speaks TLS: --ssl"),
-        (control, &["--ssl"], "perhaps the server does not speak TLS"),
+        (closing, &[], "closed the connection without responding"),
+        (tls.admin_address().unwrap(), &[], "the server requires TLS: use --ssl"),
+        (control, &["--ssl"], "the server may not have TLS enabled"),
     ] {
         ctl(&address.to_string(), &[options, &["status"]].concat()).fails(3, &[expected]);
     }
@@ -254,7 +263,7 @@ fn options_and_variables_that_are_not_understood_end_with_status_2() {
         (&["start"], &[], "start"),
         (&["--prot", "1"], &[], "--port"),
         (&["--cluster-peers", ","], &[], "expected node_id@host:port"),
-        (&["--user", "ops"], &[], "needs --password (VAYLIX_PASSWORD)"),
+        (&["--user", "ops"], &[], "requires --password (VAYLIX_PASSWORD)"),
         (&[], &[("VAYLIX_PORT", "9173x")], "VAYLIX_PORT"),
         (&[], &[("VAYLIX_SSL", "maybe")], "expected true or false"),
         (&[], &[("VAYLIX_LOG_FORMAT", "pretty")], "possible values: text, json"),
@@ -363,7 +372,7 @@ fn a_limited_user_who_becomes_an_administrator_is_named_wherever_the_name_is_fro
         ("cat", &["--config", config.to_str().unwrap()], &[]),
     ] {
         let log = log_of_start(&data_dir, flags, environment);
-        let warning = format!("{user}, a user with fewer rights until now, is an administrator now");
+        let warning = format!("the existing user {user} is now an administrator");
         assert!(log.contains(&warning), "{log}");
     }
 }
@@ -411,7 +420,7 @@ fn programs_without_a_password_lock_no_user_out() {
         session.type_line("get a").unwrap();
     };
     let admin = server.admin_address().unwrap();
-    client(server.address(), &["get", "a"]).fails(1, &["no password was given"]);
+    client(server.address(), &["get", "a"]).fails(1, &["no password was specified"]);
     assert_eq!(login(&server, "vaylix", PASSWORD), Ok(Reply::Ok), "after a command");
     script();
     assert_eq!(login(&server, "vaylix", PASSWORD), Ok(Reply::Ok), "after a script");
@@ -514,7 +523,7 @@ fn a_backup_with_deadlines_in_seconds_is_refused_and_changes_nothing() {
         });
         std::fs::write(server.data_dir().join("backups/moved.json"), document.to_string()).unwrap();
         for command in [&["restore", "check", "from", "moved.json"][..], &["restore", "from", "moved.json"]] {
-            client(server.address(), command).fails(1, &[wrong, "it counts milliseconds"]);
+            client(server.address(), command).fails(1, &[wrong, "must be in milliseconds"]);
         }
         assert_eq!(client(server.address(), &["get", "kept"]).stdout, "1\n");
     }
@@ -561,7 +570,7 @@ fn a_restore_takes_an_empty_directory_and_no_other() {
             let restored = Server::start_in(&target, &["--disable-auth"]).unwrap();
             assert_eq!(support::get(&restored, "a"), Some(b"1".to_vec()), "{name}");
         } else {
-            restored.fails(1, &["is not empty", "name a new directory"]);
+            restored.fails(1, &["is not empty", "specify a new directory"]);
         }
     }
 }

@@ -127,9 +127,9 @@ fn a_wrapped_directory_opens_with_its_key_only() {
 
     let before = fixture.files();
     for (flags, environment, words) in [
-        (vec![], vec![], ["[ENG-008] ", "none was given", "--kek-file"]),
-        (vec!["--kek-file", b.as_str()], vec![], ["[ENG-008]", "was given", "keyring.bin"]),
-        (vec![], vec![("VAYLIX_KEK", KEK_B)], ["[ENG-008]", "was given", "keyring.bin"]),
+        (vec![], vec![], ["[ENG-008] ", "none was specified", "--kek-file"]),
+        (vec!["--kek-file", b.as_str()], vec![], ["[ENG-008]", "was specified", "keyring.bin"]),
+        (vec![], vec![("VAYLIX_KEK", KEK_B)], ["[ENG-008]", "was specified", "keyring.bin"]),
         (vec![], vec![("VAYLIX_KEK", "")], ["[SRV-030]", "VAYLIX_KEK", "empty"]),
         (vec![], vec![("VAYLIX_KEK", "secret words")], ["[SRV-030]", "VAYLIX_KEK", "32 random bytes"]),
         (
@@ -252,7 +252,7 @@ fn offline_commands_create_nothing() {
     let a = fixture.kek("a", KEK_A);
     for arguments in [vec!["rotate-key"], vec!["rewrap-keys", "--new-kek-file", a.as_str()]] {
         let error = error_text(&fixture.storage(&arguments));
-        assert!(error.contains("[ENG-011] ") && error.contains("no data directory"), "{error}");
+        assert!(error.contains("[ENG-011] ") && error.contains("not a data directory"), "{error}");
         assert!(!fixture.data().exists());
     }
     // Without a command under `storage`: usage.

@@ -323,6 +323,7 @@ impl Help {
     fn read(text: &str) -> Self {
         let mut help = Self::default();
         let mut lists_commands = false;
+        let mut value = Value::None;
         for line in text.lines() {
             let entry = line.trim_start();
             let indent = line.len() - entry.len();
@@ -334,7 +335,7 @@ impl Help {
             }
             if matches!(indent, 2..=6) && entry.starts_with('-') {
                 let usage = entry.split("  ").next().unwrap_or_default();
-                let value = match usage.split_once(['<', '[']) {
+                value = match usage.split_once(['<', '[']) {
                     None => Value::None,
                     Some(_) if usage.ends_with("...") => Value::Rest,
                     Some(_) if usage.contains('[') => Value::Optional,
@@ -347,7 +348,7 @@ impl Help {
                 entry.split_once("[alias: ").or_else(|| entry.split_once("[aliases: "))
             {
                 let names = aliases.trim_end_matches(']').split(", ");
-                help.options.extend(names.map(|name| (name.to_owned(), Value::None)));
+                help.options.extend(names.map(|name| (name.to_owned(), value)));
             }
         }
         help
@@ -496,7 +497,7 @@ fn links_lead_to_files_and_headings() {
 fn each_guarantee_names_tests_that_exist() {
     let docs = root().join("docs");
     let page = fs::read_to_string(docs.join("guarantees.md")).unwrap();
-    let (promises, _) = page.split_once("\n## Long runs").unwrap();
+    let (promises, _) = page.split_once("\n## Fault injection tests").unwrap();
     for promise in promises.split("\n## ").skip(1) {
         let links: Vec<_> = promise.lines().filter_map(|line| line.strip_prefix("- [`")).collect();
         assert!(!links.is_empty(), "this promise names no test: {promise}");

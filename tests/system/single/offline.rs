@@ -184,8 +184,9 @@ fn provisioned_files_are_created_once_and_kept() {
 
     // Another host later would need the key of the authority.
     let more = ["provision", "--dir", named, "--tls-host", "n3"];
-    vaylix(&more).refused("[SRV-030]", "n3.pem is missing, and the key of the authority was not kept");
-    vaylix(&[&arguments[..], &["--tls-name", "lb"]].concat()).refused("[SRV-030]", "n1.pem does not name lb");
+    vaylix(&more).refused("[SRV-030]", "n3.pem is missing, and the CA key was not kept");
+    vaylix(&[&arguments[..], &["--tls-name", "lb"]].concat())
+        .refused("[SRV-030]", "n1.pem is not valid for lb");
     vaylix(&[&arguments[..], &["--renew"]].concat()).refused("[SRV-030]", "was not kept");
     assert_eq!(contents(), before);
     for bad in ["../n3", "ca", "", ".n3"] {
@@ -217,7 +218,7 @@ fn a_kept_authority_adds_hosts_and_names_and_renews() {
         .refused("[SRV-030]", "nothing was renewed");
     std::fs::copy(folder.path().join("n2.key"), folder.path().join("ca.key")).unwrap();
     vaylix(&["provision", "--dir", named, "--tls-host", "n1", "--renew"])
-        .refused("[SRV-030]", "is not the key of");
+        .refused("[SRV-030]", "is not the private key for");
     verify_certificate(named, "n1", "n1");
 }
 
@@ -725,7 +726,7 @@ fn health_checks_need_credentials_for_readiness() {
 
     let failed = "[SRV-039] ";
     healthcheck(at, &[], &readiness).refused(failed, "readiness probe returned status Error");
-    healthcheck(at, &[], &readiness).refused(failed, "give --user and --password");
+    healthcheck(at, &[], &readiness).refused(failed, "set --user and --password");
     let wrong = ["--kind", "readiness", "--user", "vaylix", "--password", "wrong"];
     healthcheck(at, &wrong, &[]).refused(failed, "authentication probe returned status Error");
     healthcheck(at, &["--kind", "readiness", "--user", "vaylix"], &[])

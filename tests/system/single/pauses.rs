@@ -81,7 +81,7 @@ fn an_export_keeps_a_file_of_flagd_and_leaves_the_pause_out() {
         assert!(!desk.run(&format!("key export --prefix f/{format}")).ok().contains("if"));
     }
     desk.run("key put shop/host db1").ok();
-    desk.run("key export --prefix shop/ --to flags.yaml --replace").failed(2, "cannot carry");
+    desk.run("key export --prefix shop/ --to flags.yaml --replace").failed(2, "cannot represent");
     let other = "  other: {state: ENABLED, variants: {a: 1}, metadata: {flagSetId: blog}}\n";
     desk.write("flags.yaml", &format!("{FILE}{other}"));
     desk.run("key export --prefix f/ --to flags.yaml --replace").failed(2, "several flag sets");
@@ -120,7 +120,7 @@ fn a_plan_warns_when_it_replaces_a_masked_flag() {
     desk.run("prefix set f/ --secret *").ok();
     desk.run("flag on search").ok();
     desk.run(&format!("key apply {SOURCE} --plan --skip-secrets"))
-        .failed(0, r#"the secrets "f/search", and replaces them"#);
+        .failed(0, r#"the secrets "f/search" will be overwritten"#);
 }
 
 #[test]

@@ -81,8 +81,8 @@ fn a_slip_changes_nothing() {
     client(&server, "mset k live note live job live", b"");
     for (words, input, status, advice) in [
         ("del k --help", "", 2, "put -- before the command"),
-        ("del k --port 1", "", 2, "stand before the command"),
-        ("mset k test --port 1", "", 2, "stand before the command"),
+        ("del k --port 1", "", 2, "put client options before the command"),
+        ("mset k test --port 1", "", 2, "put client options before the command"),
         ("set k --dry-run", "", 2, "looks like an option"),
         ("del k # note", "", 2, "looks like a comment"),
         ("del k if lock job 5", "", 2, "delif"),
@@ -174,7 +174,7 @@ fn another_current_context_stops_the_prompt_and_no_command() {
         client.env("XDG_CONFIG_HOME", home.path());
         let output = at_terminal(&client).stdin(Stdio::piped()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
-        assert!(said.contains("the current context of vaylixctl is prod"), "{said}");
+        assert!(said.contains("the current vaylixctl context is prod"), "{said}");
         output.status.success()
     };
     assert!(!succeeds(&[]));

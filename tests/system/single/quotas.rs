@@ -116,13 +116,13 @@ fn a_quota_changes_no_other_setting_and_no_other_setting_changes_it() {
     assert_eq!(row(&listed["quotas"], "prefix", "shop/cart/")["quotaBytes"], "1024");
 
     run(&server, "prefix set shop/ --quota 1").ok();
-    run(&server, "prefix delete shop/ --yes").failed(0, "the quota stays");
+    run(&server, "prefix delete shop/ --yes").failed(0, "the quota is kept");
     run(&server, "key put shop/cart/1 1").failed(1, "'shop/' would exceed");
     run(&server, "prefix set shop/ --quota 0").failed(2, "--quota off");
     run(&server, "prefix set shop/ --quota off").ok();
     run(&server, "key put shop/cart/1 1").ok();
 
-    run(&server, "app create all --write * --quota 1MiB").failed(1, "not empty");
+    run(&server, "app create all --write * --quota 1MiB").failed(1, "must not be empty");
     run(&server, "app create cart --write shop/cart/ --quota 1MiB").failed(1, "has a quota of");
     run(&server, "app create cart --write shop/cart/ --quota 1KiB").failed(0, "created");
     run(&server, "app create all --write bank").failed(0, "warning: bank lacks a separator");

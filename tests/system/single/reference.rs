@@ -35,7 +35,7 @@ fn split_settings(lines: &[&str]) -> (String, String) {
     let mut tables = String::new();
     for part in lines.chunk_by(|_, next| next.is_empty() || next.starts_with(' ')) {
         match part[0].strip_suffix(':') {
-            None | Some("Commands" | "Options") => others.extend_from_slice(part),
+            None | Some("Commands" | "Options" | "Examples") => others.extend_from_slice(part),
             Some(group) => {
                 write!(tables, "\n## {group}\n\n| Name | Default | Meaning |\n|---|---|---|\n").unwrap();
                 tables.extend(part[1..].chunk_by(|_, next| !next.starts_with("      --")).map(row));

@@ -239,8 +239,8 @@ fn wrong_settings_end_with_status_2_and_the_remedy() {
     for (flags, expected) in [
         (&["--cluster-peers", "bad"][..], "is not of the form node_id@host:port"),
         (&["--ssl", "true"], "--ssl needs --tls-cert and --tls-key"),
-        (&["--bind", "127.0.0.1:9173"], "--bind takes no port: write --bind 127.0.0.1 --port 9173"),
-        (&["--admin-bind", "http://127.0.0.1"], "write 127.0.0.1"),
+        (&["--bind", "127.0.0.1:9173"], "--bind does not accept a port: use --bind 127.0.0.1 --port 9173"),
+        (&["--admin-bind", "http://127.0.0.1"], "use 127.0.0.1"),
         (&["--metrics-bind", "127.0.0.1"], "the port is missing"),
         (&["--wal-segment-size-bytes", "64M"], "64MiB (powers of 1024)"),
         (&["--backup-dir", "“/data”"], "a curly quote"),
@@ -271,9 +271,9 @@ fn a_client_who_becomes_an_administrator_by_a_variable_is_named() {
     let start = |user: &str| {
         log_of_start(dir.path(), &[], &[("VAYLIX_USER", user), ("VAYLIX_PASSWORD", "sample-pass-1")])
     };
-    let warning = "alice, a user with fewer rights until now, is an administrator now";
+    let warning = "the existing user alice is now an administrator";
     assert!(start("alice").contains(warning));
     for user in ["alice", "bob", "alice"] {
-        assert!(!start(user).contains("fewer rights"), "{user} is new, or an administrator already");
+        assert!(!start(user).contains("the existing user"), "{user} is new, or an administrator already");
     }
 }

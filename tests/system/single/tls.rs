@@ -128,11 +128,14 @@ fn client_certificates_are_verified_where_required() {
     assert_eq!(with("good"), ("OK\n".to_owned(), Some(0)));
     for name in ["untrusted", "expired", "coming"] {
         let (output, status) = with(name);
-        assert!(status == Some(1) && output.contains("a certificate it trusts"), "{name}: {output}");
+        assert!(
+            status == Some(1) && output.contains("requires a trusted client certificate"),
+            "{name}: {output}"
+        );
         server.wait_for_log("SRV-011").unwrap();
     }
     let (output, status) = client(&server, &["--ssl", "--tls-ca-cert", &ca], &["ping"]);
-    assert!(status == Some(1) && output.contains("a certificate it trusts"), "{output}");
+    assert!(status == Some(1) && output.contains("requires a trusted client certificate"), "{output}");
     server.wait_for_log("SRV-011").unwrap();
     // With TLS 1.3 a client is done before the server has judged it, and OpenSSL may be gone by then: our client
     // above waits for the verdict.
@@ -367,7 +370,7 @@ fn health_checks_work_over_tls() {
 
     let demanding = site.start(&["--tls-client-ca", &ca]);
     let (output, status) = healthcheck(&demanding, &["--ssl"], &[]);
-    assert!(status == Some(1) && output.contains("a certificate it trusts"), "{output}");
+    assert!(status == Some(1) && output.contains("requires a trusted client certificate"), "{output}");
     let (cert, key) = (site.path("server.pem"), site.path("server.key"));
     let identity = ["--ssl", "--tls-client-cert", &cert, "--tls-client-key", &key];
     assert_eq!(healthcheck(&demanding, &identity, &[]), fine);

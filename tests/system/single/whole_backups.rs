@@ -153,7 +153,7 @@ fn a_cut_or_changed_stream_is_no_backup_and_the_next_endpoint_begins_again() {
     let file = file_in(&dir, "nightly.json");
     fs::write(&file, "yesterday").unwrap();
     let save = format!("backup save {file} --replace");
-    for (damage, message) in [(Damage::Cut, "cannot reach"), (Damage::ChangeValue, "SHA-256 differs")] {
+    for (damage, message) in [(Damage::Cut, "cannot reach"), (Damage::ChangeValue, "SHA-256 mismatch")] {
         run(&damaging_proxy(&server, damage).to_string(), &save).failed(3, message);
         assert_eq!(fs::read_to_string(&file).unwrap(), "yesterday");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a draft is left");
@@ -200,7 +200,7 @@ fn a_node_of_an_earlier_release_is_named_and_passed_over() {
     let at = admin_address(&server);
     let dir = TempDir::new().unwrap();
     let save = format!("--disable-auth backup save {}", file_in(&dir, "nightly.json"));
-    run(&earlier_release().to_string(), &save).failed(1, "earlier release, which has only `backup create`");
+    run(&earlier_release().to_string(), &save).failed(1, "earlier release; use `backup create`");
     run(&at, &format!("{save} --with-users")).failed(1, "has no users to save");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     run(&format!("{},{at}", earlier_release()), &save).ok();
@@ -268,7 +268,7 @@ fn a_restore_by_name_takes_no_other_backup_than_the_one_just_made() {
     run_all(&at(leader), &["key put a old", "backup create before.json", "key put a new"]);
     let both = format!("{},{}", at((leader + 1) % 3), at(leader));
     run(&both, "backup create before.json").ok();
-    run(&both, "backup restore before.json --yes").failed(1, "only that node restores");
+    run(&both, "backup restore before.json --yes").failed(1, "a restore always uses the leader's copy");
     run(&at(leader), "backup restore before.json --yes").failed(0, "note: before.json on the node");
 }
 
@@ -370,9 +370,9 @@ fn a_restore_brings_masks_and_flags_back_or_says_that_it_does_not() {
 
         let plan = run(&at, &format!("backup restore --file {file} --plan")).ok();
         for part in [
-            "--with-prefixes restores its 2 prefixes",
+            "--with-prefixes restores the backup's 2 prefixes",
             r#"warning: secrets are unmasked: the prefix "shop/" lacks the patterns ["*password"]"#,
-            r#"warning: flags are not served: the prefix "flags/shop/" will not have the set "shop""#,
+            r#"warning: flags are not served: the prefix "flags/shop/" will not hold the flag set "shop""#,
         ] {
             assert!(plan.contains(part), "{plan}");
         }
@@ -400,7 +400,7 @@ fn the_plan_says_that_a_plain_backup_has_no_prefixes() {
     let plan = format!("backup restore --file {file} --plan");
     assert!(run(&at, &plan).ok().contains("no secret is masked, and no flag is served"));
     run(&at, "prefix set other/").ok();
-    assert!(run(&at, &plan).ok().contains("warning: the backup has no settings of prefixes"));
+    assert!(run(&at, &plan).ok().contains("warning: the backup has no prefix settings"));
     run(&at, &format!("backup restore --file {file} --with-prefixes --yes"))
         .failed(1, "nothing was restored");
 }
@@ -426,8 +426,8 @@ fn a_restore_keeps_the_masks_of_the_cluster_and_names_what_it_drops() {
     let plan = run(&at, &format!("{restore} --plan")).ok();
     for part in [
         "1 prefix changed: shop/",
-        r#"the prefix "shop/" will not have the set "old""#,
-        r#"the prefix "flags/shop/new" takes its keys out of the set "shop""#,
+        r#"the prefix "shop/" will not hold the flag set "old""#,
+        r#"the prefix "flags/shop/new" removes its keys from the flag set "shop""#,
         "drop recorded changes from the history: 1",
     ] {
         assert!(plan.contains(part), "{plan}");
@@ -449,11 +449,11 @@ fn unfit_prefixes_are_refused_before_anything_changes() {
     run_all(&at, &["key put kept 1", "prefix set elsewhere/ --flags shop"]);
     let before = settings(&at);
     let restore = format!("backup restore --file {file} --with-prefixes --yes");
-    run(&at, &restore).failed(1, r#"the flag set shop has the prefix "elsewhere/""#);
+    run(&at, &restore).failed(1, r#"the flag set shop already exists under the prefix "elsewhere/""#);
     for (member, value, message) in [
         ("history", json!({ "age_ms": 1000, "bytes": u64::MAX }), "from 64 KiB to 256 MiB"),
         ("prefix", json!("shop/*"), "literal text"),
-        ("prefix", json!("flags/shop/"), "is there twice"),
+        ("prefix", json!("flags/shop/"), "is listed twice"),
         ("masks", json!(["*"]), "unknown field"),
     ] {
         let mut edited = whole.clone();
@@ -490,7 +490,7 @@ fn a_restore_by_another_user_keeps_the_configured_administrator() {
     for file in [without, with] {
         let restore = format!("backup restore --file {file} --with-users");
         let plan = run_as("ops", OTHER, &at, &format!("{restore} --plan")).ok();
-        assert!(plan.contains("the configured administrator root stays"), "{plan}");
+        assert!(plan.contains("the configured administrator root is kept"), "{plan}");
         run_as("ops", OTHER, &at, &format!("{restore} --yes")).ok();
         run_as("root", ROOT, &at, "prefix set only-for-administrators/").ok();
     }
@@ -536,7 +536,7 @@ fn a_local_file_is_restored_only_if_it_is_plain_and_matches_its_manifest() {
     fs::copy(&file, server.data_dir().join("backups/all.json")).unwrap();
     run(&at, &format!("backup download all.json {file} --replace")).failed(1, "SRV-029");
     run_all(&at, &[&format!("backup save {file} --replace"), "key put later 1"]);
-    run(&at, &restore).failed(0, "that deletes 1 key that it lacks");
+    run(&at, &restore).failed(0, "the restore deletes 1 key not present in the backup");
     fs::write(&file, [0x1f, 0x8b, 8, 0]).unwrap();
     run(&at, &restore).failed(1, "is compressed");
 }

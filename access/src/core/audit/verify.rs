@@ -147,7 +147,8 @@ fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
             return chain;
         }
     }
-    let source = io::Error::other("the server is rotating audit files faster than they can be read: try again");
+    let source =
+        io::Error::other("the server is rotating audit files faster than they can be read: try again");
     Err(VerifyError::Io { path: path.to_owned(), source })
 }
 

@@ -111,11 +111,7 @@ fn check_queue(gateway: &Gateway, key: &Text, lease: u64, identity: &Identity) -
 pub(crate) fn check_waiter_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
     let waiters_max = gateway.limits().waiters_per_user_max;
     if gateway.reader.leases_of(identity.user()).waiters >= waiters_max {
-        return Err(errors::user_limit(
-            waiters_max,
-            "waiters in lock queues",
-            "max-lock-waiters-per-user",
-        ));
+        return Err(errors::user_limit(waiters_max, "waiters in lock queues", "max-lock-waiters-per-user"));
     }
     Ok(())
 }

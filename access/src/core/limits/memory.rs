@@ -239,7 +239,9 @@ impl Memory {
         if resident_bytes().is_none() {
             tracing::warn!("no memory limit: the operating system does not report process memory usage");
         } else if memory.resize(available_bytes()).is_none() {
-            tracing::warn!("no memory limit: the operating system does not report its total memory; set --memory-limit-bytes");
+            tracing::warn!(
+                "no memory limit: the operating system does not report its total memory; set --memory-limit-bytes"
+            );
         }
         memory
     }
@@ -259,7 +261,11 @@ impl Memory {
                 available,
                 "the memory limit exceeds the memory of the machine or container, so it offers no protection"
             ),
-            Some(_) => tracing::info!(limit, available, "the memory available to the machine or container has changed"),
+            Some(_) => tracing::info!(
+                limit,
+                available,
+                "the memory available to the machine or container has changed"
+            ),
             None => tracing::debug!(limit, available, "memory limit"),
         }
         Some(thresholds)

@@ -215,7 +215,7 @@ mod tests {
         check_error(
             "vaylix://h?ssl=maybe",
             settings,
-            "invalid client configuration: the URL asks for TLS in words that are not understood: write ssl=true, or ssl=false \
+            "invalid client configuration: the URL has an unrecognized TLS option: use ssl=true, or ssl=false \
              for a connection without TLS",
         );
         check_error(

@@ -76,7 +76,8 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Res
     let mut flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
     flag.describe(&description);
     let revision = write(&mut caller, &set, &name, &flag, 0).await?;
-    let revision = revision.ok_or_else(|| ApiError::conflict("flag", "a flag with this name already exists"))?;
+    let revision =
+        revision.ok_or_else(|| ApiError::conflict("flag", "a flag with this name already exists"))?;
     Ok(CreateFlagResponse { header: header(&caller), flag: Some(summary(&set, &name, Ok(&flag), revision)) })
 }
 

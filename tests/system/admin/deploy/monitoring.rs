@@ -68,8 +68,8 @@ fn the_reference_has_the_metrics() {
     const INTRODUCTION: &str = "\
 # Metrics
 
-What `/metrics` serves. [Monitoring](../observability.md#metrics) explains how to scrape it. Some metrics appear only on the leader, or after the first
-backup, snapshot or verification. Those of the archive need `--archive`, and those with etcd's names need `--etcd-port`.
+This page lists the metrics that `/metrics` serves. [Monitoring](../observability.md#metrics) explains how to scrape them. Some metrics appear only on the leader, or after the first
+backup, snapshot or verification. The archive metrics require `--archive`, and the `etcd_` and `grpc_` metrics require `--etcd-port`.
 
 | Metric | Type | Meaning |
 |---|---|---|
