@@ -61,7 +61,7 @@ export function loginPage(root) {
             "p",
             { class: "banner note", role: "status" },
             h("span", { class: "code" }, session.ended.code),
-            " Your session has expired. Log in to continue.",
+            " Your session has ended. Log in to continue.",
           ),
         insecure &&
           h(

@@ -82,7 +82,7 @@ fn the_page_of_a_killed_node_reconnects_after_its_restart() {
     browser.save_screenshot("away");
     server.restart().unwrap();
     // Its sessions ended with it: one login, and the page is where it was, with what was typed.
-    browser.await_text("main", "Your session has expired");
+    browser.await_text("main", "Your session has ended");
     log_in(browser, ADMIN);
     browser.await_text(".editor pre", "typed");
     save(browser);
