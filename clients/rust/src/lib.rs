@@ -1,4 +1,4 @@
-//! The Rust client of Vaylix, a secure, consensus-backed key-value database for operational state.
+//! The Rust client for Vaylix, a secure, consensus-backed key-value database for operational state.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), vaylix_client::Error> {
@@ -9,38 +9,38 @@
 //! # }
 //! ```
 //!
-//! | To | Call |
+//! | Task | API |
 //! |---|---|
 //! | read | [`get`](Client::get), [`get_many`](Client::get_many), [`entry`](Client::entry), [`range`](Client::range) |
 //! | write | [`set`](Client::set) with its options, [`set_many`](Client::set_many), [`delete`](Client::delete), [`delete_prefix`](Client::delete_prefix) |
-//! | count | [`increment`](Client::increment), [`decrement`](Client::decrement) |
+//! | update a counter | [`increment`](Client::increment), [`decrement`](Client::decrement) |
 //! | write if nothing has changed | [`Set::if_revision`], [`Set::if_absent`], [`compare_and_set`](Client::compare_and_set) |
-//! | change several keys together | [`txn`](Client::txn) |
+//! | change several keys atomically | [`txn`](Client::txn) |
 //! | follow changes | [`watch`](Client::watch), [`mirror`](Client::mirror) |
-//! | let one program at a time do something | [`lock`](Client::lock) |
-//! | have keys end with the program | [`lease`](Client::lease), [`Set::lease`] |
+//! | acquire a distributed lock | [`lock`](Client::lock) |
+//! | expire keys when the application exits | [`lease`](Client::lease), [`Set::lease`] |
 //! | send any other command | [`call`](Client::call) |
 //!
-//! # What the client promises
+//! # Guarantees
 //!
 //! - **One client is enough.** All tasks share three connections: for reads, for writes, and for watches.
-//!   Dropping a call disturbs no other.
-//! - **It finds the leader**, connects to another server when it loses one, and logs in again. One reachable
-//!   address of a cluster is enough; with several it also begins when one server is down.
-//! - **It stays in its cluster.** It uses another one only when most addresses of its URL lead there. Its
-//!   locks are lost then, and its watches bring the whole state again.
-//! - **Each write happens once.** A write whose answer was lost is sent again under its number, by which the cluster knows it.
-//!   So the end of a leader is a pause and no error. There are two exceptions, and both are
-//!   [`ErrorKind::OutcomeUnknown`]: no server answers until the [timeout](Options::timeout), and a cluster that still waits for
-//!   `vaylixctl upgrade finalize`, which takes no numbers.
-//! - **A read sees every write that was answered before it began**, of any client, unless the program asks for
+//!   Dropping a call does not affect other calls.
+//! - **The client finds the leader**, fails over to another server if a connection is lost, and authenticates again.
+//!   One reachable address is enough, but list several so that the client can start while a server is down.
+//! - **The client stays with one cluster.** It switches only if most addresses in its URL belong to another cluster.
+//!   In that case its locks are lost, and its watches deliver the full state again.
+//! - **Each write is applied once.** If a response is lost, the client retries the write with the same sequence number,
+//!   and the cluster deduplicates it. A leader failure therefore causes a delay rather than an error. The exceptions
+//!   return [`ErrorKind::OutcomeUnknown`]: no server responds before the [timeout](Options::timeout), or the cluster
+//!   cannot deduplicate writes until you run `vaylixctl upgrade finalize`.
+//! - **Reads are linearizable.** A read sees every write that was acknowledged before it began, unless you enable
 //!   [stale reads](Options::stale_reads).
 //!
 //! # Features
 //!
-//! `serde`: values in JSON, with [`Client::get_json`], [`Client::set_json`] and [`Value::from_json`].
+//! `serde`: JSON values, with [`Client::get_json`], [`Client::set_json`] and [`Value::from_json`].
 //!
-//! Connections and losses are logged with `tracing`, without keys and values.
+//! The client logs connection events with `tracing`, without keys or values.
 
 #![cfg_attr(
     not(feature = "serde"),
@@ -83,7 +83,7 @@ pub use txn::{Key, Step, Txn, TxnResult, When, key};
 pub use value::Value;
 pub use watch::{Cause, Change, Event, ResyncReason, Watch};
 
-/// Connects to the servers in `url` and logs in. [`Options`] has more to choose from.
+/// Connects to the servers in `url` and logs in. Use [`Options`] for more settings.
 ///
 /// # Errors
 /// As [`Options::connect`].
