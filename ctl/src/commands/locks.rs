@@ -144,7 +144,11 @@ pub(crate) fn lease_id(text: &str) -> Result<u64, &'static str> {
 pub(super) async fn end_lease(mut session: Session, id: u64, only_plan: bool) -> Result<(), Error> {
     let planning = session.client.call(Kind::READ, EndLeaseRequest { id, validate_only: true }).await?;
     let lease = planning.lease.clone().unwrap_or_default();
-    let what = format!("lease {id} of {} ends with its {}", or_none(&lease.owner), keys(lease.key_count));
+    let what = format!(
+        "revoking lease {id} (owner: {}) will delete {}",
+        or_none(&lease.owner),
+        keys(lease.key_count)
+    );
     if only_plan {
         return session.show_plan(&planning, &what);
     }

@@ -50,7 +50,7 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
     };
 
     if *stale {
-        print_status("warning: with --stale, the backup may lack acknowledged writes")?;
+        print_status("warning: with --stale, the backup may be missing acknowledged writes")?;
     } else if let Some(BackupSummary { created_at_ms, .. }) = answer.backup {
         // The node closes a connection whose pings got no answer while this program checked and wrote.
         client.disconnect();

@@ -362,7 +362,7 @@ fn quota_or_off(text: &str) -> Result<u64, String> {
 pub(crate) fn literal_prefix(text: &str) -> Result<String, &'static str> {
     match text {
         "" => Err("the prefix must not be empty"),
-        _ if text.ends_with('*') => Err("a prefix is literal text: leave out the *"),
+        _ if text.ends_with('*') => Err("a prefix is literal text, not a pattern: remove the *"),
         _ => Ok(text.to_owned()),
     }
 }
