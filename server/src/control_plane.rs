@@ -140,7 +140,7 @@ fn announce(address: SocketAddr, scope: Scope, encrypted: bool) {
                 info!("console for browsers: {scheme}://{}/", SocketAddr::new(host, address.port()));
             }
         }
-        Scope::MetricsOnly => info!("probes and metrics listen on {address} ({scheme}, without login)"),
+        Scope::MetricsOnly => info!("probes and metrics listen on {address} ({scheme}, unauthenticated)"),
     }
 }
 

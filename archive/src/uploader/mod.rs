@@ -424,7 +424,7 @@ impl Uploader {
                 chain: Chain { after: last.index, gap_from_ms },
                 ordinal: 0,
             });
-            tracing::info!(index = last.index, "the archived log begins here");
+            tracing::info!(index = last.index, "starting a new log in the archive");
             self.shared.update(|status| status.gaps += u64::from(gap_from_ms.is_some()));
         }
         let state = starts_base.then_some(state);

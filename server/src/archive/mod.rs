@@ -184,7 +184,7 @@ impl Setup {
             tracing::warn!("nothing is archived: --restore-from is set, but --archive is not");
         }
         let Some(archive) = self.archive.clone() else { return Ok(None) };
-        tracing::info!(location = %archive.location(), "the leader archives the log");
+        tracing::info!(location = %archive.location(), "continuous archiving is enabled");
         let launcher = child::Launcher { store: self.store.clone(), keys: self.keys.clone() };
         let driller = drill::in_child_process(launcher.clone());
         let archiver = Archiver::start(node.clone(), archive, self.schedule, driller);

@@ -479,7 +479,7 @@ fn texts(value: Option<&Value>) -> Vec<String> {
 fn describe(settings: &Table, founders: &[Seed]) -> String {
     let role = match founders.len() {
         1 => "a single server".to_owned(),
-        2 => format!("node {} of 2, and neither may fail", founders[0].name),
+        2 => format!("node {} of 2 (two nodes cannot tolerate a failure)", founders[0].name),
         count => format!("node {} of {count}", founders[0].name),
     };
     let port =
