@@ -74,7 +74,7 @@ fixed! {
         "the cluster cannot yet serve a flag set with this many references to shared rules: run \
          `vaylixctl upgrade finalize`";
     /// A call of etcd's API exceeds a size limit.
-    key_or_value_too_long, FrameTooLarge, "a key or a value is too long (--max-key-bytes, --max-value-bytes)";
+    key_or_value_too_long, FrameTooLarge, "a key or value is too long (--max-key-bytes, --max-value-bytes)";
     /// The node cannot tell yet whether its cluster has revisions.
     not_ready_for_watches, ReplicationAcknowledgementUnavailable,
         "this node is starting, or its cluster is waiting for a member to bootstrap; try again, or watch \

@@ -142,7 +142,7 @@ impl Flags {
         let set = choose(&policy, caller.logged_in()?, set, Permission::Read)?;
         match policy.prefixes.deciding(format!("{}{flag}", set.prefix)) {
             Some(deciding) if deciding.prefix == set.prefix => Ok(set),
-            _ => Err(invalid("the key of this flag would be under another managed prefix")),
+            _ => Err(invalid("this flag's key would be under another managed prefix")),
         }
     }
 

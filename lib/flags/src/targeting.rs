@@ -235,7 +235,7 @@ impl Flag {
     pub fn remove_rule(&mut self, position: usize) -> Result<(), Invalid> {
         let mut rules = self.rules();
         if !(1..=rules.len()).contains(&position) {
-            refuse!("the flag has no rule {position}; it has {}", rules.len());
+            refuse!("the flag has no rule {position}; its rule count is {}", rules.len());
         }
         rules.remove(position - 1);
         self.set_rules(rules);
