@@ -409,7 +409,7 @@ fn parse_url(name: &str, text: &str) -> Result<ConnectionUrl, Error> {
     if matches!(url.scheme.as_str(), "vaylix" | "vaylixs" | "http" | "https") {
         return Ok(url);
     }
-    Err(Error::Usage(format!("{name}: unsupported URL scheme: write vaylix://, or vaylixs:// for TLS")))
+    Err(Error::Usage(format!("{name}: unsupported URL scheme: use vaylix://, or vaylixs:// for TLS")))
 }
 
 /// A host can have several servers, and the URL of one with another port leads to the control plane of the

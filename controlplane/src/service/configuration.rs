@@ -118,7 +118,10 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
     let key = key_of(key, request.escaped)?;
     let source = match (undo_revision, at) {
         (Some(_), Some(_)) => {
-            return Err(ApiError::field("undo_revision", "cannot be combined with to_revision or to_time_ms"));
+            return Err(ApiError::field(
+                "undo_revision",
+                "cannot be combined with to_revision or to_time_ms",
+            ));
         }
         (Some(revision), None) => PlanSource::Undo { revision, key: Some(key).filter(|key| !key.is_empty()) },
         (None, Some(at)) => PlanSource::Return(at),

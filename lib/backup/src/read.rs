@@ -192,7 +192,9 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                     access.check().map_err(A::Error::custom)?;
                     members.access = Some(access);
                 }
-                Member::Access => return Err(A::Error::custom("`access` must be the first member of the JSON document")),
+                Member::Access => {
+                    return Err(A::Error::custom("`access` must be the first member of the JSON document"));
+                }
                 Member::Prefixes => {
                     once(&mut members.prefixes, "prefixes", &mut map)?;
                     prefixes::check(members.prefixes.as_deref().unwrap_or_default())

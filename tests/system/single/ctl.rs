@@ -793,7 +793,7 @@ fn tls_needs_a_trusted_certificate_that_names_the_server() {
             .failed(3, "vaylixctl: TLS failed with every endpoint: ");
         assert!(errors.contains(expected), "{errors}");
     };
-    expect_tls_error(&at, "other.pem", "trusted here (specify the server's CA certificate");
+    expect_tls_error(&at, "other.pem", "trusted CA (specify the server's CA certificate");
     let tls = ["--ssl", "--tls-cert", &cert, "--tls-key", &key];
     let elsewhere = Server::start(&[&tls[..], &["--admin-bind", "127.0.0.2"]].concat()).unwrap();
     expect_tls_error(&admin_address(&elsewhere), "ca.pem", "not valid for name \"127.0.0.2\"");
