@@ -6,10 +6,8 @@ use clap::Command;
 use toml::Table;
 
 /// Each alias, and the primary name of its setting.
-const ALIASES: [(&str, &str); 6] = [
-    ("advertise-addr", "replication-advertise-addr"),
+const ALIASES: [(&str, &str); 4] = [
     ("cluster-bootstrap-file", "cluster-founding-file"),
-    ("cluster-name", "replication-group-id"),
     ("election-timeout-max-ms", "replication-election-timeout-max-ms"),
     ("election-timeout-min-ms", "replication-election-timeout-min-ms"),
     ("heartbeat-interval-ms", "replication-heartbeat-interval-ms"),
