@@ -126,6 +126,7 @@ fn help_and_version() {
 
 #[test]
 fn no_server_listens() {
+    let errno = rustix::io::Errno::CONNREFUSED.raw_os_error();
     let nowhere = Refusing::start().unwrap();
     let port = nowhere.address().port().to_string();
     for (arguments, environment) in
@@ -137,8 +138,8 @@ fn no_server_listens() {
             Run {
                 stdout: format!("[INFO] [client.startup] connecting to 127.0.0.1:{port} ssl=false\n"),
                 stderr: format!(
-                    "[CLI-003] No Connection: cannot connect to 127.0.0.1:{port}: Connection refused (os error 111); no \
-                     server is listening at this address: start one, or specify another with --host and --port\n"
+                    "[CLI-003] No Connection: cannot connect to 127.0.0.1:{port}: Connection refused (os error {errno}); \
+                     no server is listening at this address: start one, or specify another with --host and --port\n"
                 ),
                 status: Some(1),
             }

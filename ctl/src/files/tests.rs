@@ -574,6 +574,10 @@ proptest! {
         let is_text = stored.values().all(|value| std::str::from_utf8(value).is_ok());
         let expected: Values = stored.iter().map(|(name, value)| (format!("p/{name}"), value.clone())).collect();
         for (file, must_carry) in [("a.yaml", true), ("a.json", is_text), ("a.toml", is_text), ("a.properties", is_text), ("a.env", false), ("tree", false)] {
+            // macOS refuses names with unassigned characters, and paths of more than 1024 bytes.
+            if cfg!(target_os = "macos") && file == "tree" {
+                continue;
+            }
             match export(&folder.path().join(file), None, separator, &stored) {
                 Ok(()) => {
                     let read = values(folder.path(), &[file, "--prefix", "p/", "--separator", separator]);

@@ -132,7 +132,9 @@ pub(crate) fn clear_environment(command: &mut Command) {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name != "PATH") {
         command.env_remove(name);
     }
-    command.env("HOME", NO_HOME).env("LC_ALL", "C.UTF-8").env("TZ", "UTC");
+    // Older versions of macOS lack C.UTF-8.
+    let locale = if cfg!(target_os = "macos") { "en_US.UTF-8" } else { "C.UTF-8" };
+    command.env("HOME", NO_HOME).env("LC_ALL", locale).env("TZ", "UTC");
     command.env("SSL_CERT_FILE", SYSTEM_AUTHORITIES);
     command.env("VAYLIX_TEST_HASHES", "cheap");
 }

@@ -493,6 +493,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     fn a_process_takes_some_memory() {
         assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
     }
@@ -598,6 +599,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     fn zero_is_no_limit_and_the_default_leaves_a_tenth() {
         assert_eq!(Memory::new(Some(0)).limit_bytes(), None);
         assert_eq!(Memory::new(Some(5)).limit_bytes(), Some(5));
@@ -705,6 +707,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     async fn a_process_above_its_limit_refuses_from_the_start() {
         let dir = tempfile::tempdir().unwrap();
         let (node, access) = open(dir.path(), 1).await;
@@ -716,6 +719,7 @@ mod tests {
 
     /// What a restore needs is compared with what is left, before any of it is done.
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     async fn a_restore_that_does_not_fit_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let (node, access) = open(dir.path(), 1 << 50).await;

@@ -21,17 +21,22 @@ pub(crate) const ERROR: u8 = 1;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An address that refuses connections: the port is taken, and nothing listens on it.
-pub(crate) struct Refusing(Socket);
+pub(crate) struct Refusing {
+    address: SocketAddr,
+    _socket: Option<Socket>,
+}
 
 impl Refusing {
     pub(crate) fn start() -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-        Self(socket)
+        let address = socket.local_addr().unwrap().as_socket().unwrap();
+        // macOS ignores a connection to a bound port instead of refusing it, so the port is released there.
+        Self { address, _socket: cfg!(target_os = "linux").then_some(socket) }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        self.0.local_addr().unwrap().as_socket().unwrap()
+        self.address
     }
 }
 

@@ -422,6 +422,7 @@ fn a_failed_purge_changes_nothing_and_the_next_one_completes_it() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "without fallocate, the fault hits the sync of an allocation")]
 fn a_failed_sync_of_any_file_is_reported_and_never_repeated() {
     for (operation, file) in [
         (Operation::Sync, "vote.bin.tmp"),
@@ -497,6 +498,7 @@ fn a_start_with_little_space_allocates_little() {
 
 /// Some file systems report a full disk only at the sync.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "without fallocate, the fault hits the sync of an allocation")]
 fn a_lack_of_space_at_the_sync_of_a_file_that_is_not_in_use_is_no_failed_sync() {
     for file in ["vote.bin.tmp", "snapshot.bin.tmp", "manifest.bin.tmp", "origin.bin.tmp", "next.tmp"] {
         for reserve_bytes in [0, 2048] {
