@@ -15,7 +15,7 @@ fn stored_parameters(flag: &str) -> String {
     hash.split_once('$').unwrap().0.to_owned()
 }
 
-/// `tests/slow hashes` runs this test on a release build.
+/// The release tier runs this test on a release build.
 #[test]
 fn the_variable_has_an_effect_only_in_a_debug_build() {
     let is_debug_build = binary::SERVER.path().unwrap().ends_with("debug/vaylix");
