@@ -91,6 +91,6 @@ mod tests {
             "[::1]:9174 is this server"
         );
         assert_eq!(current_elsewhere(&Endpoint::new("127.0.0.1", 9273), get).as_deref(), Some("west"));
-        assert!(message("north").ends_with("there is no context north, only east, west"));
+        assert!(message("north").ends_with("there is no context north; available contexts: east, west"));
     }
 }

@@ -164,7 +164,9 @@ impl ServerError {
     fn advice(&self) -> Option<&'static str> {
         if self.status == Code::Aborted && !self.code.is_empty() && !self.is(Stable::PlanConflict) {
             return Some(match self.field.as_deref() {
-                Some("expected_version") => "the key changed concurrently; read it again first",
+                Some("expected_version" | "expected_revision") => {
+                    "the key changed concurrently; read it again first"
+                }
                 Some("flag") => "see vaylixctl flag list",
                 _ => "membership changed concurrently; review the new plan",
             });
@@ -368,10 +370,12 @@ mod tests {
             refusal.to_string()
         };
         let plain = ErrorDetails::with_error_info("SRV-030", "vaylix", HashMap::new());
-        let mut of_key = plain.clone();
-        of_key.add_bad_request_violation("expected_version", "changed");
+        for field in ["expected_version", "expected_revision"] {
+            let mut of_key = plain.clone();
+            of_key.add_bad_request_violation(field, "changed");
+            assert!(conflict_message(of_key).contains("read it again first"), "{field}");
+        }
         assert!(conflict_message(plain).contains("review the new plan"));
-        assert!(conflict_message(of_key).contains("read it again first"));
     }
 
     #[test]

@@ -401,6 +401,8 @@ pub(crate) enum KeyVerb {
         raw: bool,
     },
     /// Set the value of a key
+    ///
+    /// `key history KEY` shows the revision for `key undo`.
     // Without this, clap shows the key after the value.
     #[command(override_usage = "vaylixctl key put [OPTIONS] <KEY> <VALUE|--file <FILE>|--stdin>")]
     #[command(visible_alias = "set")]

@@ -306,7 +306,7 @@ mod tests {
             ("n1@a:0", "port 0"),
             ("[\"n1@a:1\",\"n2@b:1\"]", "node id"),
             ("n1=http://a:1", "not of the form"),
-            ("n1@http://a:1", "write a:1"),
+            ("n1@http://a:1", "use a:1"),
             ("vaylix://ops:mark@a:1", "node id"),
             ("n1@a:1,n1@b:1", "lists n1 twice"),
         ] {

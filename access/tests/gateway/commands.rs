@@ -184,7 +184,8 @@ fn a_listing_that_fits_in_no_frame_is_refused_alone_and_in_transactions() {
             "> multi\nOK\n> del new\nQUEUED\n> list\nQUEUED\n> get k9\nQUEUED\n> list\nQUEUED",
         )
         .await;
-        let failed = format!("{refusal}591 bytes (command 4 of the transaction)");
+        let failed = "ERROR [TRN-006] Frame Too Large: frame too large: the answer exceeds maximum 8388591 \
+                      bytes (command 4 of the transaction)";
         assert_eq!(main.line("exec").await, failed);
         main.check_replies("> get new\n1\n> exists k0\nfalse").await;
     });

@@ -93,8 +93,11 @@ fn a_purged_log_leaves_a_gap_that_no_restore_crosses() {
     node.assert_restores(None, &after);
     node.assert_restores(Some(before.time_ms()), &before);
     let error = node.restore(Some(lost.time_ms())).err().unwrap().to_string();
-    let times =
-        format!("to {}, and from {} on", shown_time(before.time_ms()), shown_time(restorable[1].from_ms));
+    let times = format!(
+        "to {}, and from {} onwards",
+        shown_time(before.time_ms()),
+        shown_time(restorable[1].from_ms)
+    );
     assert!(error.ends_with(&times), "{error}");
     assert_eq!(node.drill().outcome, DrillOutcome::Passed);
 }

@@ -1,11 +1,8 @@
 //! Keys and their values.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _, Read as _};
-use std::time::Duration;
+use std::io::{self, Read as _};
 
-use tokio::time::timeout;
-use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::txn_condition::Operand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
@@ -22,8 +19,6 @@ use crate::render::{self, bytes, escaped, keys, quoted, time};
 
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
-/// How long `key put` waits to learn the revision of its write.
-const HINT_TIME_MAX: Duration = Duration::from_secs(3);
 /// Stands for a masked value.
 pub(super) const SECRET: &str = "(secret)";
 
@@ -227,8 +222,6 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         let answer = at_revision(&mut session, key, revision, step, &change.message).await?;
         return session.ui.show(&answer, &format!("key {key} is written at revision {}", answer.revision));
     }
-    // Only for people: a script should not pay for a second request.
-    let written = if session.ui.is_table() && io::stderr().is_terminal() { value.clone() } else { None };
     let message = PutKeyRequest {
         key: key.clone(),
         value,
@@ -243,32 +236,7 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         0 => format!("key {} is written", change.key),
         version => format!("key {} is written and has version {version}", change.key),
     };
-    session.ui.show(&answer, &text)?;
-    if let Some(value) = written
-        && let Ok(Some(hint)) = timeout(HINT_TIME_MAX, undo_hint(&mut session, key, &value)).await
-    {
-        print_status(&hint)?;
-    }
-    Ok(())
-}
-
-/// How to undo a write. `PutKey` returns no revision, so it comes from the history, which an undo requires
-/// anyway. The write has succeeded, so a failure here only means that there is no hint.
-async fn undo_hint(session: &mut Session, key: &str, value: &[u8]) -> Option<String> {
-    let page = Some(PageRequest { size: 1, token: String::new() });
-    let request = ListHistoryRequest { key: key.to_owned(), page, ..Default::default() };
-    let history = session.client.call(Kind::READ, request).await.ok()?;
-    let HistoryChange { revision, after, .. } = history.changes.into_iter().next()?;
-    // The newest change can be another client's, or an older one if this node lags.
-    let has_value = match after.and_then(|after| after.content) {
-        Some(Content::Text(text)) => text.as_bytes() == value,
-        Some(Content::Value(content)) => content == value,
-        None => false,
-    };
-    Some(match has_value {
-        true => format!("written at revision {revision}; to undo this change: vaylixctl key undo {revision}"),
-        false => escaped(&format!("to see the revision: vaylixctl key history {}", quoted(key))),
-    })
+    session.ui.show(&answer, &text)
 }
 
 /// Executes a step if the key was last changed at `revision`. It is a transaction, because servers up to 0.11

@@ -231,7 +231,11 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.json --format etcd", r#"{"kvs": [{"key": "/w==", "value": "MQ=="}]}"#, "\\xff is not UTF-8"),
         ("a.json --format flagd", r#"{"flags": {"a": true}}"#, "a must be a map"),
         ("a.json --format flagd", r#"{"flags": [{"state": "ENABLED"}]}"#, "a map with a \"key\""),
-        ("a.json --format flagd", TWO_SETS, r#"flagSetId "internal", "shop", and every client"#),
+        (
+            "a.json --format flagd",
+            TWO_SETS,
+            r#"flagSetId "internal", "shop", and clients that use the prefix would receive all of them"#,
+        ),
         ("a.json --format flagd --flag-set-id shopp", TWO_SETS, "no flag has the flagSetId"),
         ("a.json --flag-set-id shop", "{}", "requires --format flagd"),
         ("a.json", r#"{"source_engine_version": 3, "entries": []}"#, "--format backup"),
@@ -297,7 +301,7 @@ fn what_is_skipped_or_may_be_meant_otherwise_gets_a_warning() {
     }
     for (line, expected) in [
         ("site", "a/.well-known is skipped"),
-        ("a.env", "A has ${...}"),
+        ("a.env", "A contains ${...}"),
         ("a.properties --format env", "a different meaning in .properties"),
         ("a.yaml --profile prdo,prod", "no document uses the profile prdo"),
         ("c.yaml --document 1,2", "a.b does not replace the earlier"),

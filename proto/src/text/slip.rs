@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_grant_that_misses_its_keys_has_a_warning() {
-        assert!(grant_warning("read", "config/").unwrap().contains("write config/*"));
+        assert!(grant_warning("read", "config/").unwrap().contains("use config/*"));
         assert!(grant_warning("backup", "config/*").unwrap().contains("allows nothing"));
         for (permission, pattern) in [("read", "config/*"), ("write", "config/city"), ("backup", "*")] {
             assert_eq!(grant_warning(permission, pattern), None);

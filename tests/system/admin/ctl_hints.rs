@@ -1,37 +1,8 @@
 //! What `vaylixctl` tells a person about the next step.
 
+use vaylix_testkit::Server;
 use vaylix_testkit::ctl::{self, run};
-use vaylix_testkit::outcome::outcome;
-use vaylix_testkit::process::{Process, isolated};
-use vaylix_testkit::{Server, skip};
-
-/// Runs a command in a terminal, and returns both of its output streams.
-fn in_terminal(server: &Server, line: &str) -> String {
-    let program = ctl::program("", &[]);
-    let line = format!("\"$CTL\" --endpoint {} {line}", ctl::admin_address(server));
-    let mut terminal = isolated("script");
-    terminal.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
-    terminal.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    terminal.env("CTL", program.get_program());
-    outcome(terminal).ok()
-}
-
-#[test]
-fn key_put_shows_its_revision_in_a_terminal_only() {
-    let server = Server::start(&[]).unwrap();
-    run(&server, "prefix set shop/ --usual-secrets").ok();
-    let scripted = run(&server, "key put shop/pool 1");
-    assert_eq!((&*scripted.stdout, &*scripted.stderr), ("key shop/pool is written\n", ""));
-    if !skip::can_run(skip::TERMINAL) {
-        return;
-    }
-    let shown = in_terminal(&server, "key set shop/pool 2");
-    let (_, undo) = shown.split_once("to undo this change: vaylixctl ").expect(&shown);
-    run(&server, &format!("{} --yes", undo.trim())).ok();
-    assert_eq!(run(&server, "key get shop/pool --raw").ok(), "1");
-    assert!(in_terminal(&server, "key put shop/password x").contains("key history 'shop/password'"));
-    assert_eq!(in_terminal(&server, "key put no-history 1").trim(), "key no-history is written");
-}
+use vaylix_testkit::process::Process;
 
 #[test]
 fn watching_a_bare_prefix_suggests_a_pattern() {

@@ -20,6 +20,7 @@ fn the_program_replaces_the_client_and_has_the_keys_but_no_login() {
         let words = [&["run", "--prefix", "app/", "--prefix", "prod/"], options, &["--", "sh", "-c", script]];
         let mut client = folder.client(&[server.address()], &words.concat());
         client.env("VAYLIX_PASSWORD", "vaylix").env("VAYLIX_HOST", "vaylix://a:b@127.0.0.1");
+        client.env_remove("VAYLIX_TEST_HASHES");
         let client = Process::spawn(client).unwrap();
         let expected = format!("{warning}{}|prod|a 'b' $c|{zone}|0", client.id());
         assert_eq!(finish(client), (expected, Some(7)));

@@ -347,7 +347,7 @@ fn a_missing_newest_segment_is_an_error_unless_it_was_not_created_yet() {
         files.remove(&newest);
         let error = lab.expect_error(&files, "the newest segment");
         assert_eq!(error.code(), Code::WalDeserializationFailure);
-        assert!(error.to_string().contains("number 3, the newest one found is 8-14.wal"), "{error}");
+        assert!(error.to_string().contains("number 3, but the newest one found is 8-14.wal"), "{error}");
         files.remove(Path::new("wal/8-14.wal"));
         assert!(lab.expect_error(&files, "two segments").to_string().contains("1-7.wal"));
         files.remove(Path::new("wal/1-7.wal"));
