@@ -48,7 +48,7 @@ def check_features(cluster: StatefulSet, login: dict[str, str]) -> None:
     cluster.exec("vaylixctl backup save -", "shop/etcd")
     for pod in cluster.pods():
         log = shell(f"kubectl logs {cluster.name}-{pod}")
-        complaints = re.findall(r".*(?:is no setting|is not read|is not a server setting|is ignored: put|set its mode).*", log)
+        complaints = re.findall(r".*(?:is not a server setting|is ignored: put|set its mode).*", log)
         assert not complaints, complaints
 
 

@@ -41,7 +41,7 @@ def wrong_values_are_refused() -> None:
         ({"settings": {"password": "visible"}}, "would expose a secret"),
         ({"settings": {"cluster-peers": "a@b:1"}}, "set by the chart"),
         ({"settings": {"port": 1}}, "set by the chart"),
-        ({"removedMembers": ["db-2"]}, "one of 3 replicas"),
+        ({"removedMembers": ["db-2"]}, "one of the 3 replicas"),
     ]
     for values, reason in cases:
         helm("template db", values).refused(reason)
