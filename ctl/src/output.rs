@@ -72,7 +72,7 @@ impl Ui {
         if self.yes || can_ask() {
             return Ok(());
         }
-        Err(Error::Usage(format!("{what} requires confirmation, but there is no terminal: use --yes")))
+        Err(Error::Usage(format!("{what}: confirmation is required, but there is no terminal: use --yes")))
     }
 
     /// Tells the effect of an operation, and asks for a confirmation. Connections are kept alive meanwhile.

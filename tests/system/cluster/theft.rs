@@ -116,5 +116,5 @@ fn calls_about_sessions_reach_every_member_or_fail() {
     hosts[2].stop();
     assert!(hosts[0].ctl(&["session", "list"]).unwrap_err().contains(&hosts[2].name()));
     let failure = hosts[0].ctl(&end).unwrap_err();
-    assert!(failure.contains("2 ended") && failure.contains(&hosts[2].name()), "{failure}");
+    assert!(failure.contains("2 terminated") && failure.contains(&hosts[2].name()), "{failure}");
 }

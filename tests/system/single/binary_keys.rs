@@ -103,7 +103,7 @@ fn vaylixctl_names_them_with_escapes_and_leaves_text_as_it_is() {
     assert!(table.contains("\n(escaped) a/\\xff\\xff\\x00 ") && table.contains("\na/\\xff "), "{table}");
     let revision = etcd.put(b"a/\xff", "binary").unwrap();
     assert_eq!(run(&server, r"key get --escaped a/\xff --raw").ok(), "binary");
-    run(&server, r"key list --prefix a/\xff").fails(0, &["the shorter prefix 'a/' does"]);
+    run(&server, r"key list --prefix a/\xff").fails(0, &["use the shorter prefix 'a/'"]);
     assert_eq!(run(&server, r"key get a/\xff --raw").ok(), "v");
     assert_eq!(run(&server, r"key get --escaped a/\x5cxff --raw").ok(), "v");
     run(&server, r"key get --escaped a/\q").failed(2, r"\xNN");

@@ -410,7 +410,7 @@ fn history_is_turned_on_changed_and_ended() {
         "{list}"
     );
 
-    desk.run("prefix set shop/ --history off").failed(2, "loses 1 change");
+    desk.run("prefix set shop/ --history off").failed(2, "1 change will be permanently removed");
     desk.run("prefix set shop/ --history off --yes").ok();
     desk.run("key history shop/A").failed(1, "`vaylixctl prefix set shop/`");
     desk.run("prefix set shop/").ok();

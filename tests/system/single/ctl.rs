@@ -104,7 +104,7 @@ fn an_answer_says_what_has_happened() {
     );
     says("grant remove READ app/* r", "role r no longer has READ on app/*\n");
     ctl(&at, &["grant", "remove", "read", "app/*", "r", "--json"]).failed(0, "nothing was removed");
-    ctl(&at, &["grant", "add", "read", "app/", "r"]).failed(0, "write app/*");
+    ctl(&at, &["grant", "add", "read", "app/", "r"]).failed(0, "use app/*");
     ctl(&at, &["grant", "add", "backup", "app/*", "r"]).failed(0, "allows nothing");
     says("role revoke vaylix r", "nothing was removed: user vaylix did not have role r\n");
     says("role grant vaylix r", "user vaylix has role r\n");

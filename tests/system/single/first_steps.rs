@@ -139,15 +139,20 @@ fn a_refusal_for_size_names_the_limit_its_value_and_the_setting() {
     ])
     .unwrap();
     let (key, value, payload) = ("k".repeat(21), "v".repeat(41), "p".repeat(500));
-    let (keys, values) = ("21 bytes in a key or name where 20", "41 bytes in a value where 40");
+    let (keys, values) =
+        ("21 bytes in a key or name, but the limit is 20", "41 bytes in a value, but the limit is 40");
     for (words, expected, setting) in [
         (&["set", &key, "1"][..], keys, "--max-key-bytes"),
         (&["exists", &key], keys, "--max-key-bytes"),
         (&["rename", "a", &key], keys, "--max-key-bytes"),
         (&["set", "a", &value], values, "--max-value-bytes"),
         (&["mset", "a", "1", "b", &value], values, "--max-value-bytes"),
-        (&["mget", "a", "b", "c", "d"], "4 keys in one command where 3", "--max-keys-per-batch"),
-        (&["del", "a", "b", "c", "d", "e"], "5 keys in one command where 3", "--max-keys-per-batch"),
+        (&["mget", "a", "b", "c", "d"], "4 keys in one command, but the limit is 3", "--max-keys-per-batch"),
+        (
+            &["del", "a", "b", "c", "d", "e"],
+            "5 keys in one command, but the limit is 3",
+            "--max-keys-per-batch",
+        ),
         (&["ping", &payload], "400 bytes", "--max-request-payload-bytes"),
     ] {
         client(server.address(), words).fails(1, &["[SRV-013]", expected, setting]);

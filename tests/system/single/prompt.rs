@@ -96,7 +96,7 @@ fn a_slip_changes_nothing() {
         ("--exit-on-error", "set k '{\n\"a\": 1\n", 1, "CMD-008"),
         ("--exit-on-false set k test if version 99", "", 1, "false"),
         ("--exit-on-false set k test if lock job 1", "", 1, "false"),
-        ("delrange k/", "", 0, "write k/*"),
+        ("delrange k/", "", 0, "use k/*"),
     ] {
         let (output, found) = client(&server, words, input.as_bytes());
         assert!(found == status && output.contains(advice), "{words} {input}: {found} {output}");
