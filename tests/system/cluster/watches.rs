@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use vaylix_proto::watch::{Push, WatchOptions};
 use vaylix_proto::{Command, ErrorReply, Text};
 use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, wait};
 
@@ -25,7 +26,9 @@ fn patient_watch(address: SocketAddr, after: Option<&Text>) -> Connection {
 
 #[test]
 fn a_watch_begins_on_a_new_cluster_and_resumes_after_a_burst_and_a_crash_of_all_nodes() {
-    let mut cluster = Cluster::start(3, &["--disable-auth", "--watch-history-bytes", "2MiB"]).unwrap();
+    // The burst makes the leader allocate a whole log segment, which can take a second in /dev/shm.
+    let flags = [&["--disable-auth", "--watch-history-bytes", "2MiB"][..], &STABLE_ELECTIONS].concat();
+    let mut cluster = Cluster::start(3, &flags).unwrap();
     let addresses = cluster.addresses().to_vec();
     let state = patient_watch(addresses[0], None).receive_push().unwrap();
     assert!(matches!(state.content, Ok(Push::Synced { .. })), "before the first write: {state:?}");
