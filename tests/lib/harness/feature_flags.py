@@ -74,7 +74,9 @@ def flags_address(node: Server) -> str:
 
 
 @contextlib.contextmanager
-def flag_cluster(program: str, nodes: int, *, tuned_for_tests: bool = False, **settings: Any) -> Iterator[FlagCluster]:
+def flag_cluster(
+    program: str, nodes: int, *, tuned_for_tests: bool = False, **settings: Any
+) -> Iterator[FlagCluster]:
     group = unlimited(program, None, nodes, admin=True, **settings)
     if tuned_for_tests:
         group.tune_for_tests()
