@@ -74,7 +74,8 @@ mod tests {
     fn every_alias_sets_its_option() {
         let settings = |flag: &str| as_file(&parse(&[flag]).unwrap().effective_settings);
         for (alias, primary) in ALIASES {
-            let (alias, primary) = (format!("--{alias}=77"), format!("--{primary}=77"));
+            let alias = format!("--{alias}=77");
+            let primary = format!("--{primary}=77");
             assert_eq!(settings(&alias), settings(&primary));
             assert_eq!(parse(&[&alias, &primary]).err().map(|error| error.exit_code()), Some(2));
         }

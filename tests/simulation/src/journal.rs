@@ -32,7 +32,7 @@ pub(crate) const RARE_STATES: [(&str, &str); 12] = [
     ("a full window", "the window is full"),
     ("a leader whose disk hangs", "disk unresponsive"),
     ("an early election", "the leader's process has exited"),
-    ("founders that wait for their volumes", "none has a bootstrap file"),
+    ("initial members that wait for their volumes", "none has a bootstrap file"),
     ("a leader that is not ready and hands over", "is not ready and has transferred leadership"),
     ("a node on an old copy", "the data directory is an old copy"),
     ("a node beside old copies", "has applied writes that its leader lacks"),

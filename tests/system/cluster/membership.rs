@@ -77,8 +77,8 @@ fn an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one
     cluster.set("k", b"v");
     cluster.nodes[joined].expect("k", b"v");
     (0..3).for_each(|node| cluster.kill(node));
-    (0..2).for_each(|founder| cluster.nodes[founder].wipe());
-    (0..2).for_each(|founder| cluster.nodes[founder].start());
+    (0..2).for_each(|member| cluster.nodes[member].wipe());
+    (0..2).for_each(|member| cluster.nodes[member].start());
     let leader = cluster.leader();
     cluster.nodes[joined].start();
     let mut server = cluster.nodes[leader].server.take().unwrap();
@@ -87,12 +87,12 @@ fn an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one
 
     cluster.kill(joined);
     cluster.nodes[1 - leader].server = None;
-    (0..2).for_each(|founder| cluster.nodes[founder].start());
+    (0..2).for_each(|member| cluster.nodes[member].start());
     cluster.set("k", b"w");
-    (0..2).for_each(|founder| cluster.nodes[founder].expect("k", b"w"));
+    (0..2).for_each(|member| cluster.nodes[member].expect("k", b"w"));
     cluster.nodes[joined].start();
-    for founder in 0..2 {
-        cluster.server(founder).unwrap().wait_for_log("wrong data directory").unwrap();
+    for member in 0..2 {
+        cluster.server(member).unwrap().wait_for_log("wrong data directory").unwrap();
     }
     cluster.set("k", b"x");
 }

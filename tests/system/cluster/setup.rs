@@ -402,7 +402,8 @@ fn a_repetition_during_a_rotation_leaves_each_secret_in_its_file() {
 
 #[test]
 fn the_bootstrap_file_has_an_alias_and_generated_files_have_the_released_name() {
-    let (first, second) = (Host::new(), Host::new());
+    let first = Host::new();
+    let second = Host::new();
     let init = ["init", "db-1", "db-2", "db-3"];
     first.set_up(&init, "").unwrap();
     let aliased = first.text("vaylix.toml").replace("cluster-founding-file", "cluster-bootstrap-file");

@@ -476,11 +476,11 @@ fn texts(value: Option<&Value>) -> Vec<String> {
     }
 }
 
-fn describe(settings: &Table, founders: &[Seed]) -> String {
-    let role = match founders.len() {
+fn describe(settings: &Table, members: &[Seed]) -> String {
+    let role = match members.len() {
         1 => "a single server".to_owned(),
-        2 => format!("node {} of 2 (two nodes cannot tolerate a failure)", founders[0].name),
-        count => format!("node {} of {count}", founders[0].name),
+        2 => format!("node {} of 2 (two nodes cannot tolerate a failure)", members[0].name),
+        count => format!("node {} of {count}", members[0].name),
     };
     let port =
         |name: &str, usual: u16| settings.get(name).map_or_else(|| usual.to_string(), Value::to_string);
