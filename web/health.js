@@ -21,6 +21,7 @@ const REASONS = {
   state_diverged: "state diverged; repairing from the leader",
   disk_failing: "the disk is failing",
   awaiting_vote: "the node is not a voter yet",
+  stalled: "the node is not keeping up with its cluster",
   audit_failing: "the audit log cannot be written",
   disk_full: "the disk is full",
   data_directory_gone: "the data directory is missing",

@@ -109,6 +109,9 @@ pub enum ReadError {
     /// This node was removed from its cluster, and gets no more updates: ask another node.
     #[error("this node was removed from its cluster")]
     Removed,
+    /// This node makes no progress, although its cluster does: ask another node.
+    #[error("this node is stalled")]
+    Stalled,
     /// The operator has paused this node, and it lacks what a linearizable read has to see.
     #[error("replication is paused on this node")]
     Paused,
@@ -123,7 +126,9 @@ impl ReadError {
     pub fn code(&self) -> Code {
         match self {
             Self::NotLeader { .. } => Code::FollowerWriteRejected,
-            Self::Unconfirmed | Self::Removed | Self::Paused => Code::ReplicationAcknowledgementUnavailable,
+            Self::Unconfirmed | Self::Removed | Self::Stalled | Self::Paused => {
+                Code::ReplicationAcknowledgementUnavailable
+            }
             Self::Quarantined | Self::Closed => Code::EngineWorkerClosed,
         }
     }

@@ -18,6 +18,10 @@ pub enum Fault {
     ReadIndexApplied,
     /// The leader keeps its leadership although it is not ready.
     UnreadyLeaderStays,
+    /// The leader keeps its leadership although no other node can connect to it.
+    UnreachableLeaderStays,
+    /// A node that applies nothing counts as healthy.
+    StallIgnored,
     /// A learner counts as ready.
     LearnerReady,
     /// The node founds a cluster without the founding file.

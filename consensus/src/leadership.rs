@@ -70,6 +70,8 @@ pub(crate) enum NoRead {
     Closed,
     Quarantined,
     Removed,
+    /// The node is [stalled](Readiness::is_stalled).
+    Stalled,
     /// The node knows no leader to ask.
     NoLeader,
     /// The node may lack what was acknowledged before its start.
@@ -146,11 +148,20 @@ impl Drop for WritePause<'_> {
 struct LeadershipFacts {
     voted: Option<LeaderId>,
     applied: Option<LeaderId>,
+    /// The last leadership that this node has given up, whatever openraft reports.
+    resigned: Option<LeaderId>,
     /// The newest membership seen (by log index), and whether this node is its only voter.
     membership: Option<(u64, bool)>,
     closed: bool,
     /// The state of this node has diverged.
     quarantined: bool,
+}
+
+impl LeadershipFacts {
+    /// Whether the last vote is for `node`, and is not that of a leadership that it has given up.
+    fn is_for(&self, node: u64) -> bool {
+        self.voted.is_some_and(|vote| vote.node == node) && self.voted != self.resigned
+    }
 }
 
 impl LeadershipState {
@@ -174,6 +185,14 @@ impl LeadershipState {
         }
         if self.is_quarantined() {
             return MayRead::No(NoRead::Quarantined);
+        }
+        let is_linearizable = match consistency {
+            Consistency::Linearizable => true,
+            Consistency::LinearizableOnLeader => self.holds_leadership(),
+            Consistency::Local | Consistency::Stale => false,
+        };
+        if is_linearizable && self.readiness.is_stalled() {
+            return MayRead::No(NoRead::Stalled);
         }
         // In this order: a node that loses its leadership is marked as stale first.
         match (self.holds_leadership(), consistency) {
@@ -217,10 +236,19 @@ impl LeadershipState {
         self.is_elected() && self.has_own_vote()
     }
 
-    /// Whether the last vote of this node is for itself. A leader that votes for another node leads no more, but openraft
-    /// says so only when that vote is on disk. With a full disk that may never be.
+    /// Whether the last vote of this node is for itself, and it has not resigned. A leader that votes for another node
+    /// leads no more, but openraft says so only when that vote is on disk. With a full disk that may never be.
     pub(crate) fn has_own_vote(&self) -> bool {
-        self.last_vote().is_some_and(|vote| vote.node == self.node)
+        self.facts.lock().is_for(self.node)
+    }
+
+    /// Ends this leadership for good, without waiting for openraft or the disk.
+    pub(crate) fn resign(&self, leadership: LeaderId) {
+        self.update(|facts| facts.resigned = facts.resigned.max(Some(leadership)));
+    }
+
+    pub(crate) fn has_resigned(&self, leadership: LeaderId) -> bool {
+        self.facts.lock().resigned == Some(leadership)
     }
 
     /// Makes this node a cluster member.
@@ -442,9 +470,7 @@ impl LeadershipState {
     fn update(&self, change: impl FnOnce(&mut LeadershipFacts)) {
         let mut facts = self.facts.lock();
         change(&mut facts);
-        let is_leading = facts.voted.is_some_and(|vote| vote.node == self.node)
-            && facts.voted == facts.applied
-            && !facts.quarantined;
+        let is_leading = facts.is_for(self.node) && facts.voted == facts.applied && !facts.quarantined;
         let sole_voter = facts.membership.is_some_and(|(_, sole)| sole);
         let reads_open = is_leading && sole_voter && !facts.closed;
         let leadership = facts.voted.filter(|_| is_leading && !facts.closed);
@@ -562,6 +588,37 @@ mod tests {
         state.log_time.learn(1, 1);
         assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
         assert_eq!(state.may_read(Linearizable), MayRead::No(NoRead::NoLeader));
+    }
+
+    #[test]
+    fn a_leader_that_has_resigned_names_no_leader_until_it_is_elected_again() {
+        let state = member(Some(ME));
+        state.record_vote(MINE);
+        state.record_applied(MINE);
+        state.resign(MINE);
+        state.record_applied(MINE);
+        assert_eq!(
+            (state.may_write(), state.who_leads()),
+            (None, None),
+            "openraft still calls itself leader"
+        );
+        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::No(NoRead::NoLeader));
+        let again = LeaderId { term: MINE.term + 2, node: ME };
+        state.record_vote(again);
+        state.record_applied(again);
+        assert_eq!((state.may_write(), state.who_leads()), (Some(again), Some(ME)));
+    }
+
+    #[test]
+    fn a_stalled_node_refuses_only_linearizable_reads() {
+        let state = member(Some(ME + 1));
+        state.contact.record();
+        state.record_commit_index(0);
+        state.log_time.learn(1, 1);
+        state.readiness.set_stalled(true);
+        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::No(NoRead::Stalled));
+        assert_eq!(state.may_read(Consistency::LinearizableOnLeader), MayRead::Now);
+        assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
     }
 
     #[test]

@@ -275,6 +275,7 @@ impl Node {
                     MayRead::No(NoRead::Closed) => return Err(ReadError::Closed),
                     MayRead::No(NoRead::Quarantined) => return Err(ReadError::Quarantined),
                     MayRead::No(NoRead::Removed) => return Err(ReadError::Removed),
+                    MayRead::No(NoRead::Stalled) => return Err(ReadError::Stalled),
                     MayRead::No(NoRead::NoLeader) => return Err(ReadError::NotLeader { leader: None }),
                     MayRead::No(NoRead::NotCaughtUp) => return Err(ReadError::Unconfirmed),
                 }
@@ -435,6 +436,13 @@ impl Node {
         self.0.node.newer_access.is_none_or(|index| leadership_state.applied_index() >= index)
             || self.0.cluster.is_none()
             || leadership_state.has_applied_first_commit_index()
+    }
+
+    /// Whether this node is behind its cluster and applies nothing, or cannot connect to its leader. Its clients
+    /// should use another node until it has caught up.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.0.node.leadership_state.readiness.is_stalled()
     }
 
     /// Whether this node was removed from its cluster. It serves no client until it is a member again.

@@ -1,4 +1,4 @@
-//! One rule for "ready" and "may lead": the node is a voter that can write.
+//! One rule for "ready" and "may lead": the node is a voter that can write, and that keeps up with its cluster.
 //!
 //! Health reports, probes, elections and the handover of a leader all ask [`obstacle`].
 
@@ -19,6 +19,8 @@ pub enum Obstacle {
     DiskFull,
     /// The node is a learner, or its promotion to a voter is not committed yet.
     NoVote,
+    /// The node is behind its cluster and applies nothing, or cannot connect to its leader.
+    Stalled,
     /// The node cannot write its audit log, so it refuses logins.
     AuditFailing,
 }
@@ -31,6 +33,7 @@ impl Obstacle {
             Self::DiskFailing => "disk_failing",
             Self::DiskFull => "disk_full",
             Self::NoVote => "awaiting_vote",
+            Self::Stalled => "stalled",
             Self::AuditFailing => "audit_failing",
         }
     }
@@ -47,6 +50,7 @@ impl Obstacle {
 pub(crate) struct Readiness {
     /// Whether this node votes in each configuration of the last applied membership.
     has_vote: AtomicBool,
+    is_stalled: AtomicBool,
     /// Why the vote cannot be stored. openraft does nothing else until it is.
     vote_failure: Mutex<Option<Obstacle>>,
     is_audit_failing: Mutex<Option<Box<dyn Fn() -> bool + Send>>>,
@@ -55,6 +59,17 @@ pub(crate) struct Readiness {
 impl Readiness {
     pub(crate) fn set_vote(&self, has_vote: bool) {
         self.has_vote.store(has_vote, Ordering::Release);
+    }
+
+    /// Whether clients should use another node, because this one makes no progress. `raft::cluster::stall` has
+    /// the rule.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the value changed.
+    pub(crate) fn set_stalled(&self, is_stalled: bool) -> bool {
+        self.is_stalled.swap(is_stalled, Ordering::AcqRel) != is_stalled
     }
 
     /// Records how the last attempt to store the vote has ended.
@@ -73,7 +88,7 @@ impl Readiness {
 /// The first obstacle of a node; `None` for a voter that can write.
 pub(crate) fn obstacle(wal: &wal::Stats, applied_state: &AppliedState) -> Option<Obstacle> {
     let state = applied_state.leadership_state();
-    let Readiness { has_vote, vote_failure, is_audit_failing } = &state.readiness;
+    let Readiness { has_vote, is_stalled, vote_failure, is_audit_failing } = &state.readiness;
     if wal.is_failing() {
         Some(Obstacle::DiskFailing)
     } else if wal.is_disk_full || applied_state.lacks_snapshot_space() {
@@ -82,6 +97,8 @@ pub(crate) fn obstacle(wal: &wal::Stats, applied_state: &AppliedState) -> Option
         Some(obstacle)
     } else if !has_vote.load(Ordering::Acquire) && !has_fault!(state, LearnerReady) {
         Some(Obstacle::NoVote)
+    } else if is_stalled.load(Ordering::Acquire) {
+        Some(Obstacle::Stalled)
     } else if is_audit_failing.lock().as_ref().is_some_and(|is_failing| is_failing()) {
         Some(Obstacle::AuditFailing)
     } else {

@@ -116,6 +116,8 @@ pub struct ClusterStatus {
     pub calls: PeerCounts,
     /// Compressed bytes received of a snapshot from the leader, while one is being received.
     pub incoming_bytes: Option<u64>,
+    /// See [`Node::is_stalled`](crate::Node::is_stalled).
+    pub is_stalled: bool,
     /// Whether this node's state is known to differ from that of a majority. The node serves no client until
     /// its state is repaired.
     pub is_quarantined: bool,

@@ -180,9 +180,11 @@ impl Worker {
     }
 
     /// Handles the timeout of an entry. On a standalone node its callers keep waiting, unless the disk
-    /// returns errors.
+    /// returns errors or has made no progress for a whole timeout.
     fn expire(&self, entry: &mut InFlight) {
-        if self.node.wal.is_stuck() || self.cluster.is_some() {
+        let wal = self.node.wal.stats();
+        let time_left = self.write_timeout().saturating_sub(wal.writing_for);
+        if wal.is_stuck || time_left.is_zero() || self.cluster.is_some() {
             self.fail(std::mem::take(&mut entry.jobs), &ProposeError::OutcomeUnknown);
         } else {
             let waited_seconds = entry.proposed_at.elapsed().as_secs();
@@ -190,7 +192,7 @@ impl Worker {
                 waited_seconds,
                 "a write is still in progress: check whether the disk has stalled"
             );
-            entry.deadline = Instant::now() + self.write_timeout();
+            entry.deadline = Instant::now() + time_left;
         }
     }
 

@@ -15,8 +15,9 @@ use tokio::time::{sleep, timeout};
 use vaylix_consensus::{
     Committed, Config, Consistency, Node, Payload, Proposal, ProposeError, Role, StartError, limits,
 };
+use vaylix_engine::disk::{Operation, Probe};
 use vaylix_engine::op::{RestoreEntry, SystemChange, WORK_MAX};
-use vaylix_engine::{etcd, wal};
+use vaylix_engine::{DataDir, etcd, wal};
 use vaylix_proto::{Command, Expiration, Reply, SetOptions};
 
 /// Longer than any of these tests takes; a hang fails instead of blocking.
@@ -825,6 +826,37 @@ fn callers_that_wait_for_the_disk_get_an_unknown_outcome_and_the_node_continues_
     life(async {
         let node = start(config(&temp)).await;
         assert!(get(&node, "k0").is_some() && get(&node, "after").is_some());
+    });
+}
+
+/// A disk whose syncs hang while the flag is set.
+#[derive(Default)]
+struct HangingDisk(AtomicBool);
+
+impl Probe for HangingDisk {
+    fn before(&self, operation: Operation, _: &std::path::Path) -> std::io::Result<()> {
+        while operation == Operation::Sync && self.0.load(Ordering::Relaxed) {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn after(&self, _: Operation, _: &std::path::Path) {}
+}
+
+#[test]
+fn a_write_to_a_hanging_disk_gets_an_unknown_outcome() {
+    let temp = TempDir::new().unwrap();
+    let disk = Arc::new(HangingDisk::default());
+    life(async {
+        let held = Some(DataDir::with_probe(temp.path(), disk.clone()).unwrap());
+        let node = start(Config { held, stuck_timeout: Duration::from_secs(2), ..config(&temp) }).await;
+        node.propose(proposal(set("before", "1"))).await.unwrap();
+        disk.0.store(true, Ordering::Relaxed);
+        let outcome = timeout(PATIENCE / 2, node.propose(proposal(set("unknown", "1")))).await;
+        disk.0.store(false, Ordering::Relaxed);
+        assert_eq!(outcome, Ok(Err(ProposeError::OutcomeUnknown)));
+        until(|| get(&node, "unknown").is_some()).await;
     });
 }
 

@@ -177,7 +177,8 @@ impl Service for Listener {
     const MENDS_AUTHORITY: bool = true;
 
     fn takes_grpc(&self) -> bool {
-        self.0.gateway.is_caught_up()
+        // etcd clients spread their calls over all open connections, whatever errors they get.
+        self.0.gateway.is_caught_up() && !self.0.gateway.is_stalled()
     }
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {

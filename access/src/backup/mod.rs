@@ -100,6 +100,7 @@ impl Backups {
             ReadError::NotLeader { .. } | ReadError::Unconfirmed => {
                 errors::backup_not_current("no majority confirms that the state of this node is current")
             }
+            ReadError::Stalled => errors::backup_not_current("this node is stalled"),
             ReadError::Paused => errors::backup_not_current("replication is paused on this node"),
             ReadError::Removed | ReadError::Quarantined | ReadError::Closed => read_error(error),
         })

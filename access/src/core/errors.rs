@@ -150,6 +150,9 @@ fixed! {
     /// A node without a leader learns of no changes, so its watches end.
     leaderless, ReplicationAcknowledgementUnavailable,
         "this node has no leader, so it is not receiving changes; watch on another node";
+    /// The node makes no progress, although its cluster does.
+    stalled, ReplicationAcknowledgementUnavailable,
+        "this node is stalled, so it is not keeping up with its cluster; use another node";
     /// The access rules changed again and again while the request was retried; nothing was done.
     contended, RateLimitExceeded, "access rules kept changing while the request was retried; nothing was done";
 }

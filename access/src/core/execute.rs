@@ -644,6 +644,7 @@ pub(crate) fn read_error(error: ReadError) -> ErrorReply {
         ReadError::Unconfirmed => errors::unconfirmed(),
         ReadError::Quarantined => errors::quarantined(),
         ReadError::Removed => errors::removed(),
+        ReadError::Stalled => errors::stalled(),
         ReadError::Paused => errors::paused(),
         ReadError::Closed => errors::closed(),
     }

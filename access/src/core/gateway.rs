@@ -206,6 +206,12 @@ impl Gateway {
         self.node.is_caught_up()
     }
 
+    /// Whether this node makes no progress, although its cluster does.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.node.is_stalled()
+    }
+
     /// Refuses to answer for a cluster that has removed this node.
     ///
     /// # Errors

@@ -230,6 +230,7 @@ impl Etcd {
             {
                 return Err(errors::without_etcd().into());
             }
+            let may_wait = || Instant::now() < deadline && !self.gateway.node.is_stalled();
             loop {
                 let outcome = if self.gateway.node.is_leader() || caller.client.identity().is_none() {
                     leader::lead(caller, call).await
@@ -244,9 +245,7 @@ impl Etcd {
                     _ => false,
                 };
                 match outcome {
-                    Err(Error::Failed(refusal)) if may_repeat(&refusal) && Instant::now() < deadline => {
-                        sleep(PAUSE).await
-                    }
+                    Err(Error::Failed(refusal)) if may_repeat(&refusal) && may_wait() => sleep(PAUSE).await,
                     outcome => return outcome,
                 }
             }
@@ -396,7 +395,7 @@ impl Etcd {
                 if refusal.known_code() == Some(Code::EngineWorkerClosed) {
                     return Err(refusal);
                 }
-                if Instant::now() >= deadline {
+                if Instant::now() >= deadline || self.gateway.node.is_stalled() {
                     return Err(errors::not_leader(None));
                 }
                 sleep(PAUSE).await;

@@ -30,6 +30,8 @@ pub struct NodeHealth {
     pub reason: &'static str,
     /// Whether the node leads, and has a quorum.
     pub is_leader: bool,
+    /// Whether the node makes no progress, although its cluster does. `reason` may name the cause instead.
+    pub is_stalled: bool,
     /// Why the disk rejects writes: `none`, `disk_full` or `disk_failing`.
     pub disk: &'static str,
     /// How close the process is to its memory limit.
@@ -50,7 +52,8 @@ impl NodeHealth {
     /// Whether the node is ready, or would be if it could write its log and its audit log.
     #[must_use]
     pub fn serves_reads(&self) -> bool {
-        self.ready || self.reason == self.disk || self.reason == Obstacle::AuditFailing.name()
+        let only_lacks_disk = self.reason == self.disk || self.reason == Obstacle::AuditFailing.name();
+        self.ready || only_lacks_disk && !self.is_stalled
     }
 
     /// Whether load balancers should send clients to the node.
@@ -86,6 +89,7 @@ impl Reports {
             ready: health.is_ready(),
             reason: health.reason,
             is_leader: self.gateway.node.is_leader() && cluster.is_none_or(|cluster| cluster.has_quorum),
+            is_stalled: cluster.is_some_and(|cluster| cluster.is_stalled),
             disk: disk(status),
             memory: self.gateway.memory_level(),
             in_maintenance: self.gateway.policy().ok().map(|policy| policy.in_maintenance()),

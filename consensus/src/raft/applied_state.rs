@@ -80,6 +80,8 @@ pub(crate) struct AppliedState {
     is_stopping: AtomicBool,
     /// How long the entries since the last snapshot took that were too costly to be applied inline.
     slow_apply_ms: AtomicU64,
+    /// Whether such an entry is being applied.
+    is_applying_costly_entry: AtomicBool,
     /// Wakes the snapshot task.
     pub(crate) snapshot_due: Arc<Notify>,
     /// The view that is being sent to a node, or whose transfer was interrupted.
@@ -168,6 +170,7 @@ impl AppliedState {
             log_bytes_max,
             is_stopping: AtomicBool::new(false),
             slow_apply_ms: AtomicU64::new(0),
+            is_applying_costly_entry: AtomicBool::new(false),
             snapshot_due: Arc::default(),
         })
     }
@@ -230,8 +233,10 @@ impl AppliedState {
     /// Applies one committed entry.
     pub(crate) fn apply(&self, entry: &Entry) -> Result<Applied, BadRecord> {
         let begun = Instant::now();
+        self.is_applying_costly_entry.store(true, Ordering::Relaxed);
         let applied =
             no_panic("applying a log entry", || Ok(self.apply_next(entry, self.batch(entry)?.as_ref())));
+        self.is_applying_costly_entry.store(false, Ordering::Relaxed);
         self.slow_apply_ms.fetch_add(clock::millis(begun.elapsed()), Ordering::Relaxed);
         applied
     }
@@ -249,6 +254,11 @@ impl AppliedState {
             });
             Ok((!is_long).then(|| self.apply_next(entry, batch.as_ref())))
         })
+    }
+
+    /// Whether [`apply`](Self::apply) is running.
+    pub(crate) fn is_applying_costly_entry(&self) -> bool {
+        self.is_applying_costly_entry.load(Ordering::Relaxed)
     }
 
     /// The batch in an entry; `None` for openraft's own entries.

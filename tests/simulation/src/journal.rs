@@ -26,7 +26,7 @@ const TOO_STRICT_ASSERTIONS: [&str; 2] = [
 pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
 
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
-pub(crate) const RARE_STATES: [(&str, &str); 12] = [
+pub(crate) const RARE_STATES: [(&str, &str); 15] = [
     (SNAPSHOT_INSTALLED, "installing a snapshot from the leader"),
     ("a leader without a quorum", "no quorum: stepping down"),
     ("a full window", "the window is full"),
@@ -34,6 +34,9 @@ pub(crate) const RARE_STATES: [(&str, &str); 12] = [
     ("an early election", "the leader's process has exited"),
     ("initial members that wait for their volumes", "none has a bootstrap file"),
     ("a leader that is not ready and hands over", "is not ready and has transferred leadership"),
+    ("a stalled node", "this node is stalled"),
+    ("an unreachable leader", "cannot connect to this leader"),
+    ("a stalled leader", "this leader is stalled"),
     ("a node on an old copy", "the data directory is an old copy"),
     ("a node beside old copies", "has applied writes that its leader lacks"),
     ("a member that returns without its data", "member is rejoining without data"),

@@ -7,18 +7,21 @@ use std::time::Duration;
 use vaylix_consensus::{ClusterId, Node, NodeId, Role, Status};
 use vaylix_engine::state::StateDigest;
 
-use crate::clients::Clients;
+use crate::clients::{Clients, Demand, Demands};
 use crate::journal::SNAPSHOT_INSTALLED;
 use crate::plan::HEALTHY_SYNC_TIME_MAX_MS;
 use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
 
 const LOOK_INTERVAL: Duration = millis(100);
 
-/// A healthy majority takes a write within this time, whatever the other nodes do.
+/// A healthy majority meets each [`Demand`] within this time, whatever the other nodes do.
 const HEALTHY_OUTAGE_MAX: Duration = seconds(15);
 
 /// A leader that keeps a majority with slow disks takes a write within this time.
 const SLOW_OUTAGE_MAX: Duration = seconds(10);
+
+/// A majority with slow disks elects a leader and takes a write within this time.
+const SLOW_ELECTION_TIME_MAX: Duration = seconds(25);
 
 /// How far the time of the log may be from clocks that are right. A node warns beyond it.
 const TIME_ERROR_MAX_MS: u64 = 1_000;
@@ -34,8 +37,6 @@ pub(crate) struct Judge {
     health: Vec<Health>,
     /// The present leader, its term, and since when it leads.
     reign: Option<(usize, u64, Duration)>,
-    /// When a leader last applied slowly. It answers a write only after applying it, and is not replaced for being slow.
-    last_slow_leader: Duration,
     /// Whether all nodes run, vote, and have caught up.
     pub(crate) is_whole: bool,
 }
@@ -59,7 +60,6 @@ impl Judge {
             digests: BTreeMap::new(),
             health: vec![Health::default(); world.shape.nodes],
             reign: None,
-            last_slow_leader: Duration::ZERO,
             is_whole: false,
         }
     }
@@ -94,9 +94,6 @@ impl Judge {
                 self.world
                     .fail(format_args!("{} is ready as the leader, and takes no writes", name_of(node)));
             }
-            if status.role == Role::Leader && self.world.machine(node).conditions.apply_time_max.is_some() {
-                self.last_slow_leader = self.world.now();
-            }
             if server.is_leader() {
                 self.check_leader(&status);
                 if leader.is_none_or(|(_, term)| term < status.term) {
@@ -111,9 +108,7 @@ impl Judge {
         }
         self.is_whole = leader.is_some_and(|(leader, _)| is_whole(&statuses, leader));
         clients.operator.look(self.is_whole, ready_count == self.world.shape.nodes);
-        if let Some(written) = clients.last_probe() {
-            self.check_progress(written.max(self.last_slow_leader));
-        }
+        self.check_progress(&clients.demands);
     }
 
     fn check_cluster(&mut self, status: &Status) {
@@ -157,17 +152,20 @@ impl Judge {
         health.healthy_since = is_healthy.then(|| health.healthy_since.unwrap_or(now));
     }
 
-    /// `written` is when the last probe was acknowledged.
-    fn check_progress(&self, written: Duration) {
+    fn check_progress(&self, demands: &Demands) {
+        let waiting = demands.waiting();
+        // Nothing is demanded before the bootstrap, which needs all nodes.
+        let Some(&written) = waiting.get(&Demand::Write) else { return };
         let lasts =
             |since: Option<Duration>, time| since.is_some_and(|since| self.world.now() - since > time);
         let is_majority = |is_well: &dyn Fn(&Health) -> bool| {
             self.health.iter().filter(|health| is_well(health)).count() > self.world.shape.nodes / 2
         };
-        if lasts(Some(written), HEALTHY_OUTAGE_MAX)
-            && is_majority(&|health| lasts(health.healthy_since, HEALTHY_OUTAGE_MAX))
+        if is_majority(&|health| lasts(health.healthy_since, HEALTHY_OUTAGE_MAX))
+            && let Some((demand, _)) =
+                waiting.iter().find(|(_, since)| lasts(Some(**since), HEALTHY_OUTAGE_MAX))
         {
-            self.world.fail(format_args!("a healthy majority has taken no write for {HEALTHY_OUTAGE_MAX:?}"));
+            self.world.fail(format_args!("{demand} for {HEALTHY_OUTAGE_MAX:?}"));
         }
         let is_usable = |health: &Health| lasts(health.usable_since, SLOW_OUTAGE_MAX);
         // The majority may need a follower that installs a snapshot, which takes a slow disk many syncs.
@@ -179,6 +177,11 @@ impl Judge {
         {
             self.world
                 .fail(format_args!("a leader with slow disks has taken no write for {SLOW_OUTAGE_MAX:?}"));
+        }
+        if lasts(Some(written.max(installed.unwrap_or_default())), SLOW_ELECTION_TIME_MAX)
+            && is_majority(&|health| lasts(health.usable_since, SLOW_ELECTION_TIME_MAX))
+        {
+            self.world.fail(format_args!("slow disks have taken no write for {SLOW_ELECTION_TIME_MAX:?}"));
         }
     }
 }

@@ -47,7 +47,7 @@ use self::run::{Run, Summary};
 const FIXED_SEEDS: Range<u64> = 0..8;
 
 /// The faults in the code that the simulator has to find, each with the words of its finding.
-const KNOWN_FAULTS: [(InjectedFault, &[&str]); 11] = [
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 13] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
     (InjectedFault::ReadIndexApplied, STALE_READ),
     (InjectedFault::ReadsUnconfirmed, STALE_READ),
@@ -56,14 +56,19 @@ const KNOWN_FAULTS: [(InjectedFault, &[&str]); 11] = [
     (InjectedFault::FoundingFileIgnored, &["a second cluster", "back in time", " early"]),
     (InjectedFault::AppendsUnconfirmed, BROKEN_LOG),
     (InjectedFault::UncommittedAnnounced, BROKEN_LOG),
-    (InjectedFault::UnreadyLeaderStays, &["has taken no write"]),
-    (InjectedFault::LearnerReady, &["has taken no write", "still waits"]),
+    (InjectedFault::UnreadyLeaderStays, NO_PROGRESS),
+    (InjectedFault::UnreachableLeaderStays, NO_PROGRESS),
+    (InjectedFault::StallIgnored, NO_PROGRESS),
+    (InjectedFault::LearnerReady, NO_PROGRESS),
     (InjectedFault::HistoryUnchecked, &["panicked", "another history"]),
     (InjectedFault::ConflictingLogKept, BROKEN_LOG),
 ];
 
 /// A stale read that misses a new key looks like its early end.
 const STALE_READ: &[&str] = &["back in time", "not linearizable", "watcher", " early"];
+
+const NO_PROGRESS: &[&str] =
+    &["taken no write", "answered no read", "has been silent", "has not learned of its lock", "still waits"];
 
 const BROKEN_LOG: &[&str] = &[
     "panicked",
@@ -74,6 +79,7 @@ const BROKEN_LOG: &[&str] = &[
     "back in time",
     "not linearizable",
     "increment",
+    "has not passed to its waiter",
     " early",
 ];
 

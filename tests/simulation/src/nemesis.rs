@@ -238,6 +238,10 @@ impl Nemesis {
                 Fault::SlowApply(time) => own.apply_time_max = Some(time),
                 Fault::SlowDisk(time) => own.sync_time = own.sync_time.max(time),
                 Fault::WrongClock(offset_ms) => own.clock_offset_ms = offset_ms,
+                Fault::InboundBlocked => {
+                    own.has_bad_network = true;
+                    own.drops_clients = true;
+                }
                 _ => own.has_bad_network = true,
             }
             for other in (0..nodes).filter(|other| *other != victim) {
@@ -247,6 +251,8 @@ impl Nemesis {
                         Fault::Isolated => link.is_cut = true,
                         Fault::Deaf => link.is_cut |= to == victim,
                         Fault::Mute => link.is_cut |= from == victim,
+                        Fault::InboundBlocked => link.drops_calls |= to == victim,
+                        Fault::OutboundBlocked => link.drops_calls |= from == victim,
                         Fault::CutFrom(places) => link.is_cut |= other == (victim + places) % nodes,
                         Fault::Lossy(percent) => link.lost_percent = percent,
                         Fault::Delayed(delay) => link.delay = delay,

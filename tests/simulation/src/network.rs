@@ -29,6 +29,8 @@ const RETRANSMISSION_INTERVAL: Duration = millis(200);
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
     pub(crate) is_cut: bool,
+    /// A firewall drops the calls in this direction. Responses to calls in the other direction pass.
+    pub(crate) drops_calls: bool,
     pub(crate) lost_percent: u8,
     pub(crate) delay: Duration,
     /// Each message takes up to this much longer.
@@ -137,7 +139,7 @@ impl PeerTransport for Transport {
         Box::pin(async move {
             let (world, own, to) = (&self.0.world, self.0.node, node_at(peer));
             let is_cut = world.network.link(own, to).is_cut || world.network.link(to, own).is_cut;
-            if is_cut || world.machine(to).has_lost_power {
+            if is_cut || world.network.link(own, to).drops_calls || world.machine(to).has_lost_power {
                 sleep(SILENCE_MAX).await;
                 return false;
             }
@@ -155,6 +157,10 @@ impl Transport {
     async fn exchange(&self, peer: &Peer, call: PeerCall, body: Bytes) -> Result<Bytes, Unreachable> {
         let (world, from, to) = (&self.0.world, self.0.node, node_at(peer));
         let handler = self.0.handler().ok_or_else(|| Unreachable::new("the process has ended"))?;
+        if world.network.link(from, to).drops_calls {
+            sleep(SILENCE_MAX).await;
+            return Err(Unreachable { is_unsent: true, ..Unreachable::new("connection timed out") });
+        }
         let (answer, answered) = oneshot::channel();
         let request =
             Request { from, to, caller: handler.identity(), peer: peer.clone(), call, body, answer };

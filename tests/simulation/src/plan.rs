@@ -13,7 +13,7 @@ pub(crate) const FAULTY_TIME: Duration = seconds(120);
 /// With the sync of the shape, nearly a quarter of the election timeout: the most that the manual allows.
 pub(crate) const HEALTHY_SYNC_TIME_MAX_MS: u64 = 110;
 
-/// The slowest sync. With the shipped timeouts such a disk can follow and lead, but not take part in an election.
+/// The slowest sync. An election with such disks needs longer timeouts than the shipped ones.
 pub(crate) const SYNC_TIME_MAX_MS: u64 = 700;
 
 #[derive(Debug)]
@@ -70,6 +70,10 @@ pub(crate) enum Fault {
     Deaf,
     /// It gets messages, and sends none.
     Mute,
+    /// No node and no client can connect to it. Its own connections work.
+    InboundBlocked,
+    /// It can connect to no node. Connections to it work.
+    OutboundBlocked,
     /// Nothing gets to the node that is so many places further, or back.
     CutFrom(usize),
     /// This percentage of its messages is lost.
@@ -115,7 +119,7 @@ pub(crate) enum CrashPoint {
     },
 }
 
-const KINDS: usize = 23;
+const KINDS: usize = 24;
 const FULL_DISK_KIND: usize = 20;
 
 /// A burst of load lasts until a leader without a quorum has stepped down.
@@ -145,8 +149,10 @@ impl Plan {
         while at < FAULTY_TIME {
             let kind = kinds[rng.usize(..kinds.len())];
             let (victim, fault) = draw_fault(rng, kind, shape);
-            // Only an operator frees a full disk.
-            let lasts = draw_duration(rng) * if fault == Fault::FullDisk { 3 } else { 1 };
+            // Only an operator frees a full disk, or corrects a firewall.
+            let needs_operator =
+                matches!(fault, Fault::FullDisk | Fault::InboundBlocked | Fault::OutboundBlocked);
+            let lasts = draw_duration(rng) * if needs_operator { 3 } else { 1 };
             // A busy leader has entries in flight when its fault begins.
             if matches!(victim, Victim::Leader | Victim::Followers) && rng.u8(..3) > 0 {
                 incidents.push(Incident { at, victim: Victim::Leader, fault: Fault::Load, lasts: LOAD_TIME });
@@ -188,7 +194,7 @@ fn draw_fault(rng: &mut Rng, kind: usize, shape: Shape) -> (Victim, Fault) {
         6 => (one, Fault::Reordered(millis(rng.u64(20..300)))),
         7 => (one, Fault::Frozen),
         8 => (one, slow_disk),
-        9 => (Victim::Followers, slow_disk),
+        9 => (pick(rng, [Victim::Followers, Victim::All]), slow_disk),
         10 => (one, Fault::HungDisk),
         11 if shape.has_bad_clocks => {
             let offset_ms = pick(rng, [-86_400_000, -5_000, 5_000, 3_600_000]);
@@ -205,7 +211,8 @@ fn draw_fault(rng: &mut Rng, kind: usize, shape: Shape) -> (Victim, Fault) {
         19 => (Victim::All, Fault::Snapshot),
         FULL_DISK_KIND => (pick(rng, [any, Victim::Leader, Victim::Leader, Victim::All]), Fault::FullDisk),
         21 => (one, Fault::SlowApply(millis(pick(rng, [100, 500, 2_000])))),
-        _ => (Victim::All, Fault::Unmounted),
+        22 => (Victim::All, Fault::Unmounted),
+        _ => (one, pick(rng, [Fault::InboundBlocked, Fault::OutboundBlocked])),
     }
 }
 

@@ -69,6 +69,7 @@ pub(crate) struct Conditions {
     pub(crate) sync_time: Duration,
     pub(crate) clock_offset_ms: i64,
     pub(crate) has_bad_network: bool,
+    pub(crate) drops_clients: bool,
 }
 
 impl World {

@@ -9,14 +9,14 @@ use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, wait};
 
-fn watch(address: SocketAddr, after: Option<Text>) -> Result<Connection, ErrorReply> {
+pub(crate) fn watch(address: SocketAddr, after: Option<Text>) -> Result<Connection, ErrorReply> {
     let mut connection = Connection::login_to_watch(address, TIMEOUT).unwrap();
     let watch = Command::Watch { pattern: "counter".into(), after, options: WatchOptions::default() };
     connection.call(&watch).unwrap().map(|_| connection)
 }
 
 /// A watch on this node. Until it begins, each refusal must be one after which clients try again.
-fn patient_watch(address: SocketAddr, after: Option<&Text>) -> Connection {
+pub(crate) fn patient_watch(address: SocketAddr, after: Option<&Text>) -> Connection {
     wait::until("a watch", || {
         let retried =
             |refusal: &ErrorReply| assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}");

@@ -535,6 +535,9 @@ fn watch_obstacle(gateway: &Gateway, leaderless_since: &mut Option<Instant>) -> 
     if node.is_paused() {
         return Some(errors::paused());
     }
+    if node.is_stalled() {
+        return Some(errors::stalled());
+    }
     if node.is_leader() || node.leader().is_some() {
         *leaderless_since = None;
         return None;

@@ -1,19 +1,31 @@
-//! Warns when the disk becomes too slow for elections, while there still is a leader.
+//! Extends the timeouts that wait for a disk while disks are slow, and warns of a slow disk.
 //!
 //! A leader whose disk makes no progress for the minimum election timeout gives up its leadership. A voter needs two syncs
 //! for its vote, and a new leader one more for its first entry. So that all of this fits with a margin, the minimum
 //! election timeout should be at least [`SYNCS_PER_TIMEOUT`] syncs.
+//!
+//! Each node measures its writes, and reports the *factor* by which the timeouts are too short for its disk.
+//! Most timeouts grow only if another node is slow too, so that a cluster still replaces one slow leader
+//! promptly. Measurement is steadier than doubling after each failed election, which would have to fail
+//! again to learn that the disks are still slow. The timeout for missing heartbeats never grows, because
+//! heartbeats do not wait for a sync.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Cluster;
+use super::rpc::NodeInfo;
 use crate::clock;
 use crate::status::SlowDisk;
 
 const SYNCS_PER_TIMEOUT: u32 = 4;
+/// Timeouts grow by at most this factor. With the default timeouts it suits syncs of one second.
+const FACTOR_MAX: u32 = 8;
+/// A vote is a file that is replaced: one sync for the file, and one for its directory.
+const SYNCS_PER_VOTE: u32 = 2;
 /// The recommended timeout is for syncs that are slower still, by this factor.
 const MARGIN: u32 = 2;
 /// Recommended timeouts are multiples of this.
@@ -25,18 +37,83 @@ const SYNCS_MIN: u64 = 3;
 /// How often the warning is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Whether the disk is too slow for elections, by its last syncs.
-#[derive(Default)]
-pub(crate) struct DiskSpeed(Mutex<Option<SlowDisk>>);
+/// The speed of this node's disk and of its peers' disks, by their last writes.
+pub(crate) struct DiskSpeed {
+    election_min: Duration,
+    slow_disk: Mutex<Option<SlowDisk>>,
+    own_factor: AtomicU32,
+    /// The highest factor in the last poll of other voters.
+    peer_factor: AtomicU32,
+}
 
 impl DiskSpeed {
+    pub(super) fn new(election_min: Duration) -> Self {
+        Self { election_min, slow_disk: Mutex::default(), own_factor: 1.into(), peer_factor: 1.into() }
+    }
+
     pub(super) fn slow_disk(&self) -> Option<SlowDisk> {
-        *self.0.lock()
+        *self.slow_disk.lock()
+    }
+
+    pub(super) fn own_factor(&self) -> u32 {
+        self.own_factor.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn peer_factor(&self) -> u32 {
+        self.peer_factor.load(Ordering::Relaxed)
+    }
+
+    /// The factor for a wait that another node could end sooner by taking over.
+    pub(super) fn common_factor(&self) -> u32 {
+        self.own_factor().min(self.peer_factor())
+    }
+
+    /// The factor for a wait that needs both this disk and those of other voters.
+    pub(super) fn highest_factor(&self) -> u32 {
+        self.own_factor().max(self.peer_factor())
+    }
+
+    /// Records how long this node has taken to store a vote.
+    pub(super) fn record_vote(&self, took: Duration) {
+        self.record_sync(took / SYNCS_PER_VOTE);
+    }
+
+    /// The factor rises at once, and halves with each faster sync.
+    fn record_sync(&self, took: Duration) {
+        let mut factor = (self.own_factor() / 2).max(1);
+        while factor < FACTOR_MAX && took * SYNCS_PER_TIMEOUT > self.election_min * factor {
+            factor *= 2;
+        }
+        self.own_factor.store(factor, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_peers<'a>(&self, reports: impl Iterator<Item = &'a NodeInfo>) {
+        if let Some(factor) = reports.map(|info| info.timeout_factor.unwrap_or(1)).max() {
+            self.peer_factor.store(factor.clamp(1, FACTOR_MAX), Ordering::Relaxed);
+        }
     }
 }
 
-/// Measures the syncs of the log. Runs until the node stops.
+/// Measures the writes of the log. Runs until the node stops.
 pub(super) async fn run(cluster: Cluster) {
+    tokio::join!(update_factor(&cluster), warn_of_slow_syncs(&cluster));
+}
+
+async fn update_factor(cluster: &Cluster) {
+    let inner = &*cluster.0;
+    let wal = inner.log_store.wal();
+    let mut ticks = clock::ticks(inner.timing.heartbeat);
+    let mut measured = 0;
+    loop {
+        ticks.tick().await;
+        let appends = wal.stats().append_batches;
+        if std::mem::replace(&mut measured, appends) != appends {
+            inner.disk_speed.record_sync(wal.last_write_time());
+        }
+    }
+}
+
+async fn warn_of_slow_syncs(cluster: &Cluster) {
     let inner = &*cluster.0;
     let mut ticks = clock::ticks(CHECK_INTERVAL);
     let mut warned_at = None::<Instant>;
@@ -51,7 +128,7 @@ pub(super) async fn run(cluster: Cluster) {
         let average = Duration::from_micros((now.sum() - before.sum()) / syncs);
         before = now;
         let slow_disk = find_slow_disk(average, inner.timing.election_min);
-        *inner.disk_speed.0.lock() = slow_disk;
+        *inner.disk_speed.slow_disk.lock() = slow_disk;
         match slow_disk {
             Some(SlowDisk { sync_time, election_timeout_min }) => {
                 if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
@@ -81,6 +158,30 @@ fn find_slow_disk(sync_time: Duration, election_timeout_min: Duration) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_factor_follows_the_disk_up_to_a_limit() {
+        let speed = DiskSpeed::new(Duration::from_millis(500));
+        let factor_after = |sync_ms| {
+            speed.record_sync(Duration::from_millis(sync_ms));
+            speed.own_factor()
+        };
+        assert_eq!([125, 126, 900, 60_000, 900].map(factor_after), [1, 2, 8, 8, 8]);
+        assert_eq!([1, 300, 1, 1, 1].map(factor_after), [4, 4, 2, 1, 1]);
+    }
+
+    #[test]
+    fn one_slow_disk_extends_only_the_waits_that_need_it() {
+        let speed = DiskSpeed::new(Duration::from_millis(500));
+        speed.record_sync(Duration::from_millis(400));
+        let factors_beside = |timeout_factor| {
+            speed.record_peers([NodeInfo { timeout_factor, ..NodeInfo::default() }].iter());
+            (speed.common_factor(), speed.highest_factor())
+        };
+        assert_eq!(factors_beside(None), (1, 4), "an earlier release");
+        assert_eq!(factors_beside(Some(0)), (1, 4));
+        assert_eq!(factors_beside(Some(u32::MAX)), (4, FACTOR_MAX));
+    }
 
     #[test]
     fn a_recommended_timeout_ends_the_warning() {

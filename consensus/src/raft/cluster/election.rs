@@ -115,7 +115,11 @@ pub(super) async fn run(cluster: Cluster) {
 fn next_election(cluster: &Cluster, last_attempt: Instant, election_timeout: Duration) -> Instant {
     let inner = &*cluster.0;
     let began = cluster.contact().election_timeout_began();
-    let due = began.max(last_attempt) + election_timeout;
+    let mut due = began.max(last_attempt) + election_timeout;
+    if began > cluster.contact().last() {
+        // The candidate that this node has voted for syncs its first entry before its first heartbeat.
+        due = due.max(began + election_timeout * inner.disk_speed.common_factor());
+    }
     match cluster.contact().lost_at().filter(|lost_at| began < *lost_at) {
         Some(lost_at) => {
             let own = cluster.id();
@@ -138,7 +142,7 @@ async fn run_pre_vote(cluster: &Cluster) -> bool {
     let membership =
         inner.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
     // openraft does not respond while it waits for the disk, and such a node should not lead.
-    let Ok(Ok(membership)) = timeout(inner.timing.election_min, membership).await else { return false };
+    let Ok(Ok(membership)) = timeout(cluster.disk_timeout(), membership).await else { return false };
     let last_log = cluster.last_log();
     let leader_contact = cluster.contact().last();
     let mut responses = JoinSet::new();

@@ -3,6 +3,11 @@
 //! A handover needs a majority with free space for the election, and disks often fill up together. Without
 //! that majority the leader stays, and still serves reads and the deletes that free space. Even a ready
 //! leader polls the voters for their condition, because the status counts the voters that can store entries.
+//!
+//! A transfer needs a leader that applies its last entries and receives the request for its vote. So a leader
+//! that is [stalled](super::stall) or [unreachable](super::reachability) *resigns* instead: it stops serving
+//! and stops its heartbeats. The election of its successor leaves it with an outdated log, so it is not
+//! elected again before it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -10,16 +15,19 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::super::membership::is_quorum;
 use super::rpc::NodeInfo;
 use super::{Cluster, leadership_transfer};
 use crate::clock;
 use crate::host;
+use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::readiness::{self, Obstacle};
 
 /// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
 /// space.
 const FREE_BYTES_MIN: u64 = 4 << 20;
+
+/// A voter is current if it has applied all but this many of the committed entries.
+const LAG_ENTRIES_MAX: u64 = 2 * WINDOW_ENTRIES_MAX as u64;
 
 /// The latest reports of the other voters to this leader. Voters that did not answer are absent.
 #[derive(Default)]
@@ -70,7 +78,9 @@ pub(super) async fn run(cluster: Cluster) {
         ticks.tick().await;
         cluster.0.is_short_of_space.store(is_short_of_space(&cluster).await, Ordering::Release);
         let reports = query_voters(&cluster).await;
+        cluster.0.disk_speed.record_peers(reports.values());
         *cluster.0.voter_reports.0.lock() = reports;
+        resign_if_useless(&cluster);
         if !has_fault!(cluster.0.leadership_state, UnreadyLeaderStays) {
             hand_over(&cluster).await;
         }
@@ -106,6 +116,39 @@ async fn query_voters(cluster: &Cluster) -> BTreeMap<u64, NodeInfo> {
     queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
 }
 
+/// Resigns if this leader cannot serve its clients, and the other voters could.
+fn resign_if_useless(cluster: &Cluster) {
+    let state = &cluster.0.leadership_state;
+    let Some(leadership) = state.last_vote() else { return };
+    if !state.is_taking_over() {
+        return;
+    }
+    let own = cluster.node_info();
+    let reports = cluster.0.voter_reports.0.lock().clone();
+    let with_space = voters_with_space(&own, &reports);
+    let electors = || reports.values().filter(|info| with_space.contains(&info.node));
+    let cannot_reach = |info: &&NodeInfo| info.is_leader_unreachable && info.leader == Some(own.node);
+    // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
+    let current_index = state.applied_index().max(state.commit_index().saturating_sub(LAG_ENTRIES_MAX));
+    let is_better = |info: &NodeInfo| {
+        info.reason_not_to_lead.is_none() && info.applied_index.is_some_and(|index| index >= current_index)
+    };
+    let reason = if cluster.is_quorum(&electors().filter(cannot_reach).map(|info| info.node).collect())
+        && !has_fault!(state, UnreachableLeaderStays)
+    {
+        "a quorum cannot connect to this leader"
+    } else if state.readiness.is_stalled()
+        && electors().any(is_better)
+        && cluster.is_quorum(&electors().map(|info| info.node).collect())
+    {
+        "this leader is stalled"
+    } else {
+        return;
+    };
+    tracing::warn!(term = leadership.term, "{reason}: resigning");
+    state.resign(leadership);
+}
+
 async fn hand_over(cluster: &Cluster) {
     let state = &cluster.0.leadership_state;
     for target in cluster.transfer_targets().into_iter().filter(|node| cluster.is_reported_ready(*node)) {
@@ -116,8 +159,7 @@ async fn hand_over(cluster: &Cluster) {
         let Some(reason) = cluster.reason_not_to_lead() else { return };
         let own = cluster.node_info();
         let with_space = voters_with_space(&own, &cluster.0.voter_reports.0.lock());
-        let membership = cluster.0.raft.server_metrics().borrow().membership_config.clone();
-        if !with_space.contains(&target) || !is_quorum(membership.membership(), &with_space) {
+        if !with_space.contains(&target) || !cluster.is_quorum(&with_space) {
             continue;
         }
         match leadership_transfer::transfer_leadership_to(cluster, target).await {

@@ -5,9 +5,10 @@
 //! When a majority has acknowledged heartbeats with a read id or later ones, all reads up to it are confirmed. One
 //! round serves any number of reads.
 //!
-//! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`), and
-//! asks a follower to take over. It steps down after 1.5 election timeouts without a quorum: it moves to the next term
-//! and votes for no node there. When its data directory is gone, it stops for good.
+//! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`) or
+//! it has [resigned](super::handover), and asks a follower to take over. It steps down after 1.5 election timeouts
+//! without a quorum: it moves to the next term and votes for no node there. When its data directory is gone, it stops
+//! for good.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,14 +100,8 @@ impl Heartbeats {
         self.state.lock().last_sent
     }
 
-    /// Whether this leader may send a heartbeat now: its disk has worked within this time. If so, counts it as sent.
-    fn may_send_heartbeat(&self, leadership: LeaderId, within: Duration) -> bool {
-        let mut state = self.state.lock();
-        let may = state.is_disk_live(leadership, within);
-        if may {
-            state.last_sent = Some(Instant::now());
-        }
-        may
+    fn record_sent(&self, at: Instant) {
+        self.state.lock().last_sent = Some(at);
     }
 
     /// Updates the leadership, the voters and the peers. A new leadership begins without any acknowledgement.
@@ -141,7 +136,8 @@ impl Heartbeats {
     }
 
     fn is_disk_live(&self, leadership: LeaderId, within: Duration) -> bool {
-        self.state.lock().is_disk_live(leadership, within)
+        let state = self.state.lock();
+        state.leadership == Some(leadership) && state.disk_liveness.is_some_and(|at| at.elapsed() < within)
     }
 
     fn record_ack(&self, leadership: LeaderId, own: u64, node: u64, read_id: u64, sent: Instant) {
@@ -171,10 +167,6 @@ impl Heartbeats {
 }
 
 impl HeartbeatState {
-    fn is_disk_live(&self, leadership: LeaderId, within: Duration) -> bool {
-        self.leadership == Some(leadership) && self.disk_liveness.is_some_and(|at| at.elapsed() < within)
-    }
-
     /// When the last heartbeats that a majority has acknowledged were sent; `None` if this node does not lead.
     fn last_quorum_ack(&self, now: Instant) -> Option<Instant> {
         let own = self.leadership?.node;
@@ -268,6 +260,12 @@ impl Cluster {
         ReadError::NotLeader { leader: self.leader_hint() }
     }
 
+    /// Whether this leader may keep its followers from electing another one.
+    fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
+        self.0.heartbeats.is_disk_live(leadership, self.disk_timeout())
+            && !self.0.leadership_state.has_resigned(leadership)
+    }
+
     /// Gives up leadership without openraft, which would have to store a vote first. The followers elect
     /// another leader when the heartbeats have ended.
     fn abandon_leadership(&self, leadership: LeaderId) {
@@ -281,6 +279,8 @@ impl Cluster {
     /// refuses that vote while its lease lasts, so this retries until it succeeds or is cancelled.
     pub(super) async fn step_down(&self, leadership: LeaderId, why: &'static str) {
         tracing::warn!(term = leadership.term, "{why}: stepping down");
+        // openraft may wait for a hanging disk, and clients must not wait with it.
+        self.0.leadership_state.resign(leadership);
         let vote = Vote::new(leadership.term + 1, 0);
         // Greater than any log id, so that openraft cannot refuse the vote because its own log is newer.
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX));
@@ -304,6 +304,7 @@ pub(super) async fn run(cluster: Cluster) {
     let mut logged = None;
     // Since when this node has been leader with a diverged state.
     let mut quarantined_since = None;
+    let mut stepping_down = None;
     let mut ticks = clock::ticks(inner.timing.heartbeat);
     loop {
         let current = metrics.borrow_and_update().clone();
@@ -328,7 +329,8 @@ pub(super) async fn run(cluster: Cluster) {
         if leadership.is_none() {
             quarantined_since = None;
         }
-        let mut stepping_down = None;
+        // A leader that has begun to step down has resigned, so it must finish even if the members change.
+        stepping_down.take_if(|(ending, _): &mut (LeaderId, AbortOnDrop)| Some(*ending) != leadership);
         let mut takeover_request = None;
         loop {
             tokio::select! {
@@ -348,7 +350,7 @@ pub(super) async fn run(cluster: Cluster) {
                         inner.leadership_state.record_commit_index(inner.leadership_state.applied_index());
                     }
                     check_disk_liveness(&cluster, leadership);
-                    if inner.heartbeats.is_disk_live(leadership, inner.timing.election_min) {
+                    if cluster.may_send_heartbeats(leadership) {
                         takeover_request = None;
                     } else if takeover_request.is_none() {
                         let cluster = cluster.clone();
@@ -366,7 +368,7 @@ pub(super) async fn run(cluster: Cluster) {
                     if let Some(why) = why.filter(|_| stepping_down.is_none()) {
                         let cluster = cluster.clone();
                         let step_down = async move { cluster.step_down(leadership, why).await };
-                        stepping_down = Some(AbortOnDrop(tokio::spawn(step_down)));
+                        stepping_down = Some((leadership, AbortOnDrop(tokio::spawn(step_down))));
                     }
                 }
             }
@@ -424,7 +426,8 @@ async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, peer:
     loop {
         let read_id = *newest_read_id.borrow_and_update();
         let sent = Instant::now();
-        if inner.heartbeats.may_send_heartbeat(leadership, inner.timing.election_min) {
+        if cluster.may_send_heartbeats(leadership) {
+            inner.heartbeats.record_sent(sent);
             let (matched, committed) = {
                 let metrics = inner.raft.metrics();
                 let metrics = metrics.borrow();

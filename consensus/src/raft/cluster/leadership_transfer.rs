@@ -119,10 +119,12 @@ impl Cluster {
             })
     }
 
-    /// Asks another node to take over from a leader that waits for its disk and has stopped its heartbeats. The others
-    /// would notice by themselves, but later. Runs until it is dropped.
+    /// Asks another node to take over from a leader that has stopped its heartbeats, because it waits for its disk or
+    /// has resigned. The others would notice by themselves, but later. Runs until it is dropped.
     pub(super) async fn request_other_leader(&self, leadership: LeaderId) {
-        tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
+        if !self.0.leadership_state.has_resigned(leadership) {
+            tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
+        }
         // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
         // the heartbeat.
         let lease = self.0.timing.lease() + self.0.timing.heartbeat / 4;
@@ -148,7 +150,7 @@ impl Cluster {
                 }
                 None => tried.clear(),
             }
-            sleep(self.0.timing.election_min).await;
+            sleep(self.0.timing.election_min * self.0.disk_speed.peer_factor()).await;
         }
     }
 
@@ -186,7 +188,7 @@ pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Re
     let begun = Instant::now();
     let mut metrics = inner.raft.server_metrics();
     // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
-    let election_time = inner.timing.lease() + inner.timing.election_max;
+    let election_time = inner.timing.lease() + cluster.vote_timeout();
     let mut may_have_arrived = false;
     while begun.elapsed() < TRANSFER_TIME_MAX || !cluster.is_elected() && begun.elapsed() < election_time {
         let to = listed.member.name.clone();

@@ -15,9 +15,11 @@
 //! | `membership_change` | membership changes |
 //! | `leadership_transfer` | leadership transfer |
 //! | `handover` | a leader that is not ready hands over to a voter that is |
+//! | `stall` | a node that is behind and applies nothing sends its clients to other nodes |
+//! | `reachability` | a follower checks that it can connect to its leader |
 //! | `old_copy` | a node on an old copy of its data exits |
 //! | `snapshot_transfer` | snapshot transfer |
-//! | `disk_speed` | warns when the disk is nearly too slow for elections |
+//! | `disk_speed` | extends the timeouts that wait for slow disks |
 //! | `log_space` | a follower takes only the entries that its disk has space for |
 //! | `leader_loss` | notices that the process of the leader has ended |
 //! | `preconnect` | opens connections to other voters early |
@@ -65,6 +67,8 @@
 //!   repaired. Its log and its vote stay valid all the while.
 //! - **Heartbeats prove that the disk works.** The leader sends them only while openraft, which waits for the disk,
 //!   responds or the log makes progress.
+//! - **Stalls, resignations and longer timeouts affect only availability.** Each makes a node refuse requests or
+//!   wait longer. None changes a vote or the log.
 //! - **A node whose data directory is gone takes no part.** It answers no other node, is no candidate, and
 //!   ends its leadership.
 
@@ -84,11 +88,13 @@ mod log_space;
 mod membership_change;
 mod old_copy;
 mod preconnect;
+mod reachability;
 mod read_index;
 mod read_round;
 mod rpc;
 mod rpc_handler;
 mod snapshot_transfer;
+mod stall;
 mod state_check;
 mod state_repair;
 #[cfg(test)]
@@ -98,6 +104,7 @@ mod upgrade;
 mod vote_round;
 mod voter_contact;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -116,6 +123,7 @@ pub(crate) use vote_round::VoteResponses;
 
 use self::disk_speed::DiskSpeed;
 use self::heartbeat::Heartbeats;
+use self::reachability::{Link, Reachability};
 use self::read_round::ReadRounds;
 use self::rpc::{MemberEntry, NodeInfo};
 use self::voter_contact::VoterContacts;
@@ -158,6 +166,7 @@ pub(crate) struct Inner {
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
     disk_speed: DiskSpeed,
+    reachability: Reachability,
     voter_contacts: VoterContacts,
     voter_reports: handover::VoterReports,
     /// Allows one election at a time.
@@ -227,9 +236,10 @@ impl Cluster {
             peers: node.peers.clone(),
             queue: node.queue.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
-            disk_speed: DiskSpeed::default(),
+            disk_speed: DiskSpeed::new(timing.election_min),
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
+            reachability: Reachability::default(),
             voter_contacts: VoterContacts::default(),
             voter_reports: handover::VoterReports::default(),
             has_founding_file: AtomicBool::new(false),
@@ -258,6 +268,8 @@ impl Cluster {
             spawn("catch-up task", Box::pin(cluster.clone().catch_up_after_step_down())),
             spawn("election task", Box::pin(election::run(cluster.clone()))),
             spawn("handover task", Box::pin(handover::run(cluster.clone()))),
+            spawn("stall task", Box::pin(stall::run(cluster.clone()))),
+            spawn("reachability task", Box::pin(reachability::run(cluster.clone()))),
             spawn("leader loss task", Box::pin(leader_loss::run(cluster.clone()))),
             spawn("disk speed task", Box::pin(disk_speed::run(cluster.clone()))),
             spawn("time task", Box::pin(time_sync::run(cluster.clone()))),
@@ -324,6 +336,7 @@ impl Cluster {
                 connections: inner.peers.transport.connections(),
             },
             incoming_bytes: inner.snapshot_receiver.bytes(),
+            is_stalled: inner.leadership_state.readiness.is_stalled(),
             is_quarantined: self.is_quarantined(),
             is_removed: inner.leadership_state.is_removed(),
             slow_disk: inner.disk_speed.slow_disk(),
@@ -386,7 +399,7 @@ impl Cluster {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let listed = |(node, member): (&u64, &Member)| MemberEntry {
             node: *node,
             member: member.clone(),
@@ -406,6 +419,23 @@ impl Cluster {
 
     fn voters(&self) -> Vec<MemberEntry> {
         self.members().into_iter().filter(|listed| listed.voter).collect()
+    }
+
+    /// Whether these nodes are a quorum in the newest membership that this node has.
+    fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow();
+        super::membership::is_quorum(metrics.membership_config.membership(), nodes)
+    }
+
+    /// How long this node waits for its own disk before it leaves leadership to another node.
+    fn disk_timeout(&self) -> Duration {
+        self.0.timing.election_min * self.0.disk_speed.common_factor()
+    }
+
+    /// How long a candidate waits for votes, which it and the voters have to store.
+    fn vote_timeout(&self) -> Duration {
+        self.0.timing.election_max * self.0.disk_speed.highest_factor()
     }
 
     /// The leader that this node follows, even if it may be gone.
@@ -590,6 +620,8 @@ impl Cluster {
             has_founding_file: self.0.has_founding_file.load(Ordering::Acquire),
             reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),
+            is_leader_unreachable: self.link() == Link::LeaderUnreachable,
+            timeout_factor: Some(self.0.disk_speed.own_factor()),
             secret_count: self.secret_count(identity.node.get()),
             is_short_of_space: self.0.is_short_of_space.load(Ordering::Acquire),
             fill: *self.0.fill.lock(),

@@ -45,7 +45,7 @@ impl Cluster {
         let state = &self.0.leadership_state;
         if state.applied_index() < index {
             let leadership = state.may_write().ok_or_else(|| self.not_leader())?;
-            // Without a timeout: the entries are in the log of this node.
+            // Without a timeout: the entries are in the log of this node, and a stalled leader resigns.
             tokio::select! {
                 () = state.wait_until_applied(index) => {}
                 () = state.wait_until_lost(leadership) => return Err(self.not_leader()),
@@ -72,7 +72,11 @@ impl Cluster {
         if self.0.applied_state.apply_pause.is_active() && state.applied_index() < index {
             return Err(ReadError::Paused);
         }
-        timeout(self.quorum_timeout(), state.wait_until_applied(index))
+        if state.readiness.is_stalled() && state.applied_index() < index {
+            return Err(ReadError::Stalled);
+        }
+        // A follower applies nothing while it syncs the next entries.
+        timeout(self.quorum_timeout() * self.0.disk_speed.common_factor(), state.wait_until_applied(index))
             .await
             .map_err(|_| ReadError::Unconfirmed)?;
         self.check_quarantine()

@@ -117,6 +117,12 @@ pub(super) struct NodeInfo {
     /// Whether the node's disk is full or failing. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_bad_disk: bool,
+    /// Whether the node reaches a quorum of voters, but not its `leader`. Releases up to 0.14 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_leader_unreachable: bool,
+    /// The factor by which the node's disk needs longer timeouts. Releases up to 0.14 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) timeout_factor: Option<u32>,
     /// The number of cluster secrets that the node accepts. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) secret_count: Option<usize>,

@@ -7,7 +7,7 @@ use openraft::ServerState;
 use openraft::error::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
 use tokio::sync::{SemaphorePermit, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use vaylix_engine::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
@@ -189,8 +189,10 @@ impl RpcHandler {
                 Ok(encode(&Ok::<_, RaftError<u64>>(refusal)))
             }
             VoteRpc::Vote(request) => {
+                let begun = Instant::now();
                 let response = self.0.0.raft.vote(request).await;
                 if response.as_ref().is_ok_and(|response| response.vote_granted) {
+                    self.0.0.disk_speed.record_vote(begun.elapsed());
                     self.0.contact().record_vote();
                 }
                 Ok(encode(&response))
@@ -254,6 +256,10 @@ impl RpcHandler {
             // If the previous heartbeat is still waiting, this one adds nothing.
             drop(inner.acked_heartbeats.try_send(heartbeat));
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
+        }
+        if let Some(own) = inner.leadership_state.may_write().filter(|own| *own < leader) {
+            // openraft learns of the successor only when its disk responds.
+            inner.leadership_state.resign(own);
         }
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;

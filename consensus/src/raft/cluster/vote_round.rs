@@ -67,7 +67,7 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
         (*state.vote_ref(), membership)
     });
     // openraft does not respond while it waits for the disk, and such a node should not lead.
-    let Ok(state) = timeout(inner.timing.election_min, state).await else { return Ok(()) };
+    let Ok(state) = timeout(cluster.disk_timeout(), state).await else { return Ok(()) };
     let (last_vote, membership) = state?;
     let vote = Vote::new(last_vote.leader_id.term + 1, own);
     let request = VoteRequest::new(vote, cluster.last_log());
@@ -77,14 +77,14 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
     for (node, member) in membership.nodes().filter(|(node, _)| voters.contains(node)) {
         let (cluster, peer, node, request) = (cluster.clone(), peer(*node, member), *node, request.clone());
         calls.spawn(async move {
-            let (request, wait) = (VoteRpc::Vote(request), cluster.0.timing.election_max);
+            let (request, wait) = (VoteRpc::Vote(request), cluster.vote_timeout());
             (node, cluster.call_raft::<VoteResponse<u64>>(&peer, PeerCall::Vote, &request, wait).await)
         });
     }
     let collect = async {
         let mut granted = BTreeSet::from([own]);
         let mut responses = BTreeMap::new();
-        let mut deadline = begun + inner.timing.election_max;
+        let mut deadline = begun + cluster.vote_timeout();
         loop {
             if is_quorum(&membership, &granted) {
                 return Some(responses);
@@ -110,7 +110,13 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
             }
         }
     };
-    let (is_stored, responses) = tokio::join!(inner.log_store.store_candidate_vote(last_vote, vote), collect);
+    let store = async {
+        let storing = Instant::now();
+        let is_stored = inner.log_store.store_candidate_vote(last_vote, vote).await;
+        inner.disk_speed.record_vote(storing.elapsed());
+        is_stored
+    };
+    let (is_stored, responses) = tokio::join!(store, collect);
     let Some(responses) = responses.filter(|_| is_stored) else { return Ok(()) };
     // A distant leader that hands over goes on sending heartbeats until the request for its vote has arrived.
     let is_vote_unchanged = inner.leadership_state.last_vote() == Some(last_vote.leader_id.into());

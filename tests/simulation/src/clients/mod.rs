@@ -4,6 +4,7 @@ mod counter;
 mod expiry;
 mod operator;
 mod probe;
+mod progress;
 mod registers;
 mod watcher;
 
@@ -11,7 +12,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -21,6 +21,7 @@ use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
 
 pub(crate) use self::operator::Operator;
 pub(crate) use self::probe::{add_load, use_up_space};
+pub(crate) use self::progress::{Demand, Demands};
 use self::registers::Registers;
 use self::watcher::Watchers;
 use crate::journal::as_speaker;
@@ -30,6 +31,9 @@ use crate::world::{World, millis, seconds};
 /// How long a client waits for an answer.
 const PATIENCE: Duration = seconds(8);
 
+/// How long a client waits for a connection.
+const CONNECT_TIME_MAX: Duration = seconds(1);
+
 /// The pause before a client repeats a call.
 const RETRY_INTERVAL: Duration = millis(200);
 
@@ -38,7 +42,7 @@ pub(crate) struct Clients {
     runtime: Runtime,
     /// Those that end after the faults, once the cluster has answered their last calls.
     finite: Vec<(&'static str, JoinHandle<()>)>,
-    last_probe: Arc<Mutex<Option<Duration>>>,
+    pub(crate) demands: Arc<Demands>,
     registers: Arc<Registers>,
     watchers: Watchers,
     pub(crate) operator: Arc<Operator>,
@@ -48,7 +52,6 @@ impl Clients {
     pub(crate) fn start(world: &Arc<World>) -> Self {
         let runtime = world.new_runtime();
         let entered = runtime.enter();
-        let last_probe = Arc::default();
         let registers = Arc::new(Registers::default());
         let operator = Arc::new(Operator::default());
         let finite = vec![
@@ -58,22 +61,17 @@ impl Clients {
             ("the writer of expiring keys", tokio::spawn(expiry::write_expiring_keys(world.clone()))),
             ("the manager of the prefix", tokio::spawn(registers::keep_history(world.clone()))),
         ];
-        tokio::spawn(probe::run(world.clone(), Arc::clone(&last_probe)));
+        let demands = Demands::start(world);
         tokio::spawn(Arc::clone(&operator).run(world.clone()));
         let watchers = Watchers::start(world);
         drop(entered);
-        Self { world: Arc::clone(world), runtime, finite, last_probe, registers, watchers, operator }
+        Self { world: Arc::clone(world), runtime, finite, demands, registers, watchers, operator }
     }
 
     pub(crate) fn take_turn(&self) {
         as_speaker(&self.world, "a client", || {
             self.runtime.block_on(async { sleep(self.world.shape.step).await })
         });
-    }
-
-    /// When the cluster last acknowledged a probe.
-    pub(crate) fn last_probe(&self) -> Option<Duration> {
-        *self.last_probe.lock()
     }
 
     /// A client that still waits for the cluster.
@@ -120,6 +118,10 @@ async fn on_node<T: Send + 'static>(
     node: usize,
     work: impl FnOnce(Node, Arc<Access>) -> BoxFuture<'static, Result<T, ErrorReply>> + Send + 'static,
 ) -> Result<T, Failure> {
+    if world.machine(node).conditions.drops_clients {
+        sleep(CONNECT_TIME_MAX).await;
+        return Err(Failure::Down);
+    }
     let process = world.process(node).ok_or(Failure::Down)?;
     let (server, access) = process.server().ok_or(Failure::Down)?;
     let call = process.runtime.clone().spawn(async move {

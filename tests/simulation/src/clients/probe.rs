@@ -1,33 +1,13 @@
-//! Writes that do not wait for each other: probes that show progress, and bursts of load.
+//! Writes that do not wait for each other: single probes, and bursts of load.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::sleep;
 use vaylix_access::Listener;
 
 use super::{Failure, caller, on_node, set};
-use crate::judge::check_stamp;
-use crate::world::{World, millis};
-
-const PROBE_INTERVAL: Duration = millis(1_000);
-
-/// Writes to the leader at every interval, and notes in `last_success` when it acknowledges a write.
-pub(super) async fn run(world: Arc<World>, last_success: Arc<Mutex<Option<Duration>>>) {
-    loop {
-        sleep(PROBE_INTERVAL).await;
-        let Some(leader) = *world.leader.lock() else { continue };
-        let (world, last_success) = (world.clone(), last_success.clone());
-        tokio::spawn(async move {
-            let sent = world.now();
-            if let Ok(stamp_ms) = write(&world, leader, "probe", 1).await {
-                *last_success.lock() = Some(world.now());
-                check_stamp(&world, stamp_ms, sent);
-            }
-        });
-    }
-}
+use crate::world::World;
 
 /// Has a node get many writes during this time. They stay with the node, as those of a connection do.
 pub(crate) fn add_load(world: &Arc<World>, node: usize, time: Duration) {
@@ -56,7 +36,7 @@ pub(crate) fn use_up_space(world: &Arc<World>, node: usize) {
 }
 
 /// Writes a value of `len` bytes. Returns the stamp of the last entry after the write.
-async fn write(world: &World, node: usize, key: &'static str, len: usize) -> Result<u64, Failure> {
+pub(super) async fn write(world: &World, node: usize, key: &'static str, len: usize) -> Result<u64, Failure> {
     on_node(world, node, move |server, access| {
         Box::pin(async move {
             caller(&access, Listener::DataPlane).run(set(key, "x".repeat(len))).await?;

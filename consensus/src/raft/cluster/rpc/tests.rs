@@ -48,6 +48,8 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         is_short_of_space: false,
         has_founding_file: false,
         reason_not_to_lead: None,
+        is_leader_unreachable: false,
+        timeout_factor: None,
         has_bad_disk: false,
         secret_count: None,
         fill: None,

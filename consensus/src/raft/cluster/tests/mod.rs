@@ -2,6 +2,7 @@
 //! the nodes are, and with an injected fault that breaks the guarantee, which the same test must notice.
 
 mod forwarding;
+mod gray_failures;
 mod injected_faults;
 mod lagging_follower;
 mod leader_loss;

@@ -86,6 +86,8 @@ struct TestNetwork {
     cut_off: Mutex<BTreeSet<usize>>,
     /// Two nodes that refuse each other's connections.
     blocked: Mutex<Option<[usize; 2]>>,
+    /// The senders and receivers of calls that a firewall drops. Calls in the other direction pass.
+    dropped: Mutex<BTreeSet<(usize, usize)>>,
     /// Nodes that get every message but log entries and snapshots.
     starved: Mutex<BTreeSet<usize>>,
     /// Lost messages of snapshot transfers; `None` if none is to get lost.
@@ -256,6 +258,11 @@ impl Trio {
         }
     }
 
+    /// From now on, calls from one node to the other time out.
+    pub(super) fn drop_calls(&self, from: usize, to: usize) {
+        self.network.dropped.lock().insert((from, to));
+    }
+
     pub(super) fn unblock(&self) {
         *self.network.blocked.lock() = None;
     }
@@ -267,6 +274,7 @@ impl Trio {
     pub(super) fn heal(&self) {
         self.network.cut_off.lock().clear();
         self.network.starved.lock().clear();
+        self.network.dropped.lock().clear();
     }
 
     /// The node gets no entries, and still learns the commit index.
@@ -493,6 +501,9 @@ impl TestNetwork {
             peer.address.parse().map_err(|_| Unreachable::new(format!("{} is no node", peer.address)))?;
         if self.is_blocked(own, to) {
             return Err(Unreachable::new("connection refused"));
+        }
+        if self.dropped.lock().contains(&(own, to)) {
+            return std::future::pending().await;
         }
         let appends = Some(&self.appends[to]).filter(|_| call == PeerCall::Append);
         let _in_flight = appends.and_then(|appends| appends.enter(&body));

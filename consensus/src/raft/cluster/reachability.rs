@@ -1,0 +1,125 @@
+//! Tests the connections that a follower opens, which heartbeats do not use.
+//!
+//! Behind a firewall that drops incoming connections, a leader still sends heartbeats, although no client
+//! and no follower can reach it. So each follower polls its leader. If the leader does not respond, or none
+//! is known, the node polls all voters to find out which side has the problem.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::Cluster;
+use super::rpc::NodeInfo;
+use crate::clock;
+
+/// What the last poll says about this node and its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Link {
+    /// The leader responds, or this node leads.
+    Works,
+    /// The leader sends heartbeats and does not respond, while a quorum of other voters does. The leader
+    /// [resigns](super::handover) when a quorum reports this.
+    LeaderUnreachable,
+    /// The leader sends heartbeats, but neither it nor a quorum responds.
+    CutOff,
+    /// This node knows no leader, although another voter leads.
+    LeaderElsewhere,
+    /// No voter that responds leads.
+    NoLeader,
+    /// This node has lost its leader since the last poll.
+    #[default]
+    Unknown,
+}
+
+/// The result of the last poll, and the leader that this node knew when the poll began.
+#[derive(Default)]
+pub(super) struct Reachability(Mutex<(Option<u64>, Link)>);
+
+impl Cluster {
+    pub(super) fn link(&self) -> Link {
+        let (polled_leader, link) = *self.0.reachability.0.lock();
+        match self.leader() {
+            leader if leader == polled_leader => link,
+            Some(_) => Link::Works,
+            None => Link::Unknown,
+        }
+    }
+}
+
+/// Runs until the node stops.
+pub(super) async fn run(cluster: Cluster) {
+    let mut ticks = clock::ticks(cluster.0.timing.election_min);
+    loop {
+        ticks.tick().await;
+        let leader = cluster.leader();
+        let link = match leader {
+            Some(leader) if leader == cluster.id() => Link::Works,
+            Some(leader) => check_leader(&cluster, leader).await,
+            None => look_for_leader(&cluster).await,
+        };
+        *cluster.0.reachability.0.lock() = (leader, link);
+    }
+}
+
+async fn check_leader(cluster: &Cluster, leader: u64) -> Link {
+    let timing = cluster.0.timing;
+    let begun = Instant::now();
+    // A new member hears from its leader before it knows the leader's address.
+    if cluster.member(leader).is_none() || !poll(cluster, vec![leader], timing.election_max).await.is_empty()
+    {
+        return Link::Works;
+    }
+    // One failure proves nothing: this process may have been frozen, or the leader may have just restarted.
+    sleep_until(begun + timing.election_max).await;
+    let repeated = Instant::now();
+    let reports = poll(cluster, other_voters(cluster), timing.election_min).await;
+    sleep_until(repeated + timing.heartbeat * 2).await;
+    // The election timeout deals with a leader that sends nothing either.
+    if reports.contains_key(&leader) || cluster.contact().last() < repeated + timing.heartbeat / 2 {
+        return Link::Works;
+    }
+    let reached = reports.into_keys().chain([cluster.id()]).collect();
+    if cluster.is_quorum(&reached) { Link::LeaderUnreachable } else { Link::CutOff }
+}
+
+async fn look_for_leader(cluster: &Cluster) -> Link {
+    if cluster.0.leadership_state.is_removed() {
+        return Link::NoLeader;
+    }
+    let reports = poll(cluster, other_voters(cluster), cluster.0.timing.election_min).await;
+    // Only a leader's own report counts: followers name a leader for a while after it has failed.
+    let leads = |info: &NodeInfo| info.leader == Some(info.node);
+    if reports.values().any(leads) { Link::LeaderElsewhere } else { Link::NoLeader }
+}
+
+fn other_voters(cluster: &Cluster) -> Vec<u64> {
+    cluster.voters().into_iter().map(|voter| voter.node).filter(|node| *node != cluster.id()).collect()
+}
+
+/// The reports of those nodes that respond within this time.
+async fn poll(cluster: &Cluster, nodes: Vec<u64>, within: Duration) -> BTreeMap<u64, NodeInfo> {
+    let deadline = Instant::now() + within;
+    let (sender, mut responses) = mpsc::channel(nodes.len().max(1));
+    for node in nodes {
+        let cluster = cluster.clone();
+        let sender = sender.clone();
+        // The query outlives this poll. When it times out, the transport ends all other calls to that node,
+        // so it must not have a shorter timeout than they do.
+        tokio::spawn(async move {
+            if let Some(info) = cluster.query_member(node).await {
+                // Without a receiver the response is too late.
+                drop(sender.try_send(info));
+            }
+        });
+    }
+    drop(sender);
+    let mut reports = BTreeMap::new();
+    while let Ok(Some(info)) = timeout_at(deadline, responses.recv()).await {
+        reports.insert(info.node, info);
+    }
+    cluster.0.disk_speed.record_peers(reports.values());
+    reports
+}

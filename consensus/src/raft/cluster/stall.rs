@@ -1,0 +1,176 @@
+//! Health means progress: a node that is behind its cluster and applies nothing is *stalled*, whatever the cause.
+//!
+//! Heartbeats do not show this condition, because a node with a full or hanging disk still exchanges them. A
+//! stalled node is not ready, ends its watches, and refuses linearizable reads at once, so that clients move
+//! to another node. A stalled leader [resigns](super::handover).
+//!
+//! | The node | is stalled if, for two maximum election timeouts, it |
+//! |---|---|
+//! | follows a leader | applies no entry, although it knows that later entries are committed |
+//! | leads, or is stalled already | does not reach the commit index that it knew at the start of that time |
+//! | knows no leader | [finds](super::reachability) that another voter leads |
+//!
+//! A follower that can open no connection to its leader or to a quorum is stalled too. A node is not stalled
+//! while its whole cluster has no leader, because no other node could serve its clients better.
+//!
+//! Three rules keep a healthy cluster from flapping. Time is counted in the ticks of this task, so it passes
+//! slowly on an overloaded machine, and not at all in a frozen process. It passes more slowly while the node
+//! executes a costly entry, such as the end of a restore. And the limit grows while
+//! [all disks are slow](super::disk_speed).
+
+use std::time::Duration;
+
+use super::Cluster;
+use super::reachability::Link;
+use crate::clock;
+
+/// A node is stalled after this many maximum election timeouts without progress.
+const STALLED_AFTER: u32 = 2;
+
+/// A costly entry may take this many times as long: 30 seconds with the default timeouts.
+const COSTLY_ENTRY_FACTOR: u32 = 15;
+
+/// Decides whether the node is stalled. Runs until the node stops.
+pub(super) async fn run(cluster: Cluster) {
+    let inner = &*cluster.0;
+    let state = &inner.leadership_state;
+    let mut ticks = clock::ticks(inner.timing.heartbeat);
+    let mut progress = Progress::default();
+    loop {
+        ticks.tick().await;
+        let link = cluster.link();
+        let elapsed = if inner.applied_state.is_applying_costly_entry() {
+            inner.timing.heartbeat / COSTLY_ENTRY_FACTOR
+        } else {
+            inner.timing.heartbeat
+        };
+        let observation = Observation {
+            applied: state.applied_index(),
+            committed: state.commit_index(),
+            is_elected: cluster.is_elected(),
+            elapsed,
+            limit: inner.timing.election_max * STALLED_AFTER * inner.disk_speed.common_factor(),
+        };
+        match link {
+            _ if inner.applied_state.apply_pause.is_active() => progress = Progress::default(),
+            Link::NoLeader => progress = Progress::default(),
+            Link::Unknown => {}
+            Link::LeaderElsewhere => progress.wait(&observation),
+            Link::Works | Link::LeaderUnreachable | Link::CutOff => progress.observe(&observation),
+        }
+        let is_stalled = (progress.is_stalled || link == Link::CutOff) && !has_fault!(state, StallIgnored);
+        if state.readiness.set_stalled(is_stalled) {
+            log_change(is_stalled, link, &observation);
+        }
+    }
+}
+
+fn log_change(is_stalled: bool, link: Link, observation: &Observation) {
+    if !is_stalled {
+        return tracing::info!("this node is no longer stalled");
+    }
+    let cause = match link {
+        Link::CutOff => "it cannot connect to its leader",
+        Link::LeaderElsewhere => "it does not follow the leader of the other voters",
+        _ => "it is not applying committed entries",
+    };
+    tracing::warn!(
+        applied_index = observation.applied,
+        commit_index = observation.committed,
+        "this node is stalled, and sends its clients to other nodes: {cause}"
+    );
+}
+
+/// The node at one tick.
+struct Observation {
+    applied: u64,
+    committed: u64,
+    is_elected: bool,
+    /// The time that this tick counts for.
+    elapsed: Duration,
+    /// How long the node may take to reach its goal.
+    limit: Duration,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The index that the node has to apply in time; `None` while it is not behind.
+    goal: Option<u64>,
+    waited: Duration,
+    is_stalled: bool,
+}
+
+impl Progress {
+    fn observe(&mut self, now: &Observation) {
+        if now.applied >= self.goal.unwrap_or(now.committed) {
+            *self = Self::default();
+        }
+        if now.applied >= now.committed {
+            return;
+        }
+        // A leader limits the rate of new entries itself, so it has no reason to fall behind. A stalled node
+        // has to catch up, or each entry that it applies would make it ready for a moment.
+        let must_keep_up = now.is_elected || self.is_stalled;
+        self.goal.get_or_insert(if must_keep_up { now.committed } else { now.applied + 1 });
+        self.wait(now);
+    }
+
+    fn wait(&mut self, now: &Observation) {
+        self.waited += now.elapsed;
+        if self.waited >= now.limit {
+            *self = Self { is_stalled: true, ..Self::default() };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT_TICKS: u64 = 20;
+
+    /// Whether the node is stalled after each tick, at which it has these applied and commit indexes.
+    fn verdicts(is_elected: bool, indexes: impl Iterator<Item = (u64, u64)>) -> Vec<bool> {
+        let mut progress = Progress::default();
+        let verdict = |(applied, committed)| {
+            let elapsed = Duration::from_secs(1);
+            let limit = Duration::from_secs(LIMIT_TICKS);
+            progress.observe(&Observation { applied, committed, is_elected, elapsed, limit });
+            progress.is_stalled
+        };
+        indexes.map(verdict).collect()
+    }
+
+    #[test]
+    fn a_node_that_is_not_behind_is_never_stalled() {
+        for is_elected in [false, true] {
+            assert!(!verdicts(is_elected, (0..100).map(|_| (7, 7))).contains(&true), "idle");
+            let busy = (0..100).map(|tick| (tick * 50, tick * 50 + 70));
+            assert!(!verdicts(is_elected, busy).contains(&true), "entries are always in flight");
+        }
+    }
+
+    #[test]
+    fn a_node_that_applies_nothing_is_stalled_until_it_has_caught_up() {
+        let stuck = (0..50).map(|_| (7, 9));
+        let stalled = verdicts(false, stuck.chain([(8, 9), (9, 9)]));
+        assert_eq!(stalled.iter().position(|is_stalled| *is_stalled), Some(19));
+        assert!(stalled[19..=50].iter().all(|is_stalled| *is_stalled));
+        assert!(!stalled[51]);
+    }
+
+    #[test]
+    fn a_follower_may_fall_behind_while_it_applies_entries_and_a_leader_may_not() {
+        let slow = || (0..100).map(|tick| (tick / 5, 30 + tick));
+        assert!(!verdicts(false, slow()).contains(&true));
+        assert!(verdicts(true, slow())[19..].iter().all(|is_stalled| *is_stalled));
+    }
+
+    #[test]
+    fn a_stalled_node_recovers_under_steady_writes() {
+        let stuck = (0..30).map(|tick| (0, 100 * (tick + 1)));
+        let recovering = (30..60).map(|tick| (100 * tick, 100 * (tick + 1)));
+        let stalled = verdicts(false, stuck.chain(recovering));
+        assert!(stalled[29] && !stalled[30..].contains(&true));
+    }
+}

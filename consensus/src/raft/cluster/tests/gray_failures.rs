@@ -1,0 +1,62 @@
+//! Nodes that exchange heartbeats, and still cannot serve their clients.
+
+use vaylix_proto::Reply;
+
+use super::trio::{self, CALM, HASTY, Trio, until};
+use crate::{Consistency, Obstacle, ReadError};
+
+/// The follower with short timeouts.
+const VICTIM: usize = 2;
+
+async fn expect_stall_and_recovery(trio: &Trio) {
+    let victim = trio.node(VICTIM);
+    let term = trio.node(0).status().term;
+    until("the node is stalled", || victim.is_stalled().then_some(())).await;
+    assert_eq!(victim.status().obstacle, Some(Obstacle::Stalled));
+    assert_eq!(victim.read(Consistency::Linearizable).await.err(), Some(ReadError::Stalled));
+    assert!(victim.read(Consistency::Stale).await.is_ok());
+    assert!(!trio.node(0).is_stalled() && !trio.node(1).is_stalled());
+    trio.heal();
+    until("the node is ready again", || victim.status().obstacle.is_none().then_some(())).await;
+    assert_eq!(trio.node(0).status().term, term, "a stalled follower causes no election");
+}
+
+#[tokio::test]
+async fn a_follower_that_gets_only_heartbeats_is_stalled_until_it_has_caught_up() {
+    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    trio.starve(VICTIM);
+    assert_eq!(trio.propose(0, trio::set("k", "v")).await, Ok(Reply::Ok));
+    expect_stall_and_recovery(&trio).await;
+}
+
+#[tokio::test]
+async fn a_follower_that_can_open_no_connection_is_stalled() {
+    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    trio.drop_calls(VICTIM, 0);
+    trio.drop_calls(VICTIM, 1);
+    expect_stall_and_recovery(&trio).await;
+}
+
+#[tokio::test]
+async fn a_leader_that_accepts_no_connection_is_replaced_and_then_stalled() {
+    let trio = Trio::start([HASTY; 3]).await;
+    trio.drop_calls(1, 0);
+    trio.drop_calls(2, 0);
+    trio.set_through(&[1, 2], "v").await;
+    until("the former leader is stalled", || trio.node(0).is_stalled().then_some(())).await;
+    assert!(!trio.node(0).is_leader());
+    trio.heal();
+    until("it is ready again", || (!trio.node(0).is_stalled()).then_some(())).await;
+}
+
+/// The followers could not elect a successor.
+#[tokio::test]
+async fn a_leader_is_not_reported_unreachable_by_followers_that_cannot_reach_each_other() {
+    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    for (from, to) in [(1, 0), (1, VICTIM), (VICTIM, 0), (VICTIM, 1)] {
+        trio.drop_calls(from, to);
+    }
+    until("the follower has tested its connections", || trio.node(VICTIM).is_stalled().then_some(())).await;
+    assert!(!trio.rpc_handler(VICTIM).0.node_info().is_leader_unreachable);
+    assert_eq!(trio.propose(0, trio::set("k", "v")).await, Ok(Reply::Ok));
+}
