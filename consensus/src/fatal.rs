@@ -2,10 +2,26 @@
 
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
+
+static FLUSH_LOG: OnceLock<fn()> = OnceLock::new();
+
+/// Sets the function that writes buffered log lines before a fatal error ends the process. It must return
+/// within a short time. Only the first call has an effect.
+pub fn set_log_flush(flush: fn()) {
+    FLUSH_LOG.get_or_init(|| flush);
+}
+
+fn log_last_line(reason: &str) {
+    tracing::error!(reason, "fatal: terminating the process");
+    if let Some(flush) = FLUSH_LOG.get() {
+        flush();
+    }
+}
 
 /// Logs the reason, then ends the process at once.
 pub(crate) fn end_process(reason: &str) -> ! {
-    tracing::error!(reason, "fatal: terminating the process");
+    log_last_line(reason);
     crate::host::abort()
 }
 
@@ -14,7 +30,7 @@ const REFUSED_DATA_STATUS: u8 = 3;
 
 /// Logs why the data directory must not be served, then exits at once.
 pub(crate) fn refuse_data(reason: &str) -> ! {
-    tracing::error!(reason, "fatal: terminating the process");
+    log_last_line(reason);
     crate::host::exit(REFUSED_DATA_STATUS)
 }
 

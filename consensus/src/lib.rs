@@ -66,6 +66,7 @@ pub use config::{Acknowledge, ClusterConfig, Config, Origin, Seed, Timing};
 pub use error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
 };
+pub use fatal::set_log_flush;
 pub use identity::{ClusterId, Identity, NodeId};
 pub use leadership::Consistency;
 pub use node::Node;

@@ -38,6 +38,12 @@ pub(crate) fn page(
     if let Some(archive) = archive {
         archive::write(&mut page, archive);
     }
+    page.family(
+        "vaylix_log_lines_dropped_total",
+        "counter",
+        "Log lines dropped because the log was not being read.",
+    );
+    page.sample("vaylix_log_lines_dropped_total", "", vaylix_telemetry::dropped_log_lines());
     let counts = request_metrics.counts();
     page.family(
         "vaylix_admin_requests_refused_total",

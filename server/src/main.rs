@@ -60,12 +60,13 @@ fn main() -> ExitCode {
         }
         None => run(parsed),
     };
+    // First, so that the error is the last line if both streams go to one file.
+    logging::flush();
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            use std::io::Write as _;
-            // Standard error may be gone; the exit status still says that the start failed.
-            let _ = writeln!(std::io::stderr(), "{}", error.line());
+            logging::print_error(&error.line());
+            logging::flush();
             // A supervisor starts a server again that failed, and not one that has the wrong settings.
             if serves && error.is_in_settings() { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
@@ -110,7 +111,7 @@ fn telemetry() -> Result<Option<Telemetry>, ServerError> {
 fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
-    logging::start(config.options.log_format, telemetry.as_ref());
+    logging::start(config.options.log_format, telemetry.as_ref()).map_err(ServerError::Runtime)?;
     let serving_threads = config.options.serving_threads.unwrap_or_else(default_serving_threads);
     let runtime = start_runtime("serving", serving_threads, SERVING_CACHE_BYTES)?;
     // The control plane's connections have a thread of their own, so probes are answered while all others are busy.

@@ -1,4 +1,4 @@
-//! Spans, and their export to a collector: the only crate that uses OpenTelemetry.
+//! Spans, and their export to a collector: the only crate that uses OpenTelemetry. It also has the [`LogQueue`].
 //!
 //! All other crates make their spans with `tracing`, under targets that begin with [`TARGET`]. Only the layer of
 //! [`Telemetry`] enables them. Without a collector they are disabled where they are made, and the check for that costs
@@ -28,9 +28,11 @@
 //! - Other members make no spans for a request. One that gets the entry only after it was applied has no `replication`.
 
 mod export;
+mod log_queue;
 mod trace;
 
 pub use export::{Settings, SettingsError, StartError, Telemetry};
+pub use log_queue::{LogQueue, dropped_log_lines};
 pub use trace::{Trace, finish, join};
 
 /// The prefix of the targets of spans for collectors.

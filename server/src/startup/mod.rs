@@ -142,6 +142,10 @@ impl Config {
             WalSync::Buffered => SyncPolicy::Buffered,
         };
         config.wal.segment_size_bytes = options.wal_segment_size_bytes;
+        config.wal.on_fatal = std::sync::Arc::new(|_| {
+            crate::logging::flush();
+            std::process::abort()
+        });
         config.retained_segments = options.wal_retain_segments;
         config.pitr = Retention {
             age_ms: options.pitr_retain_seconds.saturating_mul(1000),

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::wire::{Connection, set, set_command};
-use vaylix_testkit::{Server, Stall, server, skip};
+use vaylix_testkit::{Server, Stall, server, skip, wait};
 
 use crate::support::{get, refusing_address, run_server, run_under};
 
@@ -46,23 +46,29 @@ impl Drop for KillOnDrop {
 }
 
 #[test]
-fn a_log_without_a_reader_does_not_stop_the_server() {
-    let parent = TempDir::new().unwrap();
-    let mut command = server::command(&parent.path().join("data"), &[]).unwrap();
-    let (reader, writer) = std::io::pipe().unwrap();
-    command.stdout(writer.try_clone().unwrap()).stderr(writer);
-    let mut child = KillOnDrop(command.spawn().unwrap());
-    drop(command);
-    let mut lines = std::io::BufReader::new(reader).lines();
-    let ready =
-        lines.find_map(|line| line.unwrap().split_once("listener ready on ").map(|(_, at)| at.to_owned()));
-    let address = ready.expect("a ready line").parse().unwrap();
-    drop(lines);
-    for n in 0..3 {
-        set(address, "k", format!("{n}").as_bytes()).unwrap();
+fn a_log_reader_that_exits_or_hangs_does_not_stop_the_server() {
+    /// Their log lines exceed the 64 KiB of a pipe.
+    const REQUESTS: usize = 1000;
+    for reader_hangs in [false, true] {
+        let parent = TempDir::new().unwrap();
+        let mut command = server::command(&parent.path().join("data"), &["--log-requests"]).unwrap();
+        let (reader, writer) = std::io::pipe().unwrap();
+        command.stdout(writer.try_clone().unwrap()).stderr(writer);
+        let mut child = KillOnDrop(command.spawn().unwrap());
+        drop(command);
+        let mut lines = std::io::BufReader::new(reader).lines();
+        let ready = lines
+            .find_map(|line| line.unwrap().split_once("listener ready on ").map(|(_, at)| at.to_owned()));
+        let address = ready.expect("a ready line").parse().unwrap();
+        let _open_pipe = reader_hangs.then_some(lines);
+        let mut connection = Connection::login(address).unwrap();
+        for _ in 0..REQUESTS {
+            connection.call(&Command::Get { key: "k".into() }).unwrap().unwrap();
+        }
+        set(address, "k", b"v").unwrap();
+        Process::signal_id(child.0.id(), "TERM").unwrap();
+        assert!(wait::until("the server exits", || child.0.try_wait().unwrap()).success());
     }
-    Process::signal_id(child.0.id(), "TERM").unwrap();
-    assert!(child.0.wait().unwrap().success());
 }
 
 #[test]
