@@ -21,7 +21,7 @@ use crate::generation::Generation;
 use crate::login::Login;
 use crate::members::{Failure, Members, NO_CLUSTER, Whereabouts};
 use crate::protocol::cluster::{RetryBackoff, is_final};
-use crate::protocol::{self, Answer, Config, Connection, Credentials, Endpoint, late};
+use crate::protocol::{self, Answer, Config, Connection, Credentials, Endpoint, late, resolver};
 
 /// How long an attempt has before the next server is tried too.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -91,6 +91,8 @@ impl Servers {
         let Ok(reply) = health else { return Whereabouts::default() };
         let whereabouts = Whereabouts::read(reply);
         self.members.learn(link.generation, link.connection.cluster_id().is_some(), &whereabouts);
+        // A failover must not depend on DNS.
+        self.members.in_order().iter().for_each(|server| resolver::prefetch(&server.host));
         whereabouts
     }
 

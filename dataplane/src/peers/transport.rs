@@ -26,7 +26,7 @@ use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
 use super::{BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, HANDSHAKE_TIME_MAX, route};
-use vaylix_client::protocol::{Stream, sockets};
+use vaylix_client::protocol::{Endpoint, Stream, resolver, sockets};
 use vaylix_tls::{SharedTlsConfig, TlsConfig};
 
 /// Connections to peers over TCP.
@@ -160,7 +160,7 @@ impl Transport {
         let tls = self.tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
         let timed_out = |_elapsed| Unreachable::new("connection timed out");
         async move {
-            let connected = timeout(CONNECT_TIME_MAX, TcpStream::connect(&peer.address)).await;
+            let connected = timeout(CONNECT_TIME_MAX, connect(&peer.address)).await;
             let stream = connected.map_err(timed_out)?.map_err(Unreachable::new)?;
             prepare(&stream).map_err(Unreachable::new)?;
             let handshake = async {
@@ -254,7 +254,7 @@ impl PeerTransport for Transport {
 
     fn is_refused<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let connected = timeout(CONNECT_TIME_MAX, TcpStream::connect(&peer.address)).await;
+            let connected = timeout(CONNECT_TIME_MAX, connect(&peer.address)).await;
             matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
         })
     }
@@ -287,6 +287,15 @@ impl Backoff {
         // Random, so that nodes do not retry in step.
         let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
         self.until = Some(Instant::now() + self.last.mul_f64(0.5 + fraction / 2.0));
+    }
+}
+
+/// Opens a TCP connection to `host:port`. While DNS is down, it uses the last known address of the host.
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    match Endpoint::parse(address) {
+        Some(Endpoint { host, port }) => resolver::connect(&host, port).await,
+        // Such as an IPv6 address with a scope, which is no host name.
+        None => TcpStream::connect(address).await,
     }
 }
 

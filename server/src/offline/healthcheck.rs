@@ -91,7 +91,7 @@ fn tls(arguments: &Healthcheck, options: &Options, host: &str) -> Option<TlsOpti
 
 async fn probe(kind: HealthcheckKind, config: &Config) -> Result<(), ServerError> {
     let address = config.address();
-    if let Err(error) = tokio::net::lookup_host((config.host.as_str(), config.port)).await {
+    if let Err(error) = vaylix_client::protocol::resolver::resolve(&config.host, config.port).await {
         return Err(failed(format!("failed to resolve {address}: {error}")));
     }
     let mut connection = match Connection::connect(config).await {

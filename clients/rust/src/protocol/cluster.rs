@@ -32,6 +32,7 @@ use super::endpoint::Endpoint;
 use super::error::{Error, late};
 use super::numbering::{NumberedWrite, Numbering, OutcomeUnknown, Preparation};
 use super::redirect::leader_address;
+use super::resolver;
 use super::retry::{is_out_of_service, is_retryable};
 use super::transaction::Transaction;
 use crate::members::{Members, NO_CLUSTER};
@@ -136,6 +137,8 @@ impl Cluster {
         let Some(first) = config.seeds.first().cloned() else {
             return Err(Error::Configuration("no server was specified".to_owned()));
         };
+        // A failover must not depend on DNS.
+        config.seeds.iter().for_each(|seed| resolver::prefetch(&seed.host));
         let mut attempts = Attempts::new(&config);
         let mut cluster = Self {
             members: Members::new(&config.seeds),

@@ -16,7 +16,6 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 use vaylix_proto::frame::{
@@ -32,10 +31,9 @@ use vaylix_proto::{Command, Reply, WireError};
 use super::Answer;
 use super::config::Config;
 use super::error::{Error, late};
-use super::sockets;
 use super::stream::Stream;
-use super::tls;
 use super::transaction::{Effect, Transaction};
+use super::{resolver, sockets, tls};
 
 /// How many requests may be unanswered at a time.
 pub const IN_FLIGHT_MAX: usize = 4096;
@@ -146,7 +144,7 @@ impl Connection {
         offer: ClientHello,
         deadline: Instant,
     ) -> Result<Option<Self>, Error> {
-        let tcp = timeout_at(deadline, TcpStream::connect((config.host.as_str(), config.port)))
+        let tcp = timeout_at(deadline, resolver::connect(&config.host, config.port))
             .await
             .unwrap_or_else(|_| Err(late()))
             .map_err(|source| Error::Connect { address: config.address(), source })?;

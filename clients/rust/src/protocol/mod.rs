@@ -37,6 +37,7 @@ mod handshake_error;
 pub(crate) mod mock_server;
 pub(crate) mod numbering;
 mod redirect;
+pub mod resolver;
 mod retry;
 pub mod sockets;
 mod stream;
