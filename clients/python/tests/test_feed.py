@@ -277,9 +277,10 @@ def test_a_quiet_server_is_asked_whether_it_is_there() -> None:
     assert question.opcode == HEALTH
     watcher.answer(question, struct.pack(">I", 0))
     assert watcher.feed.is_open
-    watcher.now += 3
+    watcher.now += 2
     assert len(watcher.requests()) == 1
-    watcher.now += 4
+    watcher.pass_time(2)
+    assert not watcher.feed.is_open
     assert watcher.begin() == "db:2"
 
 

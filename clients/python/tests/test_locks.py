@@ -19,7 +19,7 @@ import vaylix.aio
 from vaylix import Client, commands, key
 from vaylix._era import Era
 from vaylix._term import Term
-from vaylix._turns import Turn
+from vaylix._turns import Queue, Turn
 
 TTL = 2.0
 """The shortest that a server allows by default: for leases that are to end."""
@@ -85,6 +85,19 @@ def test_one_after_the_other(db: Client) -> None:
     assert db.get("locks/sum") == "20"
     assert tokens == sorted(tokens)
     assert db.get("locks/job") is None
+
+
+def test_a_waiter_whose_watch_is_silent_learns_that_it_has_the_lock(
+    db: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Queue, "_on_news", lambda _: None)
+    taken: list[vaylix.Lock] = []
+    waiter = threading.Thread(target=lambda: taken.append(db.lock("silent/job")), daemon=True)
+    with db.lock("silent/job") as first:
+        waiter.start()
+        eventually(lambda: "waiting=1" in db.call(commands.show_locks())["silent/job"])
+    waiter.join(SECONDS_MAX)
+    assert taken[0].token > first.token
 
 
 def test_a_lock_that_another_program_has(db: Client) -> None:

@@ -31,7 +31,10 @@ use crate::protocol::{Answer, IN_FLIGHT_MAX, Message};
 const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// After this time without a frame, the feed asks whether the server is still there.
-const QUIET_MAX: Duration = Duration::from_secs(3);
+const QUIET_MAX: Duration = Duration::from_secs(2);
+
+/// How long the server has to answer that question, in addition to the round trip of the connection.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The pause before a request is sent again that the server had no room for.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -298,7 +301,7 @@ impl Task {
                 continue;
             }
             let heard_at = link.connection.received_at().max(reads_since);
-            self.alarm.ring_at(self.due(heard_at));
+            self.alarm.ring_at(self.due(link, heard_at));
             let step = poll_fn(|cx| {
                 if self.poll_order(cx).is_ready() {
                     return Poll::Ready(None);
@@ -324,8 +327,11 @@ impl Task {
     }
 
     /// When the server has been silent, or quiet, for too long.
-    fn due(&self, heard_at: Instant) -> Instant {
+    fn due(&self, link: &Link, heard_at: Instant) -> Instant {
         match self.sent.front() {
+            Some((Request::Health, _, sent_at)) => {
+                heard_at.max(*sent_at) + self.servers.silence_max.min(PROBE_TIME_MAX + link.round_trip)
+            }
             Some((.., sent_at)) => heard_at.max(*sent_at) + self.servers.silence_max,
             None => heard_at + QUIET_MAX,
         }
@@ -335,7 +341,7 @@ impl Task {
         if !self.servers.is_current(link) {
             return Some(Leaving::Done);
         }
-        if self.due(heard_at) > Instant::now() {
+        if self.due(link, heard_at) > Instant::now() {
             return None;
         }
         if !self.sent.is_empty() {

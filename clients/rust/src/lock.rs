@@ -21,7 +21,7 @@ use crate::watch::{Change, Event, Watch};
 /// The TTL of a lock's lease, unless the program sets another one.
 const TTL: Duration = Duration::from_secs(10);
 
-/// A program that waits for a lock reads the key in this time, in case its watch has no connection.
+/// A waiter reads the key as often as it renews its lease, and at least at this interval, in case its watch is silent.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// A program that may not watch the key asks for the lock in this time.
@@ -112,7 +112,7 @@ impl Locking {
     /// Queues the lease, and returns the token when the lock has passed to it. Each `LOCK` is a write, so a
     /// waiter sends one only when it may have lost its place.
     async fn turn(&self, lease: &Lease) -> Result<u64, Error> {
-        let Self { client, key, value, .. } = self;
+        let Self { client, key, value, ttl } = self;
         let command =
             Command::Lock { key: key.clone(), lease: lease.id(), value: value.clone().into_bytes() };
         let ask = || client.command(command.clone(), token).on(lease.terms());
@@ -120,16 +120,18 @@ impl Locking {
             return Ok(token);
         }
         let mut watch = client.watch_matching(key);
+        let look_every = LOOK_EVERY.min(*ttl / RENEWAL_PART);
         let mut may_have_left = false;
         loop {
-            let holder = match timeout(LOOK_EVERY, next_holder(&mut watch, lease.id())).await {
+            let holder = match timeout(look_every, next_holder(&mut watch, lease.id())).await {
                 Ok(Ok(holder)) => Ok(holder),
                 Ok(Err(error)) => {
                     tracing::debug!(%key, %error, "cannot watch a lock");
                     sleep(POLL_EVERY).await;
                     Ok(None)
                 }
-                Err(_) => client.entry(key).await,
+                // A stale read could come from the same node as the watch.
+                Err(_) => client.at_leader().entry(key).await,
             };
             match holder {
                 Ok(Some(entry)) if entry.lease() == Some(lease.id()) => return Ok(entry.created()),

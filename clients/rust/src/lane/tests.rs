@@ -329,6 +329,54 @@ async fn a_cluster_without_numbered_writes_leaves_lost_writes_unknown() {
 }
 
 #[tokio::test]
+async fn a_read_leaves_a_node_without_a_leader() {
+    let healthy = Server::start(|command, _| usual(command)).await;
+    for code in
+        [Code::FollowerWriteRejected, Code::ReplicationAcknowledgementUnavailable, Code::EngineWorkerClosed]
+    {
+        let leaderless = Server::start(move |command, _| match command {
+            Command::Get { .. } => refuse(code, "no leader is known"),
+            _ => usual(command),
+        })
+        .await;
+        let db = connect(&[&leaderless, &healthy]).await;
+        assert!(within(db.get("a")).await.unwrap().is_some(), "{code:?}");
+    }
+}
+
+/// The watches and the reads of the first node never show that the lock has passed to the lease 7.
+#[tokio::test]
+async fn a_waiter_with_stale_reads_learns_from_the_leader_that_it_holds_the_lock() {
+    let entries = |fields: &[(&str, &str)]| {
+        let entry = |(name, value): &(&str, &str)| NamedValue {
+            name: (*name).into(),
+            value: value.to_string().into(),
+        };
+        Reaction::Answer(Ok(Reply::Entries(fields.iter().map(entry).collect())))
+    };
+    let held_by = move |lease| {
+        entries(&[("value", ""), ("version", "1"), ("created", "9"), ("modified", "9"), ("lease", lease)])
+    };
+    let leader = Server::start(move |command, _| match command {
+        Command::GrantLease { .. } => Reaction::Answer(Ok(Reply::Count(7))),
+        Command::Lock { .. } => entries(&[("position", "1")]),
+        Command::ShowKey { .. } => held_by("7"),
+        _ => usual(command),
+    })
+    .await;
+    let leader_address = leader.address.to_string();
+    let stalled = Server::start(move |command, _| match command {
+        Command::Health => entries(&[("role", "follower"), ("leader", &leader_address)]),
+        Command::ShowKey { .. } => held_by("6"),
+        _ => usual(command),
+    })
+    .await;
+    let db = within(options(&[stalled.address]).stale_reads().connect()).await.unwrap();
+    let lock = within(db.lock("job").ttl(Duration::from_secs(3)).into_future()).await.unwrap();
+    assert_eq!(lock.token(), 9);
+}
+
+#[tokio::test]
 async fn a_silent_server_is_left() {
     let is_silent = |command: &Command| matches!(command, Command::Get { .. } | Command::Incr { .. });
     let silent = Server::start(move |command, _| if is_silent(command) { Silence } else { usual(command) });
