@@ -9,6 +9,7 @@ use vaylix_proto::{Command, Dump, ErrorReply, Reply};
 use crate::archive::Archive;
 use crate::backup::{Backups, Scope, verification_reply};
 use crate::configuration::Configuration;
+use crate::core::auth::cache_sharing;
 use crate::core::forwarding::commands;
 use crate::core::forwarding::format::Format;
 use crate::core::gateway::OpenError;
@@ -98,6 +99,9 @@ impl Access {
                 Format::Commands => {
                     Box::pin(commands::answer(access.map(|access| access.gateway.clone()), request))
                 }
+                Format::Passwords => Box::pin(async move {
+                    cache_sharing::answer(access.as_ref().map(|access| &access.gateway), &request)
+                }),
                 Format::Operation | Format::Figures => control_plane(request),
             }
         }));

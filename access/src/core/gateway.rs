@@ -15,6 +15,7 @@ use vaylix_fairness::Rooms;
 use vaylix_proto::{ErrorReply, api_token};
 
 use crate::core::audit::{self, token_uses};
+use crate::core::auth::abandoned::AbandonedChecks;
 use crate::core::auth::authentication::Authenticator;
 use crate::core::auth::lockout::Failures;
 use crate::core::auth::password::Hasher;
@@ -116,6 +117,7 @@ impl Gateway {
                 has_default_credentials: administrator.is_some_and(Administrator::is_default),
                 hasher: Hasher::new(memory.limit_bytes())?,
                 failures: Failures::new(settings.lockout),
+                abandoned_checks: AbandonedChecks::default(),
                 tokens: Tokens::default(),
                 token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
                 unsettled_administrator: tokio::sync::watch::Sender::new(None),

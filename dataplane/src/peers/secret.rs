@@ -12,6 +12,7 @@ const BYTES_MIN: usize = 16;
 const KEY_LEN: usize = 32;
 const FROM_SECRET: &[u8] = b"vaylix peer key v1";
 const FOR_TOKENS: &[u8] = b"vaylix etcd token key v1";
+const FOR_PASSWORD_CACHE: &[u8] = b"vaylix password cache key v1";
 const FOR_TLS: &[u8] = b"vaylix tls authority v1";
 const FROM_PASSWORD: &[u8] = b"vaylix peer key from a replication password v1";
 
@@ -84,6 +85,12 @@ impl ClusterSecret {
     #[must_use]
     pub fn for_tokens(&self) -> Zeroizing<[u8; KEY_LEN]> {
         Self::derive(&*self.key, FOR_TOKENS)
+    }
+
+    /// A key for the password cache, which tells nothing about this one.
+    #[must_use]
+    pub fn for_password_cache(&self) -> Zeroizing<[u8; KEY_LEN]> {
+        Self::derive(&*self.key, FOR_PASSWORD_CACHE)
     }
 
     fn derive(secret: &[u8], purpose: &[u8]) -> Zeroizing<[u8; KEY_LEN]> {

@@ -583,7 +583,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// A login is not cancelled by a deadline once it has begun: it must be counted, whatever its result.
     async fn login(&mut self, login: Login) -> AuditedResponse {
-        let login = self.server.gateway.login(self.session.client(), login.awaited());
+        let login = self.server.gateway.login(self.session.client(), login);
         let mut answer = flush_while(self.stream, self.replies.outbox(), login).await;
         self.session.on_login();
         let claim = self.session.client().identity().map(Identity::claim);

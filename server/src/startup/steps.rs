@@ -227,6 +227,9 @@ impl Bound {
         if let Some((source, reloader)) = &self.certificates {
             access.reports.tls_started(tls::for_status(source, &reloader.current().borrow()));
         }
+        if let Some(cluster) = &config.cluster {
+            gateway.share_password_cache(&cluster.secret.for_password_cache());
+        }
         // This comes before the log line that the server is ready.
         vaylix_controlplane::accept_forwarded(&lifecycle, &access);
         lifecycle.serve(Arc::clone(&access));

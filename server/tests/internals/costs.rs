@@ -382,12 +382,12 @@ fn logins_leave_no_memory_behind() {
     const GROWTH_MAX: u64 = 10 << 20;
     let control = Server::start(&["--disable-auth"]).unwrap();
     let server = Server::start(&[REAL_HASHES]).unwrap();
-    // The control plane hashes the password of each request.
-    let login = [("authorization", &*http::basic("vaylix", "vaylix"))];
-    for _ in 0..8 {
+    // A wrong password is never cached, so each request costs a hash.
+    for number in 0..8 {
+        let login = [("authorization", &*http::basic(&format!("user{number}"), "vaylix"))];
         let answer =
             http::request(server.admin_address().unwrap(), "GET", "/v1/whoami", &login, b"").unwrap();
-        assert_eq!(answer.status, 200);
+        assert_eq!(answer.status, 401);
     }
     // On a busy machine an attempt at the lowest priority outlasts its login.
     vaylix_testkit::wait::until("the memory of the hashes is returned", || {

@@ -120,3 +120,20 @@ fn a_node_that_rejoined_without_its_disk_can_lead() {
         (cluster.nodes[leader].health().get("ready")? == "true").then_some(())
     });
 }
+
+/// Otherwise each user would wait for a hash at a new leader.
+#[test]
+fn a_node_gets_the_cached_passwords_of_the_others_also_after_a_restart() {
+    let mut cluster = Cluster::start(3, &["RUST_LOG=server.peers=debug"]);
+    cluster.set("k", b"v");
+    let restarted = cluster.followers()[0];
+    cluster.kill(restarted);
+    cluster.nodes[restarted].start();
+    let server = cluster.server(restarted).unwrap();
+    let fetched = "fetched cached passwords";
+    if !server.startup_log().iter().any(|line| line.contains(fetched)) {
+        server.wait_for_log(fetched).unwrap();
+    }
+    cluster.nodes[restarted].login();
+    assert!(cluster.nodes[restarted].try_login_as("vaylix", "wrong").is_none());
+}

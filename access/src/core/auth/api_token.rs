@@ -123,7 +123,7 @@ pub(super) async fn log_in(
     id: &Text,
     login: Login,
 ) -> AuditedResponse {
-    let Login { user, password, mut context, .. } = login;
+    let Login { user, password, mut context } = login;
     let name = claimed_name::for_audit(gateway, &user, &password);
     let details = [("method", "token"), ("token", id), ("username", &name)];
     context.set_audit_details(Some(AuditDetails::new("auth", &details)));
@@ -216,7 +216,7 @@ mod tests {
             let auth = Command::Auth { user: user.into(), password: password.into() };
             call(&gateway, &mut client(), auth).await.map(drop).map_err(|refusal| refusal.code.to_string())
         };
-        assert_eq!(log_in("vaylix", "vaylix").await, Err("SRV-005".into()), "a password needs the hasher");
+        assert_eq!(log_in("vaylix", "other").await, Err("SRV-005".into()), "a password needs the hasher");
         let audit = &gateway.recorder.audit;
         while audit.suppressed() == 0 {
             for (user, token) in

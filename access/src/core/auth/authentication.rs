@@ -10,8 +10,9 @@ use vaylix_proto::api_token::{claimed_id, id_of};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
 
+use super::abandoned::AbandonedChecks;
 use super::api_token;
-use super::lockout::Failures;
+use super::lockout::{Attempt, Failures};
 use super::password::Hasher;
 use super::secret::Secret;
 use super::token::Tokens;
@@ -33,6 +34,7 @@ pub(crate) struct Authenticator {
     pub(crate) has_default_credentials: bool,
     pub(crate) hasher: Hasher,
     pub(crate) failures: Arc<Failures>,
+    pub(crate) abandoned_checks: AbandonedChecks,
     /// Logins of clients without a lasting connection.
     pub(crate) tokens: Tokens,
     /// Limits the rate of login events in the audit log, for each API token.
@@ -115,8 +117,8 @@ impl Gateway {
             {
                 return api_token::log_in(self, client, &Text::from(id), login).await;
             }
-            let Login { user, password, mut context, is_awaited } = login;
-            match authenticate(self, &user, &password, client.connection(), is_awaited).await {
+            let Login { user, password, mut context } = login;
+            match authenticate(self, &user, &password, client.connection()).await {
                 Ok(identity) => {
                     client.set_identity(Some(identity));
                     context.answer(Ok(Reply::Ok))
@@ -141,8 +143,7 @@ async fn authenticate(
     gateway: &Gateway,
     user: &str,
     password: &str,
-    Connection { listener, peer, .. }: Connection,
-    is_awaited: bool,
+    connection: Connection,
 ) -> Result<Identity, ErrorReply> {
     if !gateway.auth.requires_login {
         return Ok(Identity::anonymous(gateway.policy()?.revision()));
@@ -154,11 +155,28 @@ async fn authenticate(
     await_administrator(gateway, user).await?;
     // A lockout is about one password, and ends when the user gets another one.
     let locked_hash = gateway.policy()?.password_hash(user).map(str::to_owned);
-    let attempt = gateway.auth.failures.attempt(user, locked_hash.as_deref(), peer.ip());
-    let mut attempt = attempt.await.map_err(|left| {
+    let attempt = gateway.auth.failures.attempt(user, locked_hash.as_deref(), connection.peer.ip());
+    let attempt = attempt.await.map_err(|left| {
         gateway.counters().increment(Metric::LoginsLocked);
         errors::locked(user, left)
     })?;
+    let check = {
+        let gateway = gateway.clone();
+        let user = user.to_owned();
+        let password = Secret::from(password);
+        async move { check_password(&gateway, &user, password.expose(), connection, attempt).await }
+    };
+    gateway.auth.abandoned_checks.finish_anyway(user.len() + password.len(), Box::pin(check)).await
+}
+
+/// Checks a password, and counts the result for the lockout.
+async fn check_password(
+    gateway: &Gateway,
+    user: &str,
+    password: &str,
+    Connection { listener, peer, .. }: Connection,
+    mut attempt: Attempt,
+) -> Result<Identity, ErrorReply> {
     // Determined together with the user lookup: rules that arrive while the password is hashed are too late for
     // this attempt.
     let is_caught_up = gateway.node.is_caught_up();
@@ -170,12 +188,12 @@ async fn authenticate(
     // Refused default credentials count as a wrong password, and take as long.
     let is_acceptable = gateway.auth.accepts_default_credentials || !are_default_credentials(user, password);
     let expected = if is_acceptable { hash.clone() } else { None };
-    let is_right =
-        gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), expected, is_awaited).await?;
+    let verify = |hash| gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), hash);
+    let is_right = attempt.wait_for(verify(expected)).await?;
     if is_right {
         attempt.release();
     }
-    let is_confirmed = confirm_rules(gateway).await;
+    let is_confirmed = attempt.wait_for(confirm_rules(gateway)).await;
     // The rules may have changed in between: the user must still have the hash that was checked.
     let policy = gateway.policy()?;
     // A connection of the data plane outlasts a new password, so that programs can change theirs without an
@@ -202,10 +220,7 @@ async fn authenticate(
             let is_default = are_default_credentials(password, password);
             // The previous password is no guess either. A user without one costs the same hash, so timing
             // reveals nothing.
-            let hasher = &gateway.auth.hasher;
-            let is_previous =
-                hasher.verify_for(user, peer.ip(), Secret::from(password), previous_hash, is_awaited);
-            let is_guess = !is_default && !is_right && !attempt.excuse(is_previous).await?;
+            let is_guess = !is_default && !is_right && !attempt.wait_for(verify(previous_hash)).await?;
             let has_locked = is_guess && attempt.failed(Instant::now());
             gateway.counters().increment(Metric::LoginsFailed);
             tracing::warn!(peer = %peer.ip(), locked = has_locked, "login failed");
@@ -227,4 +242,41 @@ pub(super) async fn await_administrator(gateway: &Gateway, user: &str) -> Result
     let wait = if gateway.policy()?.users.is_empty() { Duration::ZERO } else { ADMINISTRATOR_WAIT_MAX };
     let is_settled = timeout(wait, unsettled.wait_for(is_free)).await.is_ok();
     if is_settled { Ok(()) } else { Err(errors::users_unknown()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use vaylix_consensus::{Config, Node};
+
+    use super::*;
+    use crate::core::Caller;
+    use crate::core::request::tests::{connection, settings};
+    use crate::core::settings::{Administrator, Authentication, Settings};
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn every_listener_uses_the_cache_and_an_abandoned_guess_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(Config::new(dir.path())).await.unwrap();
+        let authentication =
+            Authentication::Required { administrator: Administrator::default(), accepts_well_known: true };
+        let mut settings = Settings { authentication, ..settings(&node, dir.path()) };
+        settings.lockout.failures_max = 1;
+        let access = crate::Access::open(node, settings).await.unwrap();
+        let gateway = &access.gateway;
+        let peer = connection(1).peer;
+        let log_in = async |password: &str| {
+            let client = gateway.new_client(Listener::ControlPlane.connection(1, peer));
+            let mut caller = Caller::new(gateway.clone(), client, [1; 16]);
+            caller.log_in("vaylix", password).await.map_err(|error| error.reply.code.to_string())
+        };
+        log_in("vaylix").await.unwrap();
+
+        let paused = gateway.auth.hasher.pause().await;
+        assert_eq!(timeout(PATIENCE, log_in("vaylix")).await, Ok(Ok(())));
+        timeout(Duration::from_millis(100), log_in("guess")).await.unwrap_err();
+        drop(paused);
+        assert_eq!(timeout(PATIENCE, log_in("vaylix")).await, Ok(Err("SRV-031".to_owned())));
+    }
 }

@@ -347,11 +347,11 @@ impl Attempt {
         self.count_failure(now)
     }
 
-    /// Waits for the check whether a wrong password is harmless. If the client leaves meanwhile, the attempt
-    /// counts as a failure: the delay has told it that the password is wrong.
-    pub(crate) async fn excuse<T>(&mut self, check: impl Future<Output = T>) -> T {
-        self.fails_on_drop = true;
-        let result = check.await;
+    /// Waits for a step of the check. Until the attempt is [released](Self::release), dropping it meanwhile counts
+    /// as a failure: the delay may have told the client that the password is wrong.
+    pub(crate) async fn wait_for<T>(&mut self, step: impl Future<Output = T>) -> T {
+        self.fails_on_drop = self.is_in_flight;
+        let result = step.await;
         self.fails_on_drop = false;
         result
     }

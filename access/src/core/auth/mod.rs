@@ -1,8 +1,10 @@
 //! Who a client is: logins, passwords, tokens and sessions.
 
+pub(crate) mod abandoned;
 pub(crate) mod api_token;
 mod argon;
 pub(crate) mod authentication;
+pub(crate) mod cache_sharing;
 pub(crate) mod claimed_name;
 mod hash_queues;
 pub(crate) mod identity;

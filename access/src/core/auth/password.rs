@@ -10,7 +10,7 @@
 //! If that takes longer than [`LOW_PRIORITY_TIMEOUT`], because the machine is busy, the same hash is computed again at
 //! normal priority. The first attempt ends some time later, and until it does, no other one starts in its place.
 //!
-//! On the data plane, a user who has logged in before needs no new hash; see [`PasswordCache`].
+//! A user who has logged in before needs no new hash; see [`PasswordCache`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(crate) struct Hasher {
     /// Permits for hashes at the lowest priority.
     low_priority: Arc<Semaphore>,
     queues: HashQueues,
-    cache: PasswordCache,
+    pub(super) cache: PasswordCache,
 }
 
 impl Hasher {
@@ -100,23 +100,22 @@ impl Hasher {
         self.check(self.acquire().await?, password, hash).await
     }
 
-    /// As [`Hasher::verify`], for a login of `user` from `address`. With `uses_cache`, a password that was
-    /// right before is not hashed again; see [`Login::awaited`](crate::Login::awaited).
+    /// As [`Hasher::verify`], for a login of `user` from `address`. A password that was right before is not
+    /// hashed again, so the duration reveals the result: the caller must count the attempt even if its client leaves.
     pub(crate) async fn verify_for(
         &self,
         user: &str,
         address: IpAddr,
         password: Secret,
         hash: Option<String>,
-        uses_cache: bool,
     ) -> Result<bool, ErrorReply> {
         // Before waiting, so that password guessing from the same address does not delay this login.
-        if uses_cache && self.is_cached(&password, hash.as_deref()) {
+        if self.is_cached(&password, hash.as_deref()) {
             return Ok(true);
         }
         let (permit, _places) = self.acquire_for(user, address).await?;
         // A login with the same password may have been checked in the meantime.
-        if uses_cache && self.is_cached(&password, hash.as_deref()) {
+        if self.is_cached(&password, hash.as_deref()) {
             return Ok(true);
         }
         self.check(permit, password, hash).await
@@ -149,7 +148,7 @@ impl Hasher {
     fn is_cached(&self, password: &Secret, hash: Option<&str>) -> bool {
         let hash = hash.unwrap_or(&DECOY);
         let proof = self.cache.proof(hash, password);
-        proof.is_some_and(|proof| self.cache.contains(hash, &proof, Instant::now()))
+        proof.is_some_and(|proof| self.cache.contains(&proof, Instant::now()))
     }
 
     async fn check(
@@ -161,14 +160,13 @@ impl Hasher {
         let is_known = hash.is_some();
         let hash = hash.unwrap_or_else(|| DECOY.clone());
         let proof = self.cache.proof(&hash, &password);
-        let expected = hash.clone();
         let is_right = run_job(permit, Arc::clone(&self.low_priority), move || {
-            argon::verify(password.expose().as_bytes(), &expected)
+            argon::verify(password.expose().as_bytes(), &hash)
         })
         .await?;
         let is_right = is_known && is_right;
         if is_right && let Some(proof) = proof {
-            self.cache.insert(hash, proof, Instant::now());
+            self.cache.insert(&proof, Instant::now());
         }
         Ok(is_right)
     }
@@ -177,6 +175,16 @@ impl Hasher {
     #[cfg(test)]
     pub(crate) fn close(&self) {
         self.permits.close();
+    }
+
+    /// Keeps all hashes waiting until the result is dropped.
+    #[cfg(test)]
+    pub(crate) async fn pause(&self) -> OwnedSemaphorePermit {
+        let first = self.acquire().await.unwrap();
+        let others = u32::try_from(self.permits.available_permits()).unwrap();
+        let mut all = Arc::clone(&self.permits).acquire_many_owned(others).await.unwrap();
+        all.merge(first);
+        all
     }
 
     async fn acquire(&self) -> Result<OwnedSemaphorePermit, ErrorReply> {
@@ -254,12 +262,6 @@ mod tests {
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
     const ELSEWHERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
-    /// Takes all permits until the result is dropped.
-    async fn acquire_all_permits(hasher: &Hasher) -> tokio::sync::OwnedSemaphorePermit {
-        let permits = u32::try_from(hasher.permits.available_permits()).unwrap();
-        Arc::clone(&hasher.permits).acquire_many_owned(permits).await.unwrap()
-    }
-
     /// Waits until `count` logins are in progress.
     async fn wait_for_logins(hasher: &Hasher, count: usize) {
         let begun = Instant::now();
@@ -311,36 +313,31 @@ mod tests {
     async fn a_password_that_was_right_is_not_hashed_again() {
         let hasher = Hasher::new(None).unwrap();
         let hash = hasher.hash("correct horse".into()).await.unwrap();
-        let verify = |password: &str, uses_cache| {
-            hasher.verify_for("ann", HERE, password.into(), Some(hash.clone()), uses_cache)
-        };
-        assert!(verify("correct horse", true).await.unwrap());
-        // From now on a login waits for a permit only if its password is wrong, or if it must not use the cache.
-        let _all = acquire_all_permits(&hasher).await;
-        assert!(verify("correct horse", true).await.unwrap());
-        for (password, uses_cache) in [("correct hors", true), ("correct horse", false)] {
-            let verifying = tokio::time::timeout(Duration::from_millis(100), verify(password, uses_cache));
-            assert!(verifying.await.is_err(), "{password} {uses_cache}");
-        }
+        let verify = |password: &str| hasher.verify_for("ann", HERE, password.into(), Some(hash.clone()));
+        assert!(verify("correct horse").await.unwrap());
+        // From now on a login waits for a permit only if its password is wrong.
+        let _all = hasher.pause().await;
+        assert!(verify("correct horse").await.unwrap());
+        assert!(tokio::time::timeout(Duration::from_millis(100), verify("correct hors")).await.is_err());
     }
 
     /// After a failover all clients of a service log in at once, with one password.
     #[tokio::test]
     async fn logins_that_wait_while_the_same_password_is_verified_need_no_hash() {
         let hasher = Arc::new(Hasher::new(None).unwrap());
-        let all = acquire_all_permits(&hasher).await;
+        let all = hasher.pause().await;
         // Verifying this hash fails, so only the cache can accept a login.
         let hash = "unreadable";
         let mut logins = JoinSet::new();
         for _ in 0..400 {
             let hasher = Arc::clone(&hasher);
             logins.spawn(async move {
-                hasher.verify_for("ann", HERE, "correct horse".into(), Some(hash.to_owned()), true).await
+                hasher.verify_for("ann", HERE, "correct horse".into(), Some(hash.to_owned())).await
             });
         }
         wait_for_logins(&hasher, 400).await;
         let proof = hasher.cache.proof(hash, &Secret::from("correct horse")).unwrap();
-        hasher.cache.insert(hash.to_owned(), proof, Instant::now());
+        hasher.cache.insert(&proof, Instant::now());
         drop(all);
         while let Some(verified) = logins.join_next().await {
             assert_eq!(verified.unwrap(), Ok(true));
@@ -358,7 +355,7 @@ mod tests {
     /// can run at once.
     async fn served_before(flood: impl Fn(u8) -> (String, IpAddr)) -> usize {
         let hasher = Arc::new(Hasher::new(None).unwrap());
-        let all = acquire_all_permits(&hasher).await;
+        let all = hasher.pause().await;
         let concurrency = all.num_permits();
         let served = Arc::new(Mutex::new(Vec::new()));
         let mut logins = JoinSet::new();

@@ -3,14 +3,14 @@
 //! When a node fails, its clients log in at another one, all at once. Most of them are a few services with many
 //! connections each, and every hash takes 20 ms of a core on purpose: the last of a hundred would wait for seconds.
 //!
-//! The cache contains an HMAC of the password under a key that only this process has, together with the hash that the
-//! password matches. A user whose password changes gets another hash, so entries need no invalidation. Wrong passwords
-//! are not cached: each guess costs a hash.
+//! An entry contains an HMAC of the stored hash, and an HMAC of that hash with the password that matches it. A user
+//! whose password changes gets another hash, so entries need no invalidation. Wrong passwords are not cached: each
+//! guess costs a hash. The key is random, unless the node [shares](super::cache_sharing) its cache.
 //!
 //! Every login is written to the audit log. To keep clients from pushing older events out of it, the cache accepts in
 //! the long run no more logins of a user than could be hashed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
 
 use hmac::digest::CtOutput;
@@ -26,66 +26,125 @@ use crate::core::limits::rate_limit::{Bucket, Rate};
 /// How often the cache accepts one user: all connections of a large service at once, then about as often as a core can
 /// hash.
 const RATE: Rate = Rate { per_second: 50, burst: 5_000 };
-/// Most cached passwords, some 300 bytes each.
+/// Most cached passwords, some 200 bytes each.
 const COUNT_MAX: usize = 4096;
 /// Longest cached password, in bytes: the HMAC of a longer one would delay other requests.
 const LEN_MAX: usize = 1024;
 
-/// The passwords that were right since the process started.
-pub(crate) struct PasswordCache {
+const DIGEST_BYTES: usize = 32;
+type Digest = [u8; DIGEST_BYTES];
+
+/// The passwords that were right before.
+pub(crate) struct PasswordCache(Mutex<State>);
+
+struct State {
     mac: Hmac<Sha256>,
-    /// By the hash that the password matches.
-    passwords: Mutex<HashMap<String, CachedPassword>>,
+    /// By [`PasswordProof::of_hash`].
+    passwords: HashMap<Digest, CachedPassword>,
+    /// The keys of `passwords`, the oldest first.
+    order: VecDeque<Digest>,
+    /// Rises by one with each new entry. It starts at a random value, so that a position from before a restart
+    /// matches no entry.
+    position: u64,
 }
 
 struct CachedPassword {
-    proof: PasswordProof,
+    of_password: Digest,
     bucket: Bucket,
 }
 
-/// Proof that a password matches a hash. Comparing two takes constant time.
-pub(crate) struct PasswordProof(CtOutput<Hmac<Sha256>>);
+/// Proof that a password matches a hash.
+pub(crate) struct PasswordProof {
+    of_hash: Digest,
+    of_password: Digest,
+}
 
 impl PasswordCache {
     /// An empty cache with a random HMAC key.
     pub(crate) fn new() -> Result<Self, ErrorReply> {
         let mut key = zeroize::Zeroizing::new([0; 32]);
-        getrandom::fill(&mut *key).map_err(|error| {
+        let position = getrandom::fill(&mut *key).and_then(|()| getrandom::u64()).map_err(|error| {
             tracing::error!(%error, "cannot read random bytes for the password cache");
             errors::hashing_failed()
         })?;
-        let mac = Hmac::new_from_slice(&*key).expect("any length makes a key");
-        Ok(Self { mac, passwords: Mutex::default() })
+        Ok(Self(Mutex::new(State::new(&key, position))))
+    }
+
+    /// Empties the cache, and uses this key from now on.
+    pub(crate) fn set_key(&self, key: &[u8; 32]) {
+        let mut state = self.0.lock();
+        *state = State::new(key, state.position);
     }
 
     /// The proof for `password`; `None` if it is too long to be cached.
     pub(crate) fn proof(&self, hash: &str, password: &Secret) -> Option<PasswordProof> {
         let password = password.expose().as_bytes();
+        if password.len() > LEN_MAX {
+            return None;
+        }
+        let mac = self.0.lock().mac.clone();
+        let of_hash = mac.chain_update(hash);
         // A hash contains no zero byte, so different pairs never give the same input.
-        let parts = [hash.as_bytes(), &[0], password];
-        let mac = || parts.into_iter().fold(self.mac.clone(), |mac, part| mac.chain_update(part));
-        (password.len() <= LEN_MAX).then(|| PasswordProof(mac().finalize()))
+        let of_password = of_hash.clone().chain_update([0]).chain_update(password);
+        Some(PasswordProof {
+            of_hash: of_hash.finalize().into_bytes().into(),
+            of_password: of_password.finalize().into_bytes().into(),
+        })
     }
 
-    /// Whether `proof` is cached for `hash`, and the rate limit allows another login.
-    pub(crate) fn contains(&self, hash: &str, proof: &PasswordProof, now: Instant) -> bool {
-        let mut passwords = self.passwords.lock();
-        passwords
-            .get_mut(hash)
-            .is_some_and(|passwords| passwords.proof.0 == proof.0 && passwords.bucket.take(now))
+    /// Whether `proof` is cached, and the rate limit allows another login.
+    pub(crate) fn contains(&self, proof: &PasswordProof, now: Instant) -> bool {
+        let in_constant_time = |digest: Digest| CtOutput::<Hmac<Sha256>>::new(digest.into());
+        self.0.lock().passwords.get_mut(&proof.of_hash).is_some_and(|cached| {
+            in_constant_time(cached.of_password) == in_constant_time(proof.of_password)
+                && cached.bucket.take(now)
+        })
     }
 
-    pub(crate) fn insert(&self, hash: String, proof: PasswordProof, now: Instant) {
-        let mut passwords = self.passwords.lock();
-        if passwords.contains_key(&hash) {
+    pub(crate) fn insert(&self, proof: &PasswordProof, now: Instant) {
+        self.0.lock().insert(proof, now);
+    }
+
+    /// The current position, and the entries that were added since the position `after`. A position that this
+    /// cache does not know gets all entries.
+    pub(crate) fn export(&self, after: u64) -> (u64, Vec<u8>) {
+        let state = self.0.lock();
+        let new_count = usize::try_from(state.position.wrapping_sub(after)).unwrap_or(usize::MAX);
+        let new = state.order.iter().skip(state.order.len().saturating_sub(new_count));
+        let entries = new.flat_map(|of_hash| [*of_hash, state.passwords[of_hash].of_password]).flatten();
+        (state.position, entries.collect())
+    }
+
+    /// Adds the entries that another node has exported.
+    pub(crate) fn import(&self, entries: &[u8], now: Instant) {
+        let (digests, _) = entries.as_chunks::<DIGEST_BYTES>();
+        let (pairs, _) = digests.as_chunks::<2>();
+        let mut state = self.0.lock();
+        for &[of_hash, of_password] in pairs.iter().take(COUNT_MAX) {
+            state.insert(&PasswordProof { of_hash, of_password }, now);
+        }
+    }
+}
+
+impl State {
+    fn new(key: &[u8; 32], position: u64) -> Self {
+        let mac = Hmac::new_from_slice(key).expect("any length makes a key");
+        Self { mac, passwords: HashMap::new(), order: VecDeque::new(), position }
+    }
+
+    fn insert(&mut self, proof: &PasswordProof, now: Instant) {
+        if self.passwords.contains_key(&proof.of_hash) {
             return;
         }
-        if passwords.len() >= COUNT_MAX
-            && let Some(another) = passwords.keys().next().cloned()
+        if self.order.len() >= COUNT_MAX
+            && let Some(oldest) = self.order.pop_front()
         {
-            passwords.remove(&another);
+            self.passwords.remove(&oldest);
         }
-        passwords.insert(hash, CachedPassword { proof, bucket: Bucket::new(RATE, now) });
+        let cached = CachedPassword { of_password: proof.of_password, bucket: Bucket::new(RATE, now) };
+        self.passwords.insert(proof.of_hash, cached);
+        self.order.push_back(proof.of_hash);
+        self.position = self.position.wrapping_add(1);
     }
 }
 
@@ -100,48 +159,71 @@ mod tests {
         cache.proof(hash, &Secret::from(password)).unwrap()
     }
 
+    fn insert(cache: &PasswordCache, hash: &str, password: &str) {
+        cache.insert(&proof(cache, hash, password), Instant::now());
+    }
+
+    fn contains(cache: &PasswordCache, hash: &str, password: &str) -> bool {
+        cache.contains(&proof(cache, hash, password), Instant::now())
+    }
+
     #[test]
     fn a_password_is_cached_for_its_hash_alone() {
         let cache = PasswordCache::new().unwrap();
-        let proof = |hash: &str, password: &str| proof(&cache, hash, password);
-        let now = Instant::now();
-        assert!(!cache.contains("hash", &proof("hash", "right"), now));
-        cache.insert("hash".to_owned(), proof("hash", "right"), now);
-        assert!(cache.contains("hash", &proof("hash", "right"), now));
-        assert!(!cache.contains("hash", &proof("hash", "wrong"), now));
-        assert!(!cache.contains("other", &proof("other", "right"), now));
-        assert!(!cache.contains("hash", &proof("other", "right"), now), "the proof covers the hash");
-        assert!(!PasswordCache::new().unwrap().contains("hash", &proof("hash", "right"), now));
+        assert!(!contains(&cache, "hash", "right"));
+        insert(&cache, "hash", "right");
+        assert!(contains(&cache, "hash", "right"));
+        assert!(!contains(&cache, "hash", "wrong"));
+        assert!(!contains(&cache, "other", "right"));
     }
 
     #[test]
     fn the_cache_limits_how_often_it_accepts_a_user() {
         let cache = PasswordCache::new().unwrap();
         let now = Instant::now();
-        let insert = || cache.insert("hash".to_owned(), proof(&cache, "hash", "x"), now);
-        let contains = |now| cache.contains("hash", &proof(&cache, "hash", "x"), now);
-        insert();
+        let proof = proof(&cache, "hash", "x");
+        cache.insert(&proof, now);
         for _ in 0..RATE.burst {
-            assert!(contains(now));
+            assert!(cache.contains(&proof, now));
         }
-        assert!(!contains(now));
-        insert();
-        assert!(!contains(now), "a hash in between does not change that");
-        assert!(contains(now + Duration::from_secs(1)));
+        assert!(!cache.contains(&proof, now));
+        cache.insert(&proof, now);
+        assert!(!cache.contains(&proof, now), "a hash in between does not change that");
+        assert!(cache.contains(&proof, now + Duration::from_secs(1)));
     }
 
     #[test]
     fn memory_is_bounded() {
         let cache = PasswordCache::new().unwrap();
-        let now = Instant::now();
         for number in 0..=COUNT_MAX {
-            let hash = number.to_string();
-            let proof = proof(&cache, &hash, "x");
-            cache.insert(hash, proof, now);
+            insert(&cache, &number.to_string(), "x");
         }
-        assert_eq!(cache.passwords.lock().len(), COUNT_MAX);
-        let last = COUNT_MAX.to_string();
-        assert!(cache.contains(&last, &proof(&cache, &last, "x"), now));
+        assert_eq!(cache.0.lock().passwords.len(), COUNT_MAX);
+        assert!(contains(&cache, &COUNT_MAX.to_string(), "x") && !contains(&cache, "0", "x"));
         assert!(cache.proof("hash", &Secret::new("x".repeat(LEN_MAX + 1))).is_none());
+    }
+
+    #[test]
+    fn exported_entries_are_valid_under_the_same_key_only() {
+        let [source, peer, stranger] = [1, 1, 2].map(|key| {
+            let cache = PasswordCache::new().unwrap();
+            cache.set_key(&[key; 32]);
+            cache
+        });
+        insert(&source, "first", "right");
+        let (position, first) = source.export(0);
+        assert!(source.export(position).1.is_empty());
+        insert(&source, "second", "right");
+        let (_, second) = source.export(position);
+        assert_eq!(source.export(0).1, [&first[..], &second[..]].concat());
+
+        for cache in [&peer, &stranger] {
+            cache.import(&second, Instant::now());
+            cache.import(&first[..first.len() - 1], Instant::now());
+        }
+        assert!(contains(&peer, "second", "right") && !contains(&peer, "second", "wrong"));
+        assert!(!contains(&peer, "first", "right"), "a truncated entry is ignored");
+        assert!(!contains(&stranger, "second", "right"));
+        assert_eq!(peer.export(position).1, second, "a restarted node does not know earlier positions");
     }
 }

@@ -1,9 +1,10 @@
-//! The four formats of messages that nodes forward to each other. New features use one of them.
+//! The formats of messages that nodes forward to each other. New features use one of them.
 //!
 //! | Format | Begins with | Then MessagePack with structs as | Since |
 //! |---|---|---|---|
 //! | [`Operation`](Format::Operation) | | maps | 0.11 |
 //! | [`Figures`](Format::Figures) | | a map whose first field is `figures_after_ms` | 0.12 |
+//! | [`Passwords`](Format::Passwords) | | a map whose first field is `passwords_after` | 0.15 |
 //! | [`Commands`](Format::Commands) | `C1` | maps | 0.12 |
 //! | [`Etcd`](Format::Etcd) | `C1 C1` | arrays | 0.12, at feature level 4 |
 //!
@@ -27,6 +28,8 @@ pub enum Format {
     Operation,
     /// A request for the figures of any member.
     Figures,
+    /// A request for the new entries in the password cache of any member.
+    Passwords,
     /// Commands of one client, from any listener.
     Commands,
     /// A call of etcd's data model.
@@ -41,13 +44,14 @@ impl Format {
             [0xC1, 0xC1, ..] => Self::Etcd,
             [0xC1, ..] => Self::Commands,
             [_, field @ ..] if field.starts_with(b"\xB0figures_after_ms") => Self::Figures,
+            [_, field @ ..] if field.starts_with(b"\xAFpasswords_after") => Self::Passwords,
             _ => Self::Operation,
         }
     }
 
     fn marker(self) -> &'static [u8] {
         match self {
-            Self::Operation | Self::Figures => &[],
+            Self::Operation | Self::Figures | Self::Passwords => &[],
             Self::Commands => &[0xC1],
             Self::Etcd => &[0xC1, 0xC1],
         }
@@ -58,7 +62,7 @@ impl Format {
         let mut bytes = Vec::with_capacity(USUAL_MESSAGE_BYTES);
         bytes.extend_from_slice(self.marker());
         let written = match self {
-            Self::Operation | Self::Figures | Self::Commands => {
+            Self::Operation | Self::Figures | Self::Passwords | Self::Commands => {
                 rmp_serde::encode::write_named(&mut bytes, message)
             }
             Self::Etcd => rmp_serde::encode::write(&mut bytes, message),

@@ -128,17 +128,9 @@ pub struct Login {
     pub(crate) user: Text,
     pub(crate) password: Text,
     pub(crate) context: RequestContext,
-    pub(crate) is_awaited: bool,
 }
 
 impl Login {
-    /// Marks that the caller waits for the result in any case. Only then may the password cache replace the hashing: an
-    /// abandoned login does not count as a failure, so its duration must not reveal whether the password was right.
-    #[must_use]
-    pub fn awaited(self) -> Self {
-        Self { is_awaited: true, ..self }
-    }
-
     /// Answers with a refusal instead.
     pub fn refuse(self, refusal: ErrorReply) -> AuditedResponse {
         self.context.refuse(refusal)

@@ -65,7 +65,7 @@ impl Gateway {
             Command::Auth { user, password } => {
                 let name = claimed_name::for_audit(self, &user, &password);
                 context.set_audit_details(Some(AuditDetails::new("auth", &[("username", &name)])));
-                return Admission::Login(Login { user, password, context, is_awaited: false });
+                return Admission::Login(Login { user, password, context });
             }
             other => other,
         };

@@ -323,9 +323,11 @@ fn records_are_small() {
 async fn a_client_that_leaves_while_its_wrong_password_may_be_excused_has_failed() {
     let (failures, now) = (Failures::new(settings()), Instant::now());
     for _ in 0..3 {
-        begin(&failures, "al", "192.0.2.1", now).excuse(async {}).await;
+        begin(&failures, "al", "192.0.2.1", now).wait_for(async {}).await;
         let mut attempt = begin(&failures, "al", "192.0.2.2", now);
-        tokio::time::timeout(Duration::ZERO, attempt.excuse(std::future::pending::<()>())).await.unwrap_err();
+        tokio::time::timeout(Duration::ZERO, attempt.wait_for(std::future::pending::<()>()))
+            .await
+            .unwrap_err();
     }
     assert!(!is_locked(&failures, "al", "192.0.2.1", now) && is_locked(&failures, "al", "192.0.2.2", now));
 }
