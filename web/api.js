@@ -184,6 +184,24 @@ function checkCluster(header) {
 /** Throws if another cluster has taken the address. The answer to a change would tell that too late. */
 export const confirmCluster = (signal) => get("/v1/session", { signal });
 
+/** The paths whose last response no leader has confirmed. */
+export const staleReads = new Set();
+const staleListeners = new Set();
+
+/** Calls `listener` when a response changes `staleReads`. */
+export function onStaleReads(listener) {
+  staleListeners.add(listener);
+}
+
+function noteStaleness(url, response) {
+  const [target] = url.split("?");
+  const isStale = response.headers.has("vaylix-stale");
+  if (isStale === staleReads.has(target)) return;
+  if (isStale) staleReads.add(target);
+  else staleReads.delete(target);
+  for (const listener of staleListeners) listener();
+}
+
 async function send(method, url, { body, signal, timeoutMs } = {}) {
   if (isOtherCluster) throw otherCluster();
   const reads = method === "GET";
@@ -224,6 +242,7 @@ export async function call(method, url, options = {}) {
     const sameUser = await refreshCsrf();
     if (sameUser && csrfToken !== before) response = await send(method, url, options);
   }
+  noteStaleness(url, response);
   if (!response.ok) {
     const refusal = await refusalOf(response, method === "GET");
     if (refusal.signedOut && !options.quiet) for (const listener of listeners) listener(refusal);

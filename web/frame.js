@@ -1,5 +1,6 @@
 // What stands around every page: the top bar, the navigation, and notices about the node.
 
+import { staleReads } from "./api.js";
 import { announce, fill, h, setText } from "./dom.js";
 import { visible } from "./format.js";
 import { isLeaderless, leaderOf, pill, reasonText, silentText, withheld } from "./health.js";
@@ -119,6 +120,12 @@ function notices(page) {
       ],
     ];
   }
+  if (staleReads.size > 0)
+    found.push([
+      "warn",
+      "stale-reads",
+      "The data on this page may be out of date, because this node could not confirm it with a leader.",
+    ]);
   if (status === null || live.state === "forbidden") return found;
   if (isLeaderless(status)) {
     const silent = silentText(status)

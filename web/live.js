@@ -1,7 +1,7 @@
 // The status stream of the node, one connection for the whole page. It pauses while the page is hidden, and
 // reconnects when the node was unreachable.
 
-import { confirmCluster, get, knowsClusterId } from "./api.js";
+import { confirmCluster, get, knowsClusterId, onStaleReads, staleReads } from "./api.js";
 import { checkName, session } from "./session.js";
 import { listen } from "./stream.js";
 
@@ -53,6 +53,10 @@ function tell() {
   for (const listener of [...listeners]) listener(live);
 }
 
+onStaleReads(tell);
+// The next page reads its own data.
+window.addEventListener("hashchange", () => staleReads.clear());
+
 function became(state, refusal = null) {
   const was = live.state;
   live.state = state;
@@ -102,6 +106,10 @@ function event(name, data) {
     live.leaders = data.leaders ?? [];
   } else if (name === "status") {
     live.heardAt = Date.now();
+    if (data.status?.ready && !live.status?.ready && staleReads.size > 0) {
+      staleReads.clear();
+      live.epoch += 1;
+    }
     // The JSON omits an empty list, and a node has no members until its cluster has formed.
     live.status = { members: [], ...data.status };
     live.leaderAdminAddress = data.leaderAdminAddress ?? "";

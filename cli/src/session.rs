@@ -1,11 +1,14 @@
 //! A session with a server: parses a line, sends the command, prints the reply.
 
+use std::time::{Duration, Instant};
+
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use vaylix_client::Options;
 use vaylix_client::protocol::{self as client, CallError, Cluster, ClusterConfig, Endpoint, Transaction};
 use vaylix_proto::reply::QUEUED;
+use vaylix_proto::table::Class;
 use vaylix_proto::text::{self, Line, TextError, TxnLine, USAGES};
 use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
 
@@ -21,6 +24,9 @@ use crate::tasks::watching::Subject;
 /// The end of the message when the default password was refused.
 const NO_PASSWORD: &str = "; no password was specified: use --ask-password, --password-file or VAYLIX_PASSWORD, or auth \
      <username> <password>";
+
+/// How often reads make the session ask whether its server is ready.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connected client.
 pub(crate) struct Session {
@@ -45,6 +51,8 @@ pub(crate) struct Session {
     draft: Option<TxnDraft>,
     /// Whether Ctrl-C has ended a watch. From then on the system leaves it to the client what Ctrl-C does.
     handles_interrupts: bool,
+    /// When the session last asked whether its server is ready.
+    readiness_checked_at: Option<Instant>,
 }
 
 /// What the lines after `txn` have said so far.
@@ -100,6 +108,7 @@ impl Session {
             last_refusal: None,
             draft: None,
             handles_interrupts: false,
+            readiness_checked_at: None,
         };
         let outcome = session.log_in()?;
         Ok((session, outcome))
@@ -303,6 +312,36 @@ impl Session {
     /// # Errors
     /// When the connection failed.
     pub(crate) fn call(&mut self, command: &Command) -> Result<Answer, Error> {
+        let answer = self.send(command)?;
+        if command.rules().class == Class::Read && answer.outcome() == Outcome::Done {
+            self.warn_unless_ready()?;
+        }
+        Ok(answer)
+    }
+
+    /// With several servers the client chooses the node, so it reports when that node may be far behind.
+    fn warn_unless_ready(&mut self) -> Result<(), Error> {
+        let may_be_stale = self.cluster.has_choice() && !self.config.connection.linearizable_reads;
+        let is_due = self.readiness_checked_at.is_none_or(|at| at.elapsed() >= READINESS_INTERVAL);
+        if !may_be_stale || !is_due || self.in_transaction() {
+            return Ok(());
+        }
+        self.readiness_checked_at = Some(Instant::now());
+        // The read has succeeded, whatever happens to this request. The next command reports a lost connection.
+        if let Ok(Answer::Received { reply: Ok(Reply::Entries(health)), .. }) = self.send(&Command::Health)
+            && health.iter().any(|entry| entry.name == "ready" && entry.value == "false")
+        {
+            let message = format!(
+                "the node at {} is not ready, so the data may be out of date; use --consistency linearizable \
+                 to read from a current node",
+                self.cluster.at()
+            );
+            warn("client.session", &message)?;
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, command: &Command) -> Result<Answer, Error> {
         let in_transaction = self.in_transaction();
         let before = self.cluster.at().clone();
         let answer = if self.handles_interrupts {

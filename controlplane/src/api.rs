@@ -102,7 +102,7 @@ operations! {
             restore_prefix(RestorePrefixRequest) = archive::restore_prefix;
     }
     service AuditService {
-        POST "/v1/audit/list" [Long ReadOnly] => list_events(ListEventsRequest) = audit_merge::list;
+        POST "/v1/audit/list" [PerNode Long ReadOnly] => list_events(ListEventsRequest) = audit_merge::list;
         POST "/v1/audit/events" [Own Member Long ReadOnly] => read_events(ReadEventsRequest) = audit::read;
         POST "/v1/audit/verify" [Own Long ReadOnly] => verify_audit(VerifyAuditRequest) = audit::verify;
     }
@@ -160,7 +160,7 @@ operations! {
         GET "/v1/users" => list_users(ListUsersRequest) = access::list_users;
         POST "/v1/users" [Leader] => create_user(CreateUserRequest) = access::create_user;
         PUT "/v1/users/{name}/password" [Leader] => set_password(SetPasswordRequest) = access::set_password;
-        GET "/v1/sessions" [Member] => list_sessions(ListSessionsRequest) = sessions::list;
+        GET "/v1/sessions" [Member PerNode] => list_sessions(ListSessionsRequest) = sessions::list;
         POST "/v1/sessions/end" [Member] => end_sessions(EndSessionsRequest) = sessions::end;
         DELETE "/v1/users/{name}" [Leader] => drop_user(DropUserRequest) = access::drop_user;
         GET "/v1/users/{name}/rights" => get_rights(GetRightsRequest) = access::get_rights;

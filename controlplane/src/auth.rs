@@ -1,6 +1,7 @@
 //! Authentication of requests, and the way to the gateway.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,6 +44,10 @@ pub(crate) struct RequestAuth {
     pub(crate) set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
     /// None for a forwarded request, which is never a stream.
     pub(crate) slot: Option<Arc<PermitSlot>>,
+    /// Whether [`identify`](Self::identify) also waits until this node has applied all acknowledged writes.
+    pub(crate) needs_current_state: bool,
+    /// Set if that has failed, so that the response may be stale.
+    pub(crate) is_stale: Arc<AtomicBool>,
 }
 
 /// The credentials of a request.
@@ -125,6 +130,8 @@ impl RequestAuth {
             session_cookie,
             set_cookie_header,
             slot: None,
+            needs_current_state: false,
+            is_stale: Arc::default(),
         }
     }
 
@@ -140,6 +147,8 @@ impl RequestAuth {
             session_cookie: None,
             set_cookie_header: Arc::default(),
             slot: None,
+            needs_current_state: false,
+            is_stale: Arc::default(),
         }
     }
 
@@ -236,6 +245,13 @@ impl RequestAuth {
         }
         if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
             slot.acquire_for_user(identity)?;
+        }
+        if self.needs_current_state && caller.client().identity().is_some() && !caller.confirm_reads().await {
+            if self.is_forwarded() {
+                // A forwarded response has no header. After this error, the follower answers by itself.
+                return Err(vaylix_access::errors::unconfirmed().into());
+            }
+            self.is_stale.store(true, Ordering::Relaxed);
         }
         Ok(caller)
     }

@@ -4,6 +4,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,8 @@ use crate::permits::{PermitSlot, Permits};
 use crate::request_metrics::Protocol;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// Marks a read that no leader has confirmed.
+pub(crate) const STALE_HEADER: HeaderName = HeaderName::from_static("vaylix-stale");
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
@@ -182,6 +185,7 @@ impl Middleware {
             return Err(ApiError::missing_csrf_token());
         }
         let set_cookie_header = auth.set_cookie_header.clone();
+        let is_stale = Arc::clone(&auth.is_stale);
         let may_prompt = allows_basic_auth_prompt(request.headers(), auth.uses_cookie());
         // The handlers do not need them, and they must not get into logs.
         for secret in [header::AUTHORIZATION, header::COOKIE, CSRF_TOKEN] {
@@ -201,6 +205,9 @@ impl Middleware {
         let Ok(mut response) = answer.map_err(|_elapsed| ApiError::deadline_exceeded(route.may_change))??;
         if let Some(line) = set_cookie_header.lock().take() {
             response.headers_mut().insert(header::SET_COOKIE, line);
+        }
+        if is_stale.load(Ordering::Relaxed) {
+            response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));
         }
         if !may_prompt && response.headers().contains_key(header::WWW_AUTHENTICATE) {
             let bearer_only = HeaderValue::from_static("Bearer");

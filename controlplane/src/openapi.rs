@@ -119,6 +119,11 @@ fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
             format!("`after` was set, and the key did not change before the `wait` timeout. {token}");
         described["responses"]["204"] = json!({ "description": unchanged });
     }
+    if operation.reads_state() {
+        let stale = "`true` if no leader has confirmed the read, so that it may lack acknowledged writes.";
+        described["responses"]["200"]["headers"][crate::middleware::STALE_HEADER.as_str()] =
+            json!({ "description": stale, "schema": { "type": "string" } });
+    }
     if operation.is(Mark::Leader) {
         let redirect = "The leader runs an earlier release that does not accept forwarded requests. Send the same \
              request to `Location`.";

@@ -1,6 +1,7 @@
 //! Connections: TCP, and TLS on top of it. HTTP/2 is left to the library. It does not distinguish the causes of
 //! connection errors, so they are recorded here, with advice for the user.
 
+use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
@@ -15,11 +17,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::{ServiceExt as _, service_fn};
+use vaylix_client::protocol::{self, resolver};
 
 use crate::error::{FailedEndpoint, root_cause};
 
 /// Timeout of the TCP connection; the TLS handshake may take as long again.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long the lookup of a host name may delay the other endpoints.
+const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
 /// Interval of HTTP/2 pings, and how long the response may take.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIME_MAX: Duration = Duration::from_secs(20);
@@ -68,6 +73,19 @@ impl ConnectionErrors {
     }
 }
 
+/// Takes the first address whose lookup ends in time. Addresses with slow lookups move to the end.
+pub(crate) async fn next_address(addresses: &mut VecDeque<String>) -> Option<String> {
+    for _ in 1..addresses.len() {
+        let Some(protocol::Endpoint { host, port }) = protocol::Endpoint::parse(&addresses[0]) else { break };
+        // `dial` reports a lookup that fails.
+        if tokio::time::timeout(LOOKUP_TIME_MAX, resolver::resolve(&host, port)).await.is_ok() {
+            break;
+        }
+        addresses.rotate_left(1);
+    }
+    addresses.pop_front()
+}
+
 /// Connects to a control plane, with TLS if that is configured; `timeout` shortens the wait.
 pub(crate) async fn dial(
     address: &str,
@@ -80,11 +98,9 @@ pub(crate) async fn dial(
         format!("{scheme}://{address}").parse::<Uri>().map_err(|error| unreachable(root_cause(&error)))
     };
     let errors = ConnectionErrors::default();
-    let mut tcp = HttpConnector::new();
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(timeout.unwrap_or(CONNECT_TIME_MAX).min(CONNECT_TIME_MAX)));
+    let timeout = timeout.unwrap_or(CONNECT_TIME_MAX).min(CONNECT_TIME_MAX);
     let (tls, shared_errors) = (tls.cloned(), errors.clone());
-    let connector = service_fn(move |uri: Uri| open(tcp.clone(), uri, tls.clone(), shared_errors.clone()));
+    let connector = service_fn(move |uri: Uri| open(uri, timeout, tls.clone(), shared_errors.clone()));
     // For the library the connection is unencrypted: TLS is handled below it.
     let endpoint = Endpoint::from(uri("http")?)
         .origin(uri(scheme)?)
@@ -101,13 +117,18 @@ pub(crate) async fn dial(
 }
 
 async fn open(
-    tcp: HttpConnector,
     uri: Uri,
+    timeout: Duration,
     tls: Option<Arc<ClientConfig>>,
     errors: ConnectionErrors,
 ) -> Result<TokioIo<TlsErrorStream>, Box<dyn std::error::Error + Send + Sync>> {
     *errors.lock() = ErrorState::default();
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+    // The library's own lookup would delay the exit of the process. The connector sets the port.
+    let lookup = |name: Name| async move { resolver::resolve(name.as_str(), 0).await.map(Vec::into_iter) };
+    let mut tcp = HttpConnector::new_with_resolver(service_fn(lookup));
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(timeout));
     let stream = tcp.oneshot(uri).await?.into_inner();
     let Some(config) = tls else {
         return Ok(TokioIo::new(TlsErrorStream::new(stream, errors, true)));

@@ -1,12 +1,14 @@
 //! Endpoints: which one a request is sent to, how the connection is made, and where the request is retried.
 //!
 //! The first endpoint that answers is kept, so that all requests of one invocation see the same node. Another one is
-//! tried only as long as no change has been requested.
+//! tried only as long as no change has been requested. A node whose first answer may be stale is kept only if no
+//! other endpoint has a current one.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -16,7 +18,7 @@ use prost::bytes::Bytes;
 use rustls::ClientConfig;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 use vaylix_admin_proto::health::HealthCheckRequest;
@@ -27,14 +29,17 @@ use vaylix_admin_proto::{EncodedMessages, ServerStreaming, Unary};
 use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
 
-use crate::connect::{ConnectionErrors, HTTP_2, dial};
+use crate::connect::{ConnectionErrors, HTTP_2, dial, next_address};
 use crate::error::{Effect, Error, ErrorKind, FailedEndpoint};
-use crate::output::Waiting;
+use crate::output::{Waiting, print_status};
 use crate::render::time;
 use crate::settings::{Login, Settings};
 
 /// The words by which a removed node differs from one that is starting or stopping.
 const REMOVED: &str = "was removed from its cluster";
+
+/// Marks a read that no leader has confirmed.
+const STALE_HEADER: &str = "vaylix-stale";
 
 /// Default timeout of a request, slightly longer than that of the server.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(65);
@@ -127,6 +132,8 @@ pub(crate) struct Client {
     login: Option<LoginRequest>,
     timeout: Option<Duration>,
     node: Option<ConnectedNode>,
+    /// Shared by clones, so that a command warns once.
+    has_warned_of_stale_data: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -139,6 +146,7 @@ impl Client {
             login: None,
             timeout: settings.timeout,
             node: None,
+            has_warned_of_stale_data: Arc::default(),
         })
     }
 
@@ -269,7 +277,7 @@ impl Client {
     ///
     /// If a node cannot be reached, the next one is tried; also if its response is lost, unless the request may have
     /// changed something. If a follower refuses an operation of the leader, the request is sent once more, to the
-    /// leader it names.
+    /// leader it names. A read also goes to the next node if this one has no leader.
     async fn send<R>(
         &mut self,
         kind: Kind,
@@ -282,7 +290,8 @@ impl Client {
         };
         let (mut failures, mut refused) = (Vec::new(), None);
         let mut was_redirected = false;
-        while let Some(address) = candidates.pop_front() {
+        let mut stale = None;
+        while let Some(address) = next_address(&mut candidates).await {
             let node = match self.connect(&address).await {
                 Ok(node) => node,
                 Err(failure) => {
@@ -304,6 +313,10 @@ impl Client {
             };
             let answer = tokio::time::timeout(self.timeout(kind), answer);
             let status = match if kind.is_long { with_waiting_time(answer).await } else { answer.await } {
+                Ok(Ok(response)) if is_stale(response.metadata()) => {
+                    stale.get_or_insert((node, Ok(response.into_inner())));
+                    continue;
+                }
                 Ok(Ok(response)) => {
                     self.node = Some(node);
                     return Ok(response.into_inner());
@@ -321,22 +334,43 @@ impl Client {
             };
             let seeks_leader =
                 refusal.is(Stable::FollowerWriteRejected) && !was_redirected && !kind.is_pinned;
+            let is_unconfirmed_read =
+                kind.effect == Effect::Read && refusal.is(Stable::ReplicationAcknowledgementUnavailable);
             if seeks_leader && let Some(leader) = &refusal.leader {
                 was_redirected = true;
                 candidates = VecDeque::from([leader.clone()]);
-            } else if seeks_leader || refusal.is(Stable::EngineWorkerClosed) {
+            } else if seeks_leader || is_unconfirmed_read || refusal.is(Stable::EngineWorkerClosed) {
                 // Another endpoint may be the leader, or know it. A server that is starting or stopping has executed nothing.
                 if refusal.message.contains(REMOVED) && !kind.is_pinned && self.node.take().is_some() {
                     // A removed node tells its status, so an earlier call may have chosen it.
                     candidates = self.endpoints.iter().filter(|other| **other != address).cloned().collect();
                 }
                 refused = Some(refusal);
+            } else if is_stale(status.metadata()) {
+                // A key that this node lacks may exist.
+                stale.get_or_insert((node, Err(Error::Refused(refusal))));
             } else {
                 return Err(Error::Refused(refusal));
             }
         }
+        if let Some((node, answer)) = stale {
+            self.node = Some(node);
+            self.warn_of_stale_data("could not confirm this read with a leader")?;
+            return answer;
+        }
         // The error of a server that answered says more than those of unreachable ones.
         Err(refused.map_or(Error::Unreachable(failures), Error::Refused))
+    }
+
+    /// Warns once that the node's data may be stale. `reason` continues "the node at ADDRESS".
+    pub(crate) fn warn_of_stale_data(&self, reason: &str) -> Result<(), Error> {
+        if !self.has_warned_of_stale_data.swap(true, Ordering::Relaxed) {
+            let address = self.address();
+            print_status(&format!(
+                "warning: the node at {address} {reason}, so the data may be out of date"
+            ))?;
+        }
+        Ok(())
     }
 
     /// A request with the credentials of the login.
@@ -354,8 +388,9 @@ impl Client {
             return Ok(node.clone());
         }
         let mut failures = Vec::new();
-        for address in &self.endpoints {
-            match self.connect(address).await {
+        let mut candidates = VecDeque::from(self.endpoints.clone());
+        while let Some(address) = next_address(&mut candidates).await {
+            match self.connect(&address).await {
                 Ok(node) => return Ok(self.node.insert(node).clone()),
                 Err(failure) => failures.push(failure),
             }
@@ -367,7 +402,8 @@ impl Client {
     pub(crate) async fn switch_to_leader(&mut self) -> Result<(), Error> {
         let mut failures = Vec::new();
         let mut follower = None;
-        for address in self.endpoints.clone() {
+        let mut candidates = VecDeque::from(self.endpoints.clone());
+        while let Some(address) = next_address(&mut candidates).await {
             let mut client = self.for_endpoint(&address);
             let message = HealthCheckRequest { service: LEADER_SERVICE.to_owned() };
             let health = client.call(Kind::READ, message).await;
@@ -431,6 +467,10 @@ impl Client {
             _ => Ok(()),
         }
     }
+}
+
+fn is_stale(headers: &MetadataMap) -> bool {
+    headers.contains_key(STALE_HEADER)
 }
 
 /// Decodes a response that has come through [`EncodedMessages`].

@@ -20,8 +20,8 @@ use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest, Exec
 use crate::core::write::WriteError;
 use crate::core::write::rules::op_of;
 use crate::core::{
-    AuditDetails, Authority, Draft, Effects, Gateway, Identity, Keys, Listener, Metric, RequestContext,
-    errors, leases,
+    AuditDetails, Authority, ClientContext, Draft, Effects, Gateway, Identity, Keys, Listener, Metric,
+    RequestContext, errors, leases,
 };
 
 /// Bytes of a transaction's response besides its results, and of each result besides its content.
@@ -104,6 +104,29 @@ impl Gateway {
     /// `SRV-036` or `SRV-037` when this node cannot guarantee the consistency of the read, `SRV-005` while it stops.
     pub(crate) async fn view(&self, linearizable: bool) -> Result<View, ErrorReply> {
         self.node.read(self.consistency(linearizable)).await.map_err(read_error)
+    }
+
+    /// The view for a read of this client, if it is available without waiting.
+    pub(crate) fn view_now_for(&self, client: &ClientContext, linearizable: bool) -> Option<View> {
+        let linearizable = linearizable || client.has_linearizable_reads();
+        match client.read_time_ms {
+            Some(time_ms) if !linearizable && self.node.is_caught_up() => {
+                Some(View { reader: self.reader.clone(), now_ms: self.reader.now(time_ms) })
+            }
+            _ => self.view_now(linearizable),
+        }
+    }
+
+    /// The view for a read of this client. It fails as [`view`](Self::view) does.
+    pub(crate) async fn view_for(
+        &self,
+        client: &ClientContext,
+        linearizable: bool,
+    ) -> Result<View, ErrorReply> {
+        match self.view_now_for(client, linearizable) {
+            Some(view) => Ok(view),
+            None => self.view(linearizable || client.has_linearizable_reads()).await,
+        }
     }
 
     fn consistency(&self, linearizable: bool) -> Consistency {

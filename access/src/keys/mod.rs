@@ -104,7 +104,7 @@ pub fn get(caller: &mut Caller, key: Text) -> CallFuture<'_, Option<KeyRecord>> 
     Box::pin(async move {
         let command = Command::Get { key: key.clone() };
         let AuthorizedRequest { mut authorized, context } = caller.authorize(command).await?;
-        let found = find(&caller.gateway, &key, authorized.linearizable).await;
+        let found = find(&caller.gateway, &caller.client, &key).await;
         let found = caller.gateway.reauthorize(&mut authorized).and(found);
         let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
         context.conclude_as(reply, found.map_err(Into::into))
@@ -149,10 +149,14 @@ pub fn reveal<'a>(caller: &'a mut Caller, kind: &'static str, names: &[&str]) ->
     caller.operate(operation, |_| async { Ok(()) })
 }
 
-async fn find(gateway: &Gateway, key: &Text, linearizable: bool) -> Result<Option<KeyRecord>, ErrorReply> {
-    let (view, metric) = match gateway.view_now(linearizable) {
+async fn find(
+    gateway: &Gateway,
+    client: &ClientContext,
+    key: &Text,
+) -> Result<Option<KeyRecord>, ErrorReply> {
+    let (view, metric) = match gateway.view_now_for(client, false) {
         Some(view) => (view, Metric::FastReads),
-        None => (gateway.view(linearizable).await?, Metric::SlowReads),
+        None => (gateway.view_for(client, false).await?, Metric::SlowReads),
     };
     gateway.counters().increment(metric);
     Ok(view.reader.record(key, view.now_ms))
@@ -170,7 +174,7 @@ async fn read_page(
     size_limits::check_pattern(&choice.part, &gateway.limits)?;
     size_limits::check_pattern(&choice.value_part, &gateway.limits)?;
     let is_ahead = matches!(choice.at, Some(At::Revision(revision)) if revision > gateway.revision());
-    let view = gateway.view(client.has_linearizable_reads() || is_ahead).await?;
+    let view = gateway.view_for(client, is_ahead).await?;
     // A long read, because the number of examined keys is not known beforehand.
     gateway.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
 }

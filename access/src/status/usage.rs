@@ -60,7 +60,7 @@ impl Reports {
                     // With `inspect` alone, a user could probe for key names and value lengths.
                     check_reads_prefix(&identity, prefix)?;
                 }
-                drop(self.gateway.view(false).await?);
+                drop(self.gateway.view_for(&caller.client, false).await?);
                 let reports = self.clone();
                 self.gateway
                     .long_reads

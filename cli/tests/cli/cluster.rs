@@ -1,6 +1,6 @@
 //! Several servers in one URL.
 
-use vaylix_proto::{Code, Command, ErrorReply, Reply};
+use vaylix_proto::{Code, Command, ErrorReply, NamedValue, Reply};
 
 use crate::mock_server::{Action, MockServer};
 use crate::process::client;
@@ -52,6 +52,23 @@ fn writes_find_the_leader_and_later_commands_stay_there() {
         let run = client(&["--url", &url, "--", "set", "k", "new"], &[], "");
         assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.status), ("OK\n", "", Some(0)));
     }
+}
+
+#[test]
+fn a_read_from_a_node_that_is_not_ready_comes_with_a_warning() {
+    let partitioned = MockServer::serving(|command| {
+        Action::Answer(Ok(match command {
+            Command::Get { .. } => Reply::Value("old".into()),
+            Command::Health => {
+                Reply::Entries(vec![NamedValue { name: "ready".into(), value: "false".into() }])
+            }
+            _ => Reply::Ok,
+        }))
+    });
+    let url = format!("vaylix://127.0.0.1:{partitioned},127.0.0.1:{}", leader());
+    let run = client(&["--url", &url, "get", "k"], &[], "");
+    assert_eq!((run.stdout.as_str(), run.status), ("old\n", Some(0)));
+    assert!(run.stderr.contains("may be out of date"), "{run:?}");
 }
 
 #[test]

@@ -34,6 +34,8 @@ pub(crate) enum Mark {
     Member,
     /// It is about this node alone, so a node that was removed from its cluster still executes it.
     Own,
+    /// It collects what each node keeps for itself, and reads no replicated state.
+    PerNode,
     /// Its handler has the leader execute commands. The operation itself goes only to leaders that take none.
     Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
@@ -89,6 +91,11 @@ impl Operation {
         self.method != Method::GET && !self.is(Mark::ReadOnly)
     }
 
+    /// Whether it only reads, and shows replicated state.
+    pub(crate) fn reads_state(&self) -> bool {
+        !self.may_change() && !self.is(Mark::Own) && !self.is(Mark::PerNode)
+    }
+
     pub(crate) fn time_max(&self) -> Duration {
         if self.is(Mark::Long) { LONG_REQUEST_TIME_MAX } else { REQUEST_TIME_MAX }
     }
@@ -117,7 +124,7 @@ pub(super) type EncodedResponse = BoxFuture<'static, Result<Bytes>>;
 /// Executes `handler` on an encoded request, or has the leader execute the operation.
 pub(super) fn run<Q, F>(
     operation: &'static Operation,
-    auth: RequestAuth,
+    mut auth: RequestAuth,
     request: EncodedRequest,
     handler: fn(RequestAuth, Q) -> F,
 ) -> EncodedResponse
@@ -142,6 +149,9 @@ where
         if forwarding.is_some() {
             binary_keys::check_forwarded(&request, &auth)?;
         }
+        // A member that is asked for its part of a response reports its own data.
+        let is_part = auth.is_forwarded() && operation.is(Mark::Member);
+        auth.needs_current_state = operation.reads_state() && !is_part;
         let response = match forwarding {
             // A leader that takes no commands would drop the field, and write without the condition.
             Some(_) if keys::expects_revision(&request) => return Err(ApiError::revision_condition_too_new()),

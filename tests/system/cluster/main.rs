@@ -5,6 +5,7 @@
 
 mod archive;
 mod coordination;
+mod current_reads;
 mod disks;
 mod etcd;
 mod etcd_monitors;

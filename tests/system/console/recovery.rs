@@ -54,9 +54,11 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     scene.browser.await_none("#glance + span + a");
     scene.browser.await_text("#pulse.bad", "No leader");
     scene.browser.save_screenshot("no quorum");
+    scene.browser.route("#/keys");
+    scene.browser.await_text("[data-notice=stale-reads]", "may be out of date");
     scene.cluster.start_node(other).unwrap();
     scene.cluster.await_leader(TIMEOUT).unwrap();
-    scene.browser.await_none("[data-notice=no-quorum], [data-notice=not-ready]");
+    scene.browser.await_none("[data-notice=no-quorum], [data-notice=not-ready], [data-notice=stale-reads]");
     assert_eq!(scene.browser.script("return window.same", &[]), true);
 }
 

@@ -216,14 +216,14 @@ fn the_name_of_a_dropped_user_gets_advice() {
 }
 
 #[test]
-fn flags_of_a_node_without_a_majority_come_with_a_warning() {
+fn reads_of_a_node_without_a_majority_come_with_a_warning() {
     let mut cluster = Cluster::start(2, &[]).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     let at = cluster.admin_address(leader).unwrap().to_string();
     let await_health = |status: i32| {
         wait::until("the health changes", || (ctl(&at, &["health"]).status == status).then_some(()));
     };
-    let warning = "its flags may be out of date";
+    let warning = "the data may be out of date";
     await_health(0);
     ctl(&at, &["prefix", "set", "f/", "--flags", "shop"]).ok();
     ctl(&at, &["flag", "create", "a"]).ok();
@@ -232,6 +232,10 @@ fn flags_of_a_node_without_a_majority_come_with_a_warning() {
     await_health(1);
     ctl(&at, &["flag", "list"]).fails(0, &[warning]);
     ctl(&at, &["flag", "eval", "a"]).fails(0, &[warning]);
+    ctl(&at, &["key", "get", "f/a"]).fails(0, &[warning]);
+    ctl(&at, &["key", "get", "missing"]).fails(1, &[warning]);
+    ctl(&at, &["user", "list"]).fails(0, &[warning]);
+    assert!(!ctl(&at, &["status"]).stderr.contains(warning));
 }
 
 #[test]

@@ -19,6 +19,9 @@ pub(crate) const ADMISSIONS_MAX: usize = 16;
 /// until this node sees that the password has changed.
 pub(crate) const LOGIN_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// How long a read of the control plane waits for a follower to catch up, before it is answered as possibly stale.
+pub(crate) const READ_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a login with an API token that this node does not know waits for the newest access rules.
 pub(crate) const TOKEN_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 

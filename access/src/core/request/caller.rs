@@ -6,8 +6,9 @@
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use tracing::Span;
-use vaylix_consensus::BoxFuture;
+use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_engine::state::StateView;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, api_token};
@@ -16,6 +17,7 @@ use super::admission::{Admission, AuthorizedRequest, SessionState};
 use super::{AuditOperation, AuditedResponse};
 use crate::core::execute::payload;
 use crate::core::forwarding::commands::{Execution, Executor, Forwarded};
+use crate::core::limits::READ_CONFIRMATION_TIMEOUT;
 use crate::core::watch::Watches;
 use crate::core::{ClientContext, Gateway, Identity, Keys, Listener, Operation, RequestContext, errors};
 
@@ -130,6 +132,26 @@ impl Caller {
     /// Makes all later reads of keys linearizable, also on a follower.
     pub fn set_linearizable_reads(&mut self) {
         self.client.set_linearizable_reads();
+    }
+
+    /// Waits until this node has applied every acknowledged write, so that the later reads of this request are
+    /// current. Returns `false` if no leader confirms that: the reads then show what the node has, and may be stale.
+    /// With `--read-consistency local`, it returns `true` at once.
+    pub fn confirm_reads(&mut self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            if self.gateway.server_info.local_reads {
+                return true;
+            }
+            let node = &self.gateway.node;
+            // A leader that is merely busy must not return stale data. One without a quorum fails by itself.
+            let time_max = if node.is_leader() { Duration::MAX } else { READ_CONFIRMATION_TIMEOUT };
+            let confirmed =
+                timeout(time_max, node.read(Consistency::Linearizable)).await.ok().and_then(Result::ok);
+            let is_confirmed = confirmed.is_some();
+            let view = confirmed.or_else(|| node.try_read(Consistency::Stale));
+            self.client.read_time_ms = view.map(|view| view.now_ms);
+            is_confirmed
+        })
     }
 
     /// Checks that the session, the user, and its password, token or certificate still hold: streams end with them.
@@ -421,7 +443,7 @@ impl Caller {
         is_linearizable: bool,
         read: impl FnOnce(&StateView, &Identity, u64) -> Result<T, ErrorReply> + Send + 'static,
     ) -> Result<T, ErrorReply> {
-        let view = self.gateway.view(is_linearizable || self.client.has_linearizable_reads()).await?;
+        let view = self.gateway.view_for(&self.client, is_linearizable).await?;
         let root = self.gateway.root().await?;
         self.gateway.check_operation(&mut self.client, operation)?;
         let (identity, now_ms) = (self.logged_in()?.clone(), root.now(view.now_ms));

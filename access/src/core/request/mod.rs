@@ -49,6 +49,8 @@ pub struct ClientContext {
     identity: Option<Identity>,
     /// Whether its reads must be linearizable, on a follower too.
     pub(crate) linearizable_reads: bool,
+    /// Set once the request may read the applied state without further checks: the log time of its reads.
+    pub(crate) read_time_ms: Option<u64>,
     /// Whether `SRV-017` names the missing permission.
     pub(crate) explained_denials: bool,
     /// The client's reason for its changes, which the key history records.
@@ -148,8 +150,14 @@ impl ClientContext {
             terminations: AtomicU64::new(0),
             watches: AtomicUsize::new(0),
         });
-        let mut client =
-            Self { info, identity: None, linearizable_reads: false, explained_denials: false, message: None };
+        let mut client = Self {
+            info,
+            identity: None,
+            linearizable_reads: false,
+            read_time_ms: None,
+            explained_denials: false,
+            message: None,
+        };
         client.set_identity(identity);
         client
     }

@@ -289,16 +289,13 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
     }
 }
 
-/// A node lists and evaluates flags from its own state, also while it is cut off. Unlike its status, its health
-/// needs no permission.
+/// Before release 0.15, a node does not mark the flags that it serves while it is cut off. Unlike its status, its
+/// health needs no permission.
 async fn warn_unless_ready(session: &mut Session) -> Result<(), Error> {
     let request = HealthCheckRequest { service: DATA_SERVICE.to_owned() };
     let health = session.client.call(Kind::READ, request).await;
     if !health.is_ok_and(|health| health.status() == ServingStatus::Serving) {
-        let address = session.client.address();
-        print_status(&format!(
-            "warning: the node at {address} is not ready, so its flags may be out of date"
-        ))?;
+        session.client.warn_of_stale_data("is not ready")?;
     }
     Ok(())
 }
