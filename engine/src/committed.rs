@@ -40,7 +40,7 @@ pub fn store(dir: &DataDir, record: RecordId) -> Result<()> {
     file.write_at(&encode(record), 0)
 }
 
-fn path(dir: &DataDir) -> PathBuf {
+pub(crate) fn path(dir: &DataDir) -> PathBuf {
     dir.root().join("committed.bin")
 }
 

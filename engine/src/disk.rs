@@ -640,6 +640,20 @@ pub(crate) fn list_directory(path: &Path) -> Result<Vec<PathBuf>> {
     entries.into_iter().flatten().map(|entry| Ok(entry.map_err(failed)?.path())).collect()
 }
 
+/// Whether the file exists. An error is not taken for its absence.
+pub(crate) fn exists(path: &Path) -> Result<bool> {
+    path.try_exists().map_err(failed_to("stat the file", path))
+}
+
+/// Asks the system to forget its cached copy of a file, so that the next read finds damage on the disk. The system
+/// may decline, and keeps the pages that it has not written yet.
+pub(crate) fn drop_cached(path: &Path) {
+    let dropped = File::open(path).and_then(|file| Ok(system::drop_pages(&file, 0, None)?));
+    if let Err(error) = if_exists(dropped) {
+        tracing::debug!(%error, file = %path.display(), "cannot drop cached pages");
+    }
+}
+
 pub(crate) fn file_len(path: &Path) -> Result<u64> {
     Ok(path.metadata().map_err(failed_to("stat the file", path))?.len())
 }

@@ -10,6 +10,12 @@ use vaylix_proto::Code;
 
 pub(crate) type Result<T, E = StorageError> = std::result::Result<T, E>;
 
+/// The advice for damage. An older copy of a member's file or directory lacks votes and entries that the member has
+/// acknowledged, so no advice may suggest one.
+const DAMAGE_ADVICE: &str = "in a cluster that has a leader, rebuild this node from another one: move the data directory \
+     aside and restart the node, but never on an old copy. Otherwise keep the files, and restore the data as \
+     docs/recovery.md describes";
+
 /// A failure of the storage: a stable code, what happened, where, and what to do about it.
 ///
 /// The `Display` form is one line with the message, the file, the byte offset and the advice; the code is
@@ -23,6 +29,7 @@ struct Inner {
     offset: Option<u64>,
     advice: Option<String>,
     kind: Option<DiskErrorKind>,
+    is_damage: bool,
     source: Option<Box<dyn Error + Send + Sync>>,
 }
 
@@ -42,7 +49,16 @@ impl StorageError {
     /// An error without a file and offset yet.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         let message = message.into();
-        let inner = Inner { code, message, file: None, offset: None, advice: None, kind: None, source: None };
+        let inner = Inner {
+            code,
+            message,
+            file: None,
+            offset: None,
+            advice: None,
+            kind: None,
+            is_damage: false,
+            source: None,
+        };
         Self(Box::new(inner))
     }
 
@@ -93,10 +109,17 @@ impl StorageError {
         self
     }
 
-    /// Sets the advice unless there is one.
+    /// Marks the error as [damage](Self::is_damage), and sets the advice for that.
     #[must_use]
-    pub(crate) fn or_advise(self, advice: &str) -> Self {
-        if self.0.advice.is_some() { self } else { self.advise(advice) }
+    pub fn damaged(mut self) -> Self {
+        self.0.is_damage = true;
+        self.advise(DAMAGE_ADVICE)
+    }
+
+    /// Like [`damaged`](Self::damaged), unless the error has advice, which means that its cause is known.
+    #[must_use]
+    pub(crate) fn or_damaged(self) -> Self {
+        if self.0.advice.is_some() { self } else { self.damaged() }
     }
 
     /// The file has a format that this release does not know yet.
@@ -124,6 +147,13 @@ impl StorageError {
         &self.0.message
     }
 
+    /// The code, the message and the file, without advice: for the record of a repair.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let file = self.file().map(|file| format!(": {}", file.display())).unwrap_or_default();
+        format!("{} {}{file}", self.0.code.code(), self.0.message)
+    }
+
     /// The file concerned.
     #[must_use]
     pub fn file(&self) -> Option<&Path> {
@@ -140,6 +170,15 @@ impl StorageError {
     #[must_use]
     pub fn trouble(&self) -> Option<DiskErrorKind> {
         self.0.kind
+    }
+
+    /// Whether a file is missing or is not as it was written. Only such an error allows a node to give up its files.
+    ///
+    /// This is `false` wherever the file may be intact: for I/O errors, a wrong or missing key, a newer format, and
+    /// authentic content that this release cannot decode.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        self.0.is_damage
     }
 
     /// Whether the disk or a quota is full.

@@ -230,6 +230,14 @@ impl Keyring {
         Ok(())
     }
 
+    /// Writes the file again from memory. Durable on return; a crash leaves the old or the new file.
+    ///
+    /// # Errors
+    /// `ENG-002` for I/O.
+    pub fn rewrite(&self, dir: &DataDir) -> Result<()> {
+        self.ring.write().store(dir)
+    }
+
     /// Checks that the file contains the keys of this keyring. A keyring in use changes only together with its file.
     ///
     /// # Errors
@@ -254,8 +262,8 @@ impl Keyring {
             StorageError::new(Code::UnsupportedStorageFormat, message)
             .in_file(file)
             .advise(
-                "the file belongs to another data directory, or keyring.bin is older than the file: restore both from \
-                 the same backup",
+                "the file belongs to another data directory, or keyring.bin is older than the file: put back the \
+                 newest keyring.bin of this node",
             )
         })
     }
@@ -277,7 +285,10 @@ fn fill_random(bytes: &mut [u8]) -> Result<()> {
 
 fn read(dir: &DataDir, kek: Option<&Kek>) -> Result<Option<Vec<Arc<StorageKey>>>> {
     let path = dir.keyring();
-    let advised = |error: StorageError| error.in_file(&path).or_advise(RESTORE);
+    let advised = |error: StorageError| match error.advice() {
+        Some(_) => error.in_file(&path),
+        None => error.in_file(&path).advise(RESTORE),
+    };
     let Some(content) = read_small(&path, FILE_BYTES_MAX).map_err(advised)? else { return Ok(None) };
     decode(&mut Zeroizing::new(content), kek).map(Some).map_err(advised)
 }
@@ -340,14 +351,7 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>>
     let total = content.len() as u64;
     let truncated =
         |_: Truncated| StorageError::new(Code::ManifestDeserializationFailure, "truncated keyring").at(total);
-    if !content.starts_with(MAGIC) {
-        return Err(StorageError::new(Code::UnsupportedStorageFormat, "not a keyring").at(0));
-    }
-    let (body, checksum) = content.split_last_chunk_mut::<4>().ok_or(Truncated).map_err(truncated)?;
-    if crc32fast::hash(body) != u32::from_le_bytes(*checksum) {
-        let message = "checksum validation failed for the keyring";
-        return Err(StorageError::new(Code::ChecksumValidationFailure, message).at(body.len() as u64));
-    }
+    let body = checked_body(content).map_err(|error| error.damaged().advise(RESTORE))?;
     let mut cursor = Cursor::new(&body[MAGIC.len()..]);
     check_version("the keyring", cursor.u32().map_err(truncated)?, VERSION)?;
     let protection: [u8; 16] = cursor.array().map_err(truncated)?;
@@ -394,6 +398,27 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>>
             Err(StorageError::new(Code::UnsupportedStorageFormat, message).at(12))
         }
     }
+}
+
+/// The content of the file without its checksum, if that matches. All versions have this frame.
+fn checked_body(content: &mut [u8]) -> Result<&mut [u8]> {
+    if !content.starts_with(MAGIC) {
+        return Err(StorageError::new(Code::UnsupportedStorageFormat, "not a keyring").at(0));
+    }
+    let (body, checksum) = content.split_last_chunk_mut::<4>().expect("the magic is longer");
+    if crc32fast::hash(body) != u32::from_le_bytes(*checksum) {
+        let message = "checksum validation failed for the keyring";
+        return Err(StorageError::new(Code::ChecksumValidationFailure, message).at(body.len() as u64));
+    }
+    Ok(body)
+}
+
+/// The content of `keyring.bin`; `None` if the file is missing or fails its checksum. Needs no key.
+pub(crate) fn intact_content(dir: &DataDir) -> Result<Option<Zeroizing<Vec<u8>>>> {
+    let Some(mut content) = read_small(&dir.keyring(), FILE_BYTES_MAX)?.map(Zeroizing::new) else {
+        return Ok(None);
+    };
+    Ok(checked_body(&mut content).is_ok().then_some(content))
 }
 
 /// The key-encryption key that was given, if it is the right one.

@@ -31,6 +31,8 @@ const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 /// | `last-backup` | the time of the last [backup](crate::backups) |
 /// | `administrator.bin` | on a cluster node, the [configured administrator](Self::known_administrator) that is not news |
 /// | `committed.bin` | on a cluster node that serves flags, [a record that is committed](crate::committed) |
+/// | `old-copy` | on a cluster node, the directory is [an old copy](crate::vote::mark_old_copy) |
+/// | `rejoining`, `damaged/` | on a cluster node, files are being [set aside](crate::set_aside); those files |
 /// | `ca.pem`, `tls-secret` | with automatic TLS: the authority for clients, and the secret of a single server |
 /// | `*.tmp` | the next content of a file; never read, and may be overwritten or removed |
 ///
@@ -238,6 +240,18 @@ impl DataDir {
     #[must_use]
     pub fn vote(&self) -> PathBuf {
         self.0.root.join("vote.bin")
+    }
+
+    /// The file whose existence says that the directory is an old copy.
+    #[must_use]
+    pub fn old_copy_marker(&self) -> PathBuf {
+        self.0.root.join("old-copy")
+    }
+
+    /// The directory of the files that were [set aside](crate::set_aside).
+    #[must_use]
+    pub fn damaged(&self) -> PathBuf {
+        self.0.root.join("damaged")
     }
 
     /// The last snapshot.

@@ -34,6 +34,7 @@ mod random;
 pub mod scrub;
 mod sealed_file;
 pub mod sequence;
+pub mod set_aside;
 pub mod snapshot;
 pub mod state;
 #[cfg(test)]

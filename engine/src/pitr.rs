@@ -24,7 +24,7 @@ use crate::layout::DataDir;
 use crate::progress::Progress;
 use crate::sequence::Sequence;
 use crate::snapshot;
-use crate::state::{State, StateView};
+use crate::state::{ReachedRevision, State, StateView};
 use crate::wal::{ReadOnlyLog, RecordId};
 pub(crate) use recovery_window::PitrSource;
 pub use recovery_window::RecoveryWindow;
@@ -56,6 +56,8 @@ pub struct RestoredState {
     pub base: Option<u64>,
     /// The number of records applied after that.
     pub replayed: u64,
+    /// The revisions to which later records have raised the state. The new node must [outrun](StateView::outrun) them.
+    pub raised_later: Vec<ReachedRevision>,
 }
 
 /// Restores the state at `target`, in memory.
@@ -145,12 +147,44 @@ pub fn rebuild(
         );
     }
     match (last, target) {
-        (Some(last), _) => Ok(RestoredState { root: state.root(), last, base, replayed }),
+        (Some(last), _) => {
+            let raised_later = raised_after(&log, content, last.index);
+            Ok(RestoredState { root: state.root(), last, base, replayed, raised_later })
+        }
         (None, RecoveryTarget::Sequence(wanted)) => {
             Err(unavailable(format!("sequence {wanted} is outside retained WAL history")))
         }
         (None, RecoveryTarget::TimestampMs(_)) => Err(unavailable("the log is empty".to_owned())),
     }
+}
+
+/// The revisions to which the records after `index` raise the state. A restore must work although these records are
+/// damaged, so what cannot be read is skipped with a warning.
+fn raised_after(log: &ReadOnlyLog, content: &impl Content, index: u64) -> Vec<ReachedRevision> {
+    let mut raised = Vec::new();
+    let mut read_from = |from: u64, to_exclusive: u64| -> Result<()> {
+        let mut next = from;
+        while next < to_exclusive {
+            let records = log.read(next, to_exclusive, READ_BYTES_MAX)?;
+            let Some(last) = records.last() else { break };
+            next = last.id.index + 1;
+            for record in &records {
+                raised.extend(content.batch(record)?.as_ref().and_then(ReachedRevision::raised_by));
+            }
+        }
+        Ok(())
+    };
+    for (position, segment) in log.segments.iter().enumerate() {
+        let to_exclusive = log.segments.get(position + 1).map_or(u64::MAX, |next| next.start);
+        if let Err(error) = read_from(segment.start.max(index + 1), to_exclusive) {
+            tracing::warn!(
+                %error,
+                "cannot read all of the log after the restore point: if a backup of another cluster was restored \
+                 there, new fencing tokens may be lower than earlier ones"
+            );
+        }
+    }
+    raised
 }
 
 fn unavailable(detail: String) -> StorageError {

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use crate::content::Content;
-use crate::disk::file_len;
+use crate::disk::{drop_cached, file_len, list_directory};
 use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
@@ -52,10 +52,16 @@ impl dyn Watch + '_ {
     }
 }
 
-/// The approximate number of bytes to read.
-fn total_bytes(dir: &DataDir, wal: &Wal) -> u64 {
+/// Drops the files from the page cache, where those of a small store stay for as long as the machine runs. Returns the
+/// approximate number of bytes to read. A directory that cannot be listed is reported by the check itself.
+fn prepare(dir: &DataDir, wal: &Wal) -> u64 {
     let mut files = snapshot::files(dir).unwrap_or_default();
     files.extend([dir.keyring(), dir.vote(), dir.manifest(), dir.wal_origin()]);
+    for path in files.iter().chain(&list_directory(&dir.wal()).unwrap_or_default()) {
+        if path.is_file() {
+            drop_cached(path);
+        }
+    }
     files.iter().map(|path| file_len(path).unwrap_or(0)).sum::<u64>() + wal.stats().size_bytes
 }
 
@@ -70,7 +76,7 @@ pub fn scrub(
     content: &impl Content,
     observer: &mut dyn Watch,
 ) -> ControlFlow<(), Scrubbed> {
-    observer.begin(total_bytes(dir, wal));
+    observer.begin(prepare(dir, wal));
     observer.report(keyring.check_file(dir));
     observer.advance_by_file(&dir.keyring())?;
     let vote = observer.report(vote::load(dir, keyring));

@@ -35,8 +35,6 @@ pub(crate) struct Kind {
     pub(crate) magic: &'static [u8; 8],
     /// For messages: "the vote". Part of the encryption key: another name cannot read existing files.
     pub(crate) name: &'static str,
-    /// What to do when the file is damaged.
-    pub(crate) advice: &'static str,
 }
 
 impl Kind {
@@ -69,7 +67,7 @@ impl Kind {
         let payload = read_small(path, FILE_BYTES_MAX).and_then(|content| {
             content.map(|mut content| self.decode(&mut content, path, keyring)).transpose()
         });
-        payload.map_err(|error| error.in_file(path).or_advise(self.advice))
+        payload.map_err(|error| error.in_file(path).or_damaged())
     }
 
     /// The storage key under which the file is encrypted, and the length of the file; `None` when it does not exist.
@@ -78,7 +76,7 @@ impl Kind {
         let mut cursor = Cursor::new(content.get(self.magic.len() + 4..).unwrap_or_default());
         let key_id = cursor.array().map_err(|_| {
             let message = format!("{} is truncated", self.name);
-            StorageError::new(Code::ManifestDeserializationFailure, message).in_file(path).advise(self.advice)
+            StorageError::new(Code::ManifestDeserializationFailure, message).in_file(path).damaged()
         })?;
         Ok(Some((Uuid::from_bytes(key_id), content.len() as u64)))
     }

@@ -127,9 +127,7 @@ pub fn verify(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Resul
     if let Some(purged) = log.purged().filter(|purged| purged.index > covered) {
         let message =
             format!("the log begins after entry {}, but the snapshot ends with {covered}", purged.index);
-        return Err(StorageError::malformed_log(message, &dir.snapshot()).advise(
-            "the snapshot was lost or replaced by an older one: restore it, or the whole directory",
-        ));
+        return Err(StorageError::malformed_log(message, &dir.snapshot()).damaged());
     }
     let bytes = keyring_bytes + bytes_by_key.values().sum::<u64>();
     let inspection = build_inspection(keyring, content, listing, log)?;

@@ -5,17 +5,13 @@
 
 use vaylix_proto::Code;
 
+use crate::disk::exists;
 use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::sealed_file::Kind;
 
-pub(crate) const KIND: Kind = Kind {
-    magic: b"VXVOTE\0\0",
-    name: "the vote",
-    advice: "without its vote a node could vote twice: restore vote.bin, or remove the node from the cluster and add \
-             it again with an empty directory",
-};
+pub(crate) const KIND: Kind = Kind { magic: b"VXVOTE\0\0", name: "the vote" };
 
 /// The vote stored last; `None` when there never was one.
 ///
@@ -34,10 +30,38 @@ pub fn store(dir: &DataDir, keyring: &Keyring, vote: &[u8]) -> Result<()> {
 }
 
 /// The error for a directory that has a log or a snapshot, and no vote.
-pub(crate) fn missing(dir: &DataDir) -> StorageError {
+#[must_use]
+pub fn missing(dir: &DataDir) -> StorageError {
     let message = "checksum validation failed for the vote: it is missing, but a log or snapshot exists";
-    StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.vote()).advise(
-        "restore vote.bin, or rebuild this node from another one (move the data directory aside and restart \
-         the node to resync it from the leader)",
-    )
+    StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.vote()).damaged()
+}
+
+/// Records that the directory is an old copy, so that the id in its vote is never used again. Durable on return.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn mark_old_copy(dir: &DataDir) -> Result<()> {
+    // An empty file cannot be torn, and needs no block of a full disk.
+    dir.disk().essential().create(&dir.old_copy_marker())?;
+    dir.disk().sync_directory(dir.root())
+}
+
+/// Whether [`mark_old_copy`] was called for this directory.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn is_old_copy(dir: &DataDir) -> Result<bool> {
+    exists(&dir.old_copy_marker())
+}
+
+/// Removes the marker of an old copy from a directory that has no vote, before it gets a new id. Durable on return.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn forget_old_copy(dir: &DataDir) -> Result<()> {
+    if !is_old_copy(dir)? {
+        return Ok(());
+    }
+    dir.disk().remove(&dir.old_copy_marker())?;
+    dir.disk().sync_directory(dir.root())
 }

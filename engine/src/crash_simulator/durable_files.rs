@@ -40,7 +40,9 @@ pub(crate) fn restore(files: &Files, root: &Path) {
         fs::create_dir(root.join(directory)).unwrap();
     }
     for (path, content) in files {
-        fs::write(root.join(path), content).unwrap();
+        let path = root.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
     }
 }
 
@@ -202,10 +204,12 @@ impl DurableFiles {
 
 /// The directories in a data directory.
 const DIRECTORIES: [&str; 2] = ["wal", "snapshots"];
+/// Those that exist only after files were set aside.
+const DAMAGED_DIRECTORIES: [&str; 3] = ["damaged", "damaged/wal", "damaged/snapshots"];
 
 /// The data directory and those of the directories in it that exist.
 fn directories(root: &Path) -> impl Iterator<Item = PathBuf> {
-    let inner = DIRECTORIES.map(|name| root.join(name));
+    let inner = DIRECTORIES.into_iter().chain(DAMAGED_DIRECTORIES).map(|name| root.join(name));
     std::iter::once(root.to_owned()).chain(inner).filter(|directory| directory.is_dir())
 }
 

@@ -82,10 +82,7 @@ fn decode_error(reader: &Reader, error: DecodeError) -> StorageError {
 fn deserialization_error(reader: &Reader, detail: String) -> StorageError {
     let message = format!("snapshot deserialization failed: {detail}");
     let error = StorageError::new(Code::SnapshotDeserializationFailure, message).in_file(&reader.path);
-    error.advise(
-        "start the release that wrote it, or restore snapshot.bin and manifest.bin together from a backup, or rebuild \
-         this node from another one",
-    )
+    error.advise("the file is authentic, so another release wrote it: start that release")
 }
 
 /// Reports how much of the file has been read, and fails once the check is to stop.

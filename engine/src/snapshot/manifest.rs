@@ -19,7 +19,7 @@ use crate::layout::DataDir;
 use crate::sealed_file::Kind;
 use crate::wal::RecordId;
 
-pub(crate) const KIND: Kind = Kind { magic: b"VXMANIFE", name: "the manifest", advice: super::RESTORE };
+pub(crate) const KIND: Kind = Kind { magic: b"VXMANIFE", name: "the manifest" };
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
@@ -51,7 +51,7 @@ impl Manifest {
         fields(Cursor::new(&payload)).map(Some).map_err(|_| {
             StorageError::new(Code::ManifestDeserializationFailure, "malformed manifest")
                 .in_file(&dir.manifest())
-                .advise(KIND.advice)
+                .damaged()
         })
     }
 

@@ -24,7 +24,10 @@ use vaylix_seal::FileKey;
 
 pub use content::{check_state, read_position, read_state};
 pub(crate) use manifest::KIND as MANIFEST;
-pub use retention::{Listing, Retention, RetentionPlan, SnapshotFile, list, remove_older, retain};
+pub use retention::{
+    Listing, Retention, RetentionPlan, SnapshotFile, is_snapshot_name, list, remove_older, retain,
+};
+pub use scrub::check_last;
 pub(crate) use scrub::{files, scrub};
 pub use stream::{Head, Info, Reader};
 
@@ -37,8 +40,6 @@ use manifest::Manifest;
 use stream::{Header, Key, PURPOSE, Sink, Writer};
 
 const READ_BYTES: usize = 256 << 10;
-const RESTORE: &str = "restore snapshot.bin and manifest.bin together from a backup, or rebuild this node from another one \
-     (move the data directory aside and restart the node to resync it from the leader)";
 
 /// What happens to the previous snapshot when a new one is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,12 +132,12 @@ fn check_manifest(
         }
         Ordering::Equal | Ordering::Less => return Ok(()),
     };
-    Err(locate(StorageError::new(code, what).in_file(&last.path).advise(RESTORE)))
+    Err(locate(StorageError::new(code, what).in_file(&last.path).damaged()))
 }
 
 fn missing_snapshot(dir: &DataDir) -> StorageError {
     let message = "the snapshot that the manifest describes is missing";
-    StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.snapshot()).advise(RESTORE)
+    StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.snapshot()).damaged()
 }
 
 /// The last record that the snapshot of the directory covers, without reading its content; `None` without a snapshot.
@@ -166,14 +167,11 @@ pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader> {
     let file = File::open(path).map_err(failed_to("open the snapshot", path))?;
     let len = file.metadata().map_err(failed_to("stat the file", path))?.len();
     let key_of = |header: &Header, encoded: &[u8]| {
-        let storage_key = keyring.get(header.key_id).ok_or_else(|| {
-            let message = format!("encrypted with the unknown encryption key {}", header.key_id);
-            StorageError::new(Code::UnsupportedStorageFormat, message).at(12)
-        })?;
+        let storage_key = keyring.key_of(header.key_id, path).map_err(|error| error.at(12))?;
         Ok(FileKey::derive(storage_key.secret(), &header.salt, PURPOSE, encoded))
     };
     Reader::new(Box::new(BufReader::with_capacity(READ_BYTES, file)), len, path, &key_of)
-        .map_err(|error| error.in_file(path).or_advise(RESTORE))
+        .map_err(|error| error.in_file(path).or_damaged())
 }
 
 /// The last snapshot, and a number above that of every earlier snapshot. Files that cannot be read are about to be

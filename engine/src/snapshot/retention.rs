@@ -111,7 +111,8 @@ pub(super) fn check_name(path: &Path, header: &Header) -> Result<()> {
 }
 
 /// Whether this is the name of an older snapshot. Files with other names are ignored.
-fn is_snapshot_name(path: &Path) -> bool {
+#[must_use]
+pub fn is_snapshot_name(path: &Path) -> bool {
     let is_binary = path.extension().is_some_and(|extension| extension == "bin");
     let stem = path.file_stem().and_then(|stem| stem.to_str());
     is_binary && stem.is_some_and(|stem| stem.bytes().all(|byte| byte.is_ascii_digit()))
@@ -132,12 +133,11 @@ fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>)> {
     Ok((found, unreadable))
 }
 
-pub(super) const ADVICE: &str =
-    "only point-in-time recovery needs this file: restore it from a backup, or delete it";
+pub(super) const ADVICE: &str = "only point-in-time recovery needs this file: delete it";
 
 fn read_header(path: &Path) -> Result<Option<Header>> {
     let mut file = if_exists(File::open(path)).map_err(failed_to("open the snapshot", path))?;
-    file.as_mut().map(Header::read).transpose().map_err(|error| error.in_file(path).advise(super::RESTORE))
+    file.as_mut().map(Header::read).transpose().map_err(|error| error.in_file(path).or_damaged())
 }
 
 /// How far back states stay restorable.

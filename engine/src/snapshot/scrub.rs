@@ -7,7 +7,7 @@ use super::content::check_state;
 use super::manifest::Manifest;
 use super::{Reader, check_manifest, open_file, open_last, retention};
 use crate::content::Content;
-use crate::disk::list_directory;
+use crate::disk::{drop_cached, list_directory};
 use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
@@ -57,6 +57,24 @@ pub(crate) fn scrub(
         }
     }
     ControlFlow::Continue(count)
+}
+
+/// Checks the manifest and the last snapshot, which may be replaced at the same time.
+///
+/// # Errors
+/// The first damage, or `ENG-002` for I/O.
+pub fn check_last(dir: &DataDir, keyring: &Keyring) -> Result<()> {
+    drop_cached(&dir.manifest());
+    drop_cached(&dir.snapshot());
+    loop {
+        match compare_last(dir, keyring)? {
+            Comparison::Changed => dir.ensure_present()?,
+            Comparison::Consistent(None) => return Ok(()),
+            Comparison::Consistent(Some(reader)) => {
+                return check_state(*reader, &mut |_| ControlFlow::Continue(())).map(drop);
+            }
+        }
+    }
 }
 
 /// The result of comparing the manifest with the last snapshot.

@@ -457,7 +457,7 @@ impl Reader {
 impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.plain.len() && !self.ended {
-            self.advance().map_err(|error| error.in_file(&self.path).advise(super::RESTORE))?;
+            self.advance().map_err(|error| error.in_file(&self.path).or_damaged())?;
         }
         let len = out.len().min(self.plain.len() - self.taken);
         out[..len].copy_from_slice(&self.plain[self.taken..self.taken + len]);

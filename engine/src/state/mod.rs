@@ -106,7 +106,7 @@ pub use reader::{KeyRecord, Reader};
 pub use scan::ScanCursors;
 pub use stamps::STAMP_PREFIX;
 pub use usage::Usage;
-pub use view::{StateView, SystemRecords};
+pub use view::{ReachedRevision, StateView, SystemRecords};
 
 use execute::WriteSet;
 use history::{Origin, Recorder};

@@ -23,7 +23,7 @@ use super::usage::Usage;
 use super::writers::Writers;
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
-use crate::op::Op;
+use crate::op::{Batch, Op};
 use crate::prefixes::ManagedPrefixes;
 use crate::quotas::Quotas;
 use crate::sequence::Sequence;
@@ -36,6 +36,30 @@ const REVISIONS_PER_MILLI: u64 = 1024;
 const SHORT_REVISIONS_PER_MILLI: u64 = 100;
 const SHORT_REVISIONS_EPOCH_MS: u64 = 1_577_836_800_000;
 const SHORT_REVISION_MAX: u64 = 10_u64.pow(14);
+
+/// A revision that a cluster had at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReachedRevision {
+    /// The revision.
+    pub revision: u64,
+    /// The time of the log, in unix milliseconds.
+    pub time_ms: u64,
+}
+
+impl ReachedRevision {
+    /// The revision to which a batch [raises](Op::RaiseRevision) the state, if it does.
+    #[must_use]
+    pub fn raised_by(batch: &Batch<'_>) -> Option<Self> {
+        fn target(op: &Op<'_>) -> Option<u64> {
+            match op {
+                Op::RaiseRevision { to } => Some(*to),
+                Op::Attributed { op, .. } => target(op),
+                _ => None,
+            }
+        }
+        Some(Self { revision: batch.ops.iter().filter_map(target).max()?, time_ms: batch.time_ms })
+    }
+}
 
 /// An immutable view of the whole replicated state, as it was between two log entries. Cloning is O(1). A view does not
 /// block writers and never changes.
@@ -125,6 +149,21 @@ impl StateView {
             now_ms.saturating_mul(REVISIONS_PER_MILLI)
         };
         self.revision = (self.revision + 1).max(target);
+    }
+
+    /// Prepares a restored state whose cluster has `reached` a revision after it: [`skip_revisions`](Self::skip_revisions)
+    /// then passes all that the cluster can have given out since. Does nothing if it would pass them anyway, which it
+    /// does unless the cluster has restored a backup with higher revisions.
+    pub fn outrun(&mut self, reached: ReachedRevision, now_ms: u64) {
+        let is_short = reached.revision < SHORT_REVISION_MAX;
+        let rate = if is_short { SHORT_REVISIONS_PER_MILLI } else { REVISIONS_PER_MILLI };
+        let since = now_ms.saturating_sub(reached.time_ms).saturating_mul(rate);
+        let bound = reached.revision.saturating_add(since);
+        let mut skipped = self.clone();
+        skipped.skip_revisions(now_ms);
+        if self.level >= FeatureLevel::REVISIONS && bound >= skipped.revision {
+            self.revision = bound;
+        }
     }
 
     /// The revision with the time of the last batch.

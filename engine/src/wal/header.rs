@@ -43,8 +43,6 @@ const HAS_LENGTH: u32 = 4;
 const FIELD_BYTES: usize = 112;
 const CHECKED_BYTES: usize = SECTOR_BYTES - 8;
 const END: [u8; 4] = [0xB5, b'E', b'N', b'D'];
-const RESTORE: &str = "restore the file from a backup, or rebuild this node from another one (move the data directory aside \
-     and restart the node to resync it from the leader)";
 const PURPOSE: &[u8] = b"vaylix log segment";
 
 /// The fields of the header.
@@ -113,7 +111,7 @@ impl Header {
         file.take(SECTOR_BYTES as u64)
             .read_to_end(&mut bytes)
             .map_err(failed_to("read the segment", path))?;
-        Self::decode(&bytes).map_err(|error| error.in_file(path).or_advise(RESTORE))
+        Self::decode(&bytes).map_err(|error| error.in_file(path).or_damaged())
     }
 
     fn decode(bytes: &[u8]) -> Result<Self> {

@@ -71,6 +71,7 @@ pub use read_only::{ReadOnlyLog, SegmentInfo};
 pub use record::{Record, RecordId};
 pub use recovery::{Recovery, TornTail};
 pub use reserve::{Purpose, ReserveCompletion};
+pub use scrub::DamagedSegment;
 pub use shared::Completion;
 pub use stats::Stats;
 pub use term_index::TermIndex;

@@ -68,9 +68,9 @@ pub(super) fn missing(dir: &DataDir, number: u64, found: Option<&Path>) -> Stora
         None => "no segment was found".to_owned(),
     };
     let message = format!("the newest segment of the log is missing: expected number {number}, but {found}");
-    StorageError::malformed_log(message, &path(&dir.wal(), number)).advise(
-        "put the missing segment back; if it is lost, `vaylix pitr restore` creates a new node from the \
-         remaining segments",
+    StorageError::malformed_log(message, &path(&dir.wal(), number)).damaged().advise(
+        "put the missing segment back. If it is lost, rebuild a cluster member from another node by moving its data \
+         directory aside; on a single server, `vaylix pitr restore` creates a new node from the remaining segments",
     )
 }
 

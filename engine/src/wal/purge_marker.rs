@@ -11,12 +11,7 @@ use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::sealed_file::Kind;
 
-pub(crate) const KIND: Kind = Kind {
-    magic: b"VXWALORG",
-    name: "the origin of the log",
-    advice: "restore the directory from a backup, or rebuild this node from another one (move the data \
-         directory aside and restart the node to resync it from the leader)",
-};
+pub(crate) const KIND: Kind = Kind { magic: b"VXWALORG", name: "the origin of the log" };
 
 /// The last purged record; the outer `None` when there is no log yet.
 pub(crate) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Option<RecordId>>> {
@@ -27,10 +22,7 @@ pub(crate) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Option<Rec
     let mut cursor = Cursor::new(&payload);
     match RecordId::decode(&mut cursor) {
         Ok(id) if cursor.rest().is_empty() => Ok(Some(Some(id))),
-        _ => {
-            Err(StorageError::malformed_log("malformed origin of the log", &dir.wal_origin())
-                .advise(KIND.advice))
-        }
+        _ => Err(StorageError::malformed_log("malformed origin of the log", &dir.wal_origin()).damaged()),
     }
 }
 

@@ -102,11 +102,7 @@ impl FoundSegment {
     }
 
     fn inconsistency(&self, message: impl Into<String>) -> StorageError {
-        StorageError::malformed_log(message, &self.path).at(0).advise(
-            "segments are missing, renamed or mixed with others: restore the directory from a backup, \
-                 or rebuild this node from another one (move the data directory aside and restart the node \
-                 to resync it from the leader)",
-        )
+        StorageError::malformed_log(message, &self.path).at(0).damaged()
     }
 }
 
@@ -248,7 +244,7 @@ pub(super) fn examine(
     {
         let message =
             format!("the origin of the log is missing, but {} exists: the log was lost", path.display());
-        return Err(StorageError::malformed_log(message, &dir.wal_origin()).advise(purge_marker::KIND.advice));
+        return Err(StorageError::malformed_log(message, &dir.wal_origin()).damaged());
     }
     let is_new = marker.is_none();
     let purged = marker.flatten();
@@ -258,7 +254,7 @@ pub(super) fn examine(
         && let Some(path) = dir.find_encrypted_file()
     {
         let message = format!("the log has no segment, but {} exists: the log was lost", path.display());
-        return Err(StorageError::malformed_log(message, &dir.wal()).advise(purge_marker::KIND.advice));
+        return Err(StorageError::malformed_log(message, &dir.wal()).damaged());
     }
     // An unknown key is reported before the inconsistencies that such a segment causes.
     for found in &segments {

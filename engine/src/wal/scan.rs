@@ -23,15 +23,12 @@ const READ_BYTES: usize = 256 << 10;
 const POSITION_STRIDE_BYTES: u64 = 64 << 10;
 pub(super) const FIRST_FRAME: u64 = SECTOR_BYTES as u64;
 
-const RESTORE: &str = "acknowledged records are damaged: restore the directory from a backup, or rebuild this node from \
-     another one (move the data directory aside and restart the node to resync it from the leader)";
-
 const NO_RECORD_AT_END: &str = "closed segment does not end with a record";
 const BAD_CHECKSUM: &str = "checksum validation failed for a sector of the log";
 
 /// Damage of acknowledged records, at this offset of a segment.
 fn damage(code: Code, what: impl Into<String>, path: &Path, offset: u64) -> StorageError {
-    StorageError::new(code, what).in_file(path).at(offset).advise(RESTORE)
+    StorageError::new(code, what).in_file(path).at(offset).damaged()
 }
 
 /// The same where bytes are intact, but missing or not in their place.

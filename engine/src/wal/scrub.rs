@@ -11,7 +11,10 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use vaylix_proto::Code;
+
 use super::header::{Header, SegmentKey};
+use super::log::Segment;
 use super::name::Name;
 use super::record::{Record, RecordId};
 use super::recovery::{misnamed, read_header};
@@ -22,9 +25,17 @@ use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::scrub::{Scrubbed, Watch};
 
-const DISORDER: &str = "segments are missing, renamed or mixed with others: rebuild this node from another one (move the data \
-     directory aside and restart the node to resync it from the leader), or restore the directory from a \
-     backup";
+/// A segment of an open log in which verification has found damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DamagedSegment {
+    /// The index of its first record. Unlike its name, this stays when the segment is closed.
+    pub start: u64,
+    /// The last record on disk; `None` for the active segment.
+    pub closed_end: Option<u64>,
+    /// Whether only records are damaged. A start does not read them once a snapshot covers the closed segment, but it
+    /// always checks the header and the length.
+    pub is_in_records: bool,
+}
 
 /// A segment, as the log describes it at one point in time.
 struct OpenSegment {
@@ -47,7 +58,7 @@ impl OpenSegment {
     }
 
     fn disorder(&self, what: impl Into<String>, at: u64) -> StorageError {
-        StorageError::malformed_log(what, &self.path).at(at).advise(DISORDER)
+        StorageError::malformed_log(what, &self.path).at(at).damaged()
     }
 }
 
@@ -108,6 +119,31 @@ impl Wal {
         ControlFlow::Continue(scrubbed)
     }
 
+    /// The segment that a finding of the verification concerns; `None` if that file is not part of the log.
+    #[must_use]
+    pub fn damaged_segment(&self, finding: &StorageError) -> Option<DamagedSegment> {
+        let path = finding.file()?;
+        let name = Name::of(path)?;
+        // The active segment may have been closed since the finding.
+        let is_meant =
+            |segment: &Segment| segment.path == path || name == Name::Active { start: segment.start };
+        if !self.0.shared.state.lock().log.segments.iter().any(is_meant) {
+            return None;
+        }
+        let is_of_content =
+            matches!(finding.code(), Code::ChecksumValidationFailure | Code::EncryptedStorageFailure);
+        let is_in_records = is_of_content && finding.offset() >= Some(FIRST_FRAME);
+        Some(DamagedSegment { start: name.start(), closed_end: name.end(), is_in_records })
+    }
+
+    /// The last record of the segment that begins with the record `start`; `None` if there is no such segment, or it is
+    /// empty.
+    #[must_use]
+    pub fn last_in_segment(&self, start: u64) -> Option<u64> {
+        let state = self.0.shared.state.lock();
+        state.log.segments.iter().find(|segment| segment.start == start)?.last
+    }
+
     fn scrub_purge_marker(&self, dir: &DataDir, keyring: &Keyring) -> Result<()> {
         // The marker is written before the log in memory is purged, so it is never behind.
         let purged = self.purged().map_or(0, |purged| purged.index);
@@ -117,7 +153,7 @@ impl Wal {
             Some(written) if written >= purged => return Ok(()),
             Some(written) => format!("the log begins after entry {purged}, but its origin records {written}"),
         };
-        Err(StorageError::malformed_log(message, &dir.wal_origin()).at(0).advise(purge_marker::KIND.advice))
+        Err(StorageError::malformed_log(message, &dir.wal_origin()).at(0).damaged())
     }
 
     /// The next segment in the order of the log, unless it begins after the record that follows `until`.
