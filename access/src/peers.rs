@@ -5,6 +5,6 @@
 
 pub use vaylix_consensus::limits::ENTRY_BYTES_MAX;
 pub use vaylix_consensus::{
-    AppendQueue, CONNECT_PAUSE_MAX, Connections, NodeId, NodeIdentity, Peer, PeerCall, PeerResponseFuture,
-    PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
+    AppendQueue, CONNECT_PAUSE_MAX, Connections, LocalNode, NodeId, NodeIdentity, Peer, PeerCall,
+    PeerResponseFuture, PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
 };

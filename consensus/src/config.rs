@@ -91,6 +91,9 @@ pub struct ClusterConfig {
     /// If set, this node founds an empty cluster only while that file exists, here or on another seed. Each node deletes
     /// its file when it has a cluster.
     pub founding_file: Option<PathBuf>,
+    /// Whether this node, if it starts on damaged files or on a known old copy, sets them aside and rejoins as an empty
+    /// node. It does so only with the consent of a leader.
+    pub rejoins_after_damage: bool,
     /// Which disks a write waits for.
     pub acknowledge: Acknowledge,
     /// How long a write waits for the disks that `acknowledge` requires.

@@ -175,6 +175,9 @@ pub enum StartError {
     /// The directory belongs to a node whose cluster was never bootstrapped.
     #[error("the data directory belongs to a node that has not joined its cluster yet")]
     Unattached,
+    /// An earlier process has found that the directory is an old copy. Another start would fail too.
+    #[error(transparent)]
+    OldCopy(StorageError),
     /// The consensus layer refused to start.
     #[error("consensus did not start: {0}")]
     Consensus(String),
@@ -185,7 +188,7 @@ impl StartError {
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
-            Self::Storage(error) => error.code(),
+            Self::Storage(error) | Self::OldCopy(error) => error.code(),
             Self::Randomness(_) => Code::EngineFilesystemIoFailure,
             Self::ClusterMember | Self::ForeignCluster(_) | Self::Unattached => Code::InvalidArguments,
             Self::Consensus(_) => Code::InvalidStorageOperation,
@@ -202,6 +205,29 @@ pub enum SnapshotError {
     /// The node is stopping.
     #[error("the node is stopping")]
     Closed,
+}
+
+/// Why damaged files were not repaired, or not all of them. A later attempt may succeed.
+#[derive(Debug, thiserror::Error)]
+pub enum RepairError {
+    /// A file could not be written, or the node is stopping.
+    #[error(transparent)]
+    Failed(#[from] SnapshotError),
+    /// The state in memory is known to be wrong, and must not be written.
+    #[error("this node is quarantined: its state diverged")]
+    Quarantined,
+    /// The state in memory lacks entries that only the damaged file has.
+    #[error("this node has not applied all entries of the damaged file yet")]
+    NotApplied,
+    /// The log is intact from the snapshot on, but its damaged part is still there.
+    #[error("the damaged part of the log is still in use")]
+    NotPurged,
+}
+
+impl From<StorageError> for RepairError {
+    fn from(error: StorageError) -> Self {
+        Self::Failed(error.into())
+    }
 }
 
 /// Why the storage key was not rotated, or is not in use everywhere yet.

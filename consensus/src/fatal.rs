@@ -34,6 +34,15 @@ pub(crate) fn refuse_data(reason: &str) -> ! {
     crate::host::exit(REFUSED_DATA_STATUS)
 }
 
+/// The exit status that makes a supervisor start the node again.
+const RESTART_STATUS: u8 = 1;
+
+/// Logs why only the next start can go on, then exits at once.
+pub(crate) fn exit_for_restart(reason: &str) -> ! {
+    tracing::error!(reason, "fatal: terminating the process");
+    crate::host::exit(RESTART_STATUS)
+}
+
 /// Runs `work`, in which a panic ends the process: the node must not continue with work that is half done.
 pub(crate) fn no_panic<T>(name: &str, work: impl FnOnce() -> T) -> T {
     // The process ends on a panic, so no code can observe a broken invariant.

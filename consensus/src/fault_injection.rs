@@ -38,6 +38,12 @@ pub enum Fault {
     SnapshotNotInstalled,
     /// At its start, the node keeps a log that conflicts with its snapshot.
     ConflictingLogKept,
+    /// A damaged node sets its files aside although no leader has agreed.
+    RejoinUnconfirmed,
+    /// A repair from memory writes no snapshot.
+    RepairWithoutSnapshot,
+    /// A replacement removes only one earlier member of its name.
+    NamesakeKept,
     /// The node judges expiry by its own clock when it applies an entry.
     ExpiryByOwnClock {
         /// How far the node's clock is ahead, in milliseconds.

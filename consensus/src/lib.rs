@@ -52,6 +52,7 @@ mod proposal;
 mod queue;
 mod raft;
 mod readiness;
+mod repair;
 mod snapshots;
 mod status;
 mod sweeper;
@@ -64,7 +65,8 @@ mod worker;
 pub use answer::{Committed, Pending};
 pub use config::{Acknowledge, ClusterConfig, Config, Origin, Seed, Timing};
 pub use error::{
-    LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
+    LeaderHint, MembershipError, ProposeError, ReadError, RepairError, RotationError, SnapshotError,
+    StartError,
 };
 pub use fatal::set_log_flush;
 pub use identity::{ClusterId, Identity, NodeId};
@@ -75,9 +77,10 @@ pub use queue::{NODE_ITSELF, RestoreSession};
 pub use raft::cluster::{AppendQueue, RpcHandler};
 pub use raft::offline::RaftContent;
 pub use readiness::Obstacle;
+pub use repair::{REPAIR_ROUNDS_MAX, Repair, RepairListener, RepairMethod};
 pub use status::{
     BatchStatus, ClusterStatus, Fill, KeyStatus, LeaderReport, ListedMember, MemberRelease, MemberReport,
-    MemberStatus, PeerCounts, Phase, Recovery, Role, SlowDisk, SnapshotCounts, SnapshotStatus,
+    MemberStatus, PeerCounts, Phase, Recovery, RepairStatus, Role, SlowDisk, SnapshotCounts, SnapshotStatus,
     StateCheckCounts, Status, SweepStatus,
 };
 /// The future of a function that is not async itself: it is compiled once, in the crate of the function, and not again in
@@ -85,7 +88,7 @@ pub use status::{
 pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 pub use transport::{
-    CONNECT_PAUSE_MAX, Connections, ForwardHandler, ForwardTarget, NoPeers, NodeIdentity, Peer, PeerCall,
-    PeerResponseFuture, PeerTransport, PreconnectFuture, Unreachable,
+    CONNECT_PAUSE_MAX, Connections, ForwardHandler, ForwardTarget, LocalNode, NoPeers, NodeIdentity, Peer,
+    PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture, Unreachable,
 };
 pub use view::View;

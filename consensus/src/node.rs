@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 use vaylix_engine::layout::DataDir;
-use vaylix_engine::scrub::{Scrubbed, Watch, scrub};
+use vaylix_engine::scrub::{Scrubbed, Watch};
 use vaylix_engine::state::{StateView, Usage};
 use vaylix_engine::wal::{Record, RecordId};
 use vaylix_engine::{FeatureLevel, StorageError};
@@ -20,7 +20,8 @@ use crate::answer::Pending;
 use crate::clock;
 use crate::config::Config;
 use crate::error::{
-    LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
+    LeaderHint, MembershipError, ProposeError, ReadError, RepairError, RotationError, SnapshotError,
+    StartError,
 };
 use crate::fatal::{end_process, no_panic_in_task};
 use crate::host;
@@ -35,10 +36,10 @@ use crate::parts::Parts;
 use crate::proposal::{Change, Proposal};
 use crate::queue::{self, RestoreSession};
 use crate::raft::cluster::{Cluster, ClusterError, RpcHandler};
-use crate::raft::offline::RaftContent;
 use crate::raft::start::start;
 use crate::raft::{self, Raft};
 use crate::readiness;
+use crate::repair::{self, RepairListener};
 use crate::snapshots::Snapshots;
 use crate::status::{Fill, LeaderReport, ListedMember, MemberRelease, Role, SnapshotStatus, Status};
 use crate::sweeper;
@@ -148,6 +149,7 @@ impl Node {
             spawn(Box::pin(snapshots.clone().skip_damaged_log())),
             spawn(Box::pin(snapshots.clone().watch_pause())),
             spawn(Box::pin(keys.clone().run())),
+            spawn(Box::pin(repair::watch_files_set_aside(node.clone()))),
             spawn(Box::pin(sweeper::run(node.clone(), config.sweep_interval, cluster.is_some()))),
             spawn(Box::pin(watch_clock(node.leadership_state.clone()))),
             spawn(Box::pin(end_process_on_failure(node.raft.clone()))),
@@ -169,9 +171,23 @@ impl Node {
     }
 
     /// Reads and checks everything that this node has on disk, while the node runs. Blocks; stops early when `watch`
-    /// says so.
+    /// says so. Changes no file, and keeps the findings for [`repair`](Self::repair).
     pub fn scrub(&self, watch: &mut dyn Watch) -> ControlFlow<(), Scrubbed> {
-        scrub(&self.0.node.dir, &self.0.node.keyring, &self.0.node.wal, &RaftContent, watch)
+        repair::scrub(&self.0.node, watch)
+    }
+
+    /// Replaces the damaged files that the last [`scrub`](Self::scrub) has found, from memory. The findings stay until
+    /// another one shows that they are gone. The caller runs one of the two at a time.
+    ///
+    /// # Errors
+    /// [`RepairError`]; the node runs on, and no file is worse than before.
+    pub fn repair(&self) -> BoxFuture<'_, Result<(), RepairError>> {
+        Box::pin(repair::repair(&self.0.snapshots))
+    }
+
+    /// Sets who is told of repairs. It is told of a repair during the start at once.
+    pub fn set_repair_listener(&self, listener: RepairListener) {
+        self.0.node.applied_state.repairs.set_listener(listener);
     }
 
     /// The applied state and its last log entry; `None` before the first entry. Blocks while an entry is applied.
@@ -813,6 +829,7 @@ impl Node {
             sweeps,
             recovery: inner.node.recovery.clone(),
             keys: inner.node.applied_state.keys(),
+            repairs: inner.node.applied_state.repairs.status(),
         }
     }
 
@@ -854,12 +871,21 @@ impl Node {
         })
     }
 
-    /// Takes a snapshot of everything applied before the call and purges the log that it covers.
+    /// Takes a snapshot of everything applied before the call and purges the log that it covers. If the snapshot on
+    /// disk has all that, it is read instead, and replaced if it is damaged.
     ///
     /// # Errors
     /// [`SnapshotError`]; the log is complete all the same.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(), SnapshotError>> {
-        Box::pin(async move { self.0.snapshots.take().await })
+        Box::pin(async move {
+            let taken = || self.0.node.applied_state.snapshot_counts().taken;
+            let before = taken();
+            self.0.snapshots.take().await?;
+            if taken() == before {
+                repair::ensure_intact_snapshot(&self.0.snapshots).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Makes a new storage key and encrypts under it whatever is written from now on, beginning with a new segment of

@@ -13,9 +13,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::snapshot::{self, Retention};
-use vaylix_engine::wal::Wal;
+use vaylix_engine::wal::{RecordId, Wal};
 
-use crate::error::SnapshotError;
+use crate::error::{RepairError, SnapshotError};
 use crate::host;
 use crate::parts::Parts;
 use crate::raft::applied_state::{Stored, View};
@@ -50,6 +50,9 @@ const ROTATION_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long to wait for openraft to purge the log before checking whether a stuck append blocks it.
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a repair waits for openraft. On a full disk, openraft waits for the next snapshot, which waits for the repair.
+const REPORT_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The minimum log size that justifies a snapshot, even if the disk is full.
 pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
@@ -296,6 +299,44 @@ impl Snapshots {
         self.purge(last, pitr_history).await
     }
 
+    /// Writes a snapshot of everything applied before the call, whatever is on disk. Purges nothing.
+    pub(crate) async fn rewrite(&self, is_stored_damaged: bool) -> Result<(), RepairError> {
+        let _guard = self.lock.lock().await;
+        let applied_state = self.node.applied_state.clone();
+        let Some(view) = self.view().await? else {
+            let is_quarantined = applied_state.quarantine.is_imposed();
+            return Err(if is_quarantined { RepairError::Quarantined } else { RepairError::NotApplied });
+        };
+        let work = move |throttle: &Throttle| {
+            let pause = || throttle.pause_if_busy(applied_state.throttle_factor());
+            applied_state.store_again(&view, is_stored_damaged, pause)
+        };
+        let is_stored = throttle::run("vaylix-snapshot", work).await.map_err(StorageError::from)??;
+        if is_stored { Ok(()) } else { Err(RepairError::NotApplied) }
+    }
+
+    /// Purges the log up to the record `last`, which the snapshot must cover, whatever should be retained. Also deletes
+    /// the older snapshots that the log no longer continues.
+    pub(crate) async fn purge_damaged(&self, last: u64) -> Result<(), RepairError> {
+        let _guard = self.lock.lock().await;
+        let covered = self.node.applied_state.stored().map_or(0, |stored| stored.record_index());
+        let reported = tokio::time::timeout(REPORT_TIME_MAX, raft::report_snapshot(&self.node.raft, covered));
+        reported.await.map_err(|_elapsed| RepairError::NotPurged)??;
+        raft::purge(&self.node.raft, last).await?;
+        let wal = self.node.wal.clone();
+        let is_purged = |wal: &Wal| wal.purged().is_some_and(|purged| purged.index >= last);
+        // If openraft has met the damage itself, it counts these entries as purged, while their files have stayed. A
+        // purge of the whole log would race with its next append.
+        let is_before_end = |purged: &RecordId| wal.last_id().is_some_and(|end| end.index > purged.index);
+        if !is_purged(&wal)
+            && let Some(purged) = raft::raft_status::purged(&self.node.raft).filter(is_before_end)
+        {
+            blocking(move || wal.purge_to(purged)).await??;
+        }
+        self.retain(self.pitr).await?;
+        if is_purged(&self.node.wal) { Ok(()) } else { Err(RepairError::NotPurged) }
+    }
+
     /// The state to store; `None` before anything was applied, and while it is known to be wrong.
     async fn view(&self) -> Result<Option<Arc<View>>, SnapshotError> {
         // `view` waits for the entry that is being applied, which must not block the threads that serve
@@ -507,6 +548,8 @@ fn find_end_of_damage(wal: &Wal, damaged: u64, covered: u64) -> u64 {
 }
 
 /// Runs work that waits for the disk on a thread that may block.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SnapshotError> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, SnapshotError> {
     host::blocking(work).await.map_err(|_cancelled| SnapshotError::Closed)
 }

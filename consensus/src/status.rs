@@ -85,6 +85,21 @@ pub struct Status {
     pub recovery: Recovery,
     /// The storage keys.
     pub keys: KeyStatus,
+    /// Damage on the disk of this node, and its repair.
+    pub repairs: RepairStatus,
+}
+
+/// Damage on the disk of a node, and its repair.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RepairStatus {
+    /// Whether the last verification has found anything. The node may not start again then.
+    pub has_findings: bool,
+    /// Whether [`Node::repair`](crate::Node::repair) can fix some of that.
+    pub is_due: bool,
+    /// When this process has last repaired the node, in unix milliseconds.
+    pub last_ms: Option<u64>,
+    /// Whether `damaged/` holds the files of an earlier id of this member.
+    pub has_files_set_aside: bool,
 }
 
 impl Status {

@@ -122,6 +122,19 @@ pub trait PeerTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerResponseFuture<'a>;
 
+    /// Like a [`call`](Self::call) of the kind [`PeerCall::Ask`], for a node that cannot start and so has no handler. It
+    /// introduces itself as `own`, on a connection that serves this request only.
+    fn ask_before_start<'a>(
+        &'a self,
+        own: &'a NodeIdentity,
+        peer: &'a Peer,
+        body: Bytes,
+        timeout: Duration,
+    ) -> PeerResponseFuture<'a> {
+        let _ = (own, peer, body, timeout);
+        Box::pin(std::future::ready(Err(Unreachable::new("the node has not started"))))
+    }
+
     /// The number of cluster secrets that this node accepts.
     fn secret_count(&self) -> Option<usize> {
         None
@@ -148,6 +161,39 @@ pub trait PeerTransport: Send + Sync + 'static {
     /// Sets the handler of this node, whose identity the transport sends. Called once, before the first call.
     fn set_handler(&self, handler: RpcHandler) {
         drop(handler);
+    }
+}
+
+/// The node that opens a connection.
+#[derive(Clone)]
+pub enum LocalNode {
+    /// It has started.
+    Running(RpcHandler),
+    /// See [`PeerTransport::ask_before_start`].
+    NotStarted(NodeIdentity),
+}
+
+impl LocalNode {
+    /// Its identity, for the other side.
+    #[must_use]
+    pub fn identity(&self) -> NodeIdentity {
+        match self {
+            Self::Running(handler) => handler.identity(),
+            Self::NotStarted(identity) => identity.clone(),
+        }
+    }
+
+    /// See [`RpcHandler::verify_peer`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn verify_peer(&self, callee: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
+        match self {
+            Self::Running(handler) => handler.verify_peer(callee, wanted),
+            Self::NotStarted(own) => {
+                own.check_same_cluster(callee).and_then(|()| check_node_id(callee, wanted))
+            }
+        }
     }
 }
 
@@ -235,6 +281,18 @@ impl NodeIdentity {
             ))),
             _ => Ok(()),
         }
+    }
+}
+
+/// Checks that a node has the id `wanted`, if one is wanted.
+pub(crate) fn check_node_id(identity: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
+    match wanted {
+        Some(wanted) if identity.node() != Some(wanted) => Err(refused(format!(
+            "expected node {wanted}, but {} is node {} now: its data directory was lost or replaced",
+            identity.name,
+            identity.node().map_or(0, NodeId::get)
+        ))),
+        _ => Ok(()),
     }
 }
 

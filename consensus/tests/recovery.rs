@@ -8,15 +8,19 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
-use vaylix_consensus::{Config, Consistency, Node, Payload, Proposal, StartError};
-use vaylix_engine::{DataDir, Keyring, wal};
+use vaylix_consensus::{Config, Consistency, Node, Payload, Proposal, StartError, offline};
+use vaylix_engine::pitr::RecoveryTarget;
+use vaylix_engine::scrub::Watch;
+use vaylix_engine::snapshot::Retention;
+use vaylix_engine::{DataDir, Keyring, StorageError, wal};
 use vaylix_proto::{Command, SetOptions};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -248,6 +252,25 @@ fn check(row: &Row) -> Vec<String> {
             };
             claim(right, &format!("expected at {expected:?}, and the message to say so: {error}"));
             claim(advice.len() > 20, &format!("no advice: {error}"));
+            let suggests_copy =
+                ["restore the directory", "restore vote.bin", "restore snapshot.bin", "restore both"];
+            claim(
+                !suggests_copy.iter().any(|words| advice.contains(words)),
+                &format!("unsafe advice: {error}"),
+            );
+            // A member gives its files up after damage, and only then.
+            let is_damage = storage.is_some_and(StorageError::is_damage);
+            let is_one_of = |kinds: &[&str]| kinds.iter().any(|kind| what.ends_with(kind));
+            if is_one_of(&["bit flipped", "truncated", "truncated to nothing", "zeroed"]) {
+                claim(is_damage, &format!("does not count as damage: {error}"));
+            } else if is_one_of(&[
+                "foreign",
+                "of a newer format",
+                "keyring, an earlier one",
+                "keyring, missing",
+            ]) {
+                claim(!is_damage, &format!("counts as damage: {error}"));
+            }
             claim(&files(root.path()) == before, "the directory was changed");
         }
         (Starts(_), Err(error)) => claim(false, &format!("refused: {error}")),
@@ -620,4 +643,134 @@ fn damage_in_segments_behind_the_snapshot_keeps_no_node_from_starting_and_change
         ),
     };
     assert_eq!(check(&row), Vec::<String>::new());
+}
+
+struct Findings(Vec<StorageError>);
+
+impl Watch for Findings {
+    fn begin(&mut self, _: u64) {}
+
+    fn advance(&mut self, _: u64) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
+
+    fn found(&mut self, finding: StorageError) {
+        self.0.push(finding);
+    }
+}
+
+fn findings(node: &Node) -> Vec<StorageError> {
+    let mut findings = Findings(Vec::new());
+    assert!(node.scrub(&mut findings).is_continue());
+    findings.0
+}
+
+fn flip(path: &Path, offset: u64) {
+    let file = fs::File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
+}
+
+#[test]
+fn a_single_server_repairs_each_file_from_memory_and_starts_again() {
+    type Choice = fn(&Files) -> PathBuf;
+    let oldest: Choice = |files| Lab::sealed(files)[0].clone();
+    let newest: Choice = |files| Lab::sealed(files).pop().unwrap();
+    // The last column: whether the damaged file stays, as the only copy of the history before the damage.
+    let cases: [(Choice, u64, bool); 12] = [
+        (|_| "keyring.bin".into(), 40, false),
+        (|_| "vote.bin".into(), 70, false),
+        (|_| "manifest.bin".into(), 70, false),
+        (|_| "snapshot.bin".into(), 20, false),
+        (|_| "snapshot.bin".into(), 200, false),
+        (|_| "wal/origin.bin".into(), 40, false),
+        (Lab::active, 20, false),
+        (Lab::active, 700, true),
+        (newest, 20, false),
+        (newest, 700, true),
+        (oldest, 20, false),
+        (oldest, 700, true),
+    ];
+    for (choose, offset, stays) in cases {
+        let root = in_memory().unwrap_or_else(|| TempDir::new().unwrap());
+        let config = Config { retained_segments: 100, ..config(root.path()) };
+        let (what, killed, digest) = life(async {
+            let node = Node::start(config.clone()).await.unwrap();
+            write(&node, 0..12).await;
+            node.snapshot().await.unwrap();
+            write(&node, 12..30).await;
+            let name = choose(&files(root.path()));
+            let what = format!("{} at {offset}", name.display());
+            flip(&root.path().join(name), offset);
+            assert_eq!(findings(&node).len(), 1, "{what}");
+            node.repair().await.unwrap();
+            let left = findings(&node);
+            assert_eq!(left.len(), usize::from(stays), "{what}: {left:?}");
+            assert!(!node.status().repairs.is_due, "{what}");
+            let digest = node.local().reader.root().digest();
+            let killed = files(root.path());
+            node.shutdown().await.unwrap();
+            (what, killed, digest)
+        });
+        for left in [killed, files(root.path())] {
+            let root = restore(&left);
+            life(async {
+                let node = Node::start(Config { data_dir: root.path().into(), ..config.clone() }).await;
+                let node = node.unwrap_or_else(|error| panic!("{what}: {error}"));
+                assert_eq!(node.local().reader.root().digest(), digest, "{what}");
+            });
+        }
+    }
+}
+
+#[test]
+fn a_damaged_snapshot_survives_neither_a_request_for_one_nor_among_the_older_ones() {
+    let root = in_memory().unwrap_or_else(|| TempDir::new().unwrap());
+    life(async {
+        let pitr = Retention { age_ms: u64::MAX, bytes: u64::MAX };
+        let node = Node::start(Config { pitr, ..config(root.path()) }).await.unwrap();
+        write(&node, 0..3).await;
+        node.snapshot().await.unwrap();
+        node.snapshot().await.unwrap();
+        assert_eq!((node.status().snapshots.taken, node.status().repairs.last_ms), (1, None));
+        flip(&root.path().join("snapshot.bin"), 200);
+        node.snapshot().await.unwrap();
+        assert!(findings(&node).is_empty() && node.status().repairs.last_ms.is_some());
+
+        flip(&root.path().join("snapshot.bin"), 200);
+        write(&node, 3..4).await;
+        node.snapshot().await.unwrap();
+        assert!(findings(&node)[0].file().unwrap().starts_with(root.path().join("snapshots")));
+        node.repair().await.unwrap();
+        assert!(findings(&node).is_empty());
+    });
+}
+
+#[test]
+fn a_restore_to_an_earlier_entry_continues_above_a_revision_that_was_raised_later() {
+    // As in a backup of release 0.12, and above what any clock gives.
+    for raised in [1_700_000_000_000_000, 5_000_000_000_000_000] {
+        let root = in_memory().unwrap_or_else(|| TempDir::new().unwrap());
+        let [source, target] = ["source", "target"].map(|name| root.path().join(name));
+        let revision_after_write = async |node: &Node| {
+            write(node, 0..1).await;
+            node.status().revision
+        };
+        let (cut, highest) = life(async {
+            let node = Node::start(config(&source)).await.unwrap();
+            write(&node, 0..3).await;
+            let cut = node.applied_index();
+            write(&node, 0..10).await;
+            let payload = Payload::RaiseRevision(raised);
+            let span = tracing::Span::none();
+            let proposal =
+                Proposal { span, caller: 0, access_revision: 0, payload, write: None, author: None };
+            node.propose(proposal).await.unwrap();
+            (cut, revision_after_write(&node).await)
+        });
+        offline::restore(&source, &target, None, RecoveryTarget::Sequence(cut), |_, _| Vec::new()).unwrap();
+        let next = life(async { revision_after_write(&Node::start(config(&target)).await.unwrap()).await });
+        assert!(highest > raised && next > highest, "{next} after {highest}");
+    }
 }

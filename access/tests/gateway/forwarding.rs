@@ -73,6 +73,7 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
         cluster: Some(ClusterConfig {
             joins: false,
             founding_file: None,
+            rejoins_after_damage: false,
             name: format!("n{own}"),
             address: own.to_string(),
             seeds: (0..2).map(|at| Seed { name: format!("n{at}"), address: at.to_string() }).collect(),

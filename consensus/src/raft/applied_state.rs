@@ -36,6 +36,7 @@ use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{
     APPLY_INLINE_BYTES_MAX, APPLY_INLINE_OPS_MAX, APPLY_INLINE_WORK_MAX, SNAPSHOT_RESUME_TIME_MAX,
 };
+use crate::repair::Repairs;
 use crate::status::{KeyStatus, SnapshotCounts};
 
 /// openraft's description of a snapshot, with our types.
@@ -93,6 +94,8 @@ pub(crate) struct AppliedState {
     pub(crate) apply_pause: ApplyPause,
     /// The part of the log that cannot be sent to followers.
     pub(crate) damaged_log: DamagedLog,
+    /// Damaged files, and their repair.
+    pub(crate) repairs: Repairs,
 }
 
 struct Core {
@@ -153,6 +156,7 @@ impl AppliedState {
             lacks_snapshot_space: AtomicBool::new(false),
             apply_pause: ApplyPause::default(),
             damaged_log: DamagedLog::default(),
+            repairs: Repairs::default(),
             outgoing: Mutex::default(),
             reader: state.reader(),
             core: Mutex::new(Core { state, last_applied, membership }),
@@ -548,6 +552,27 @@ impl AppliedState {
             snapshot_file::encode(&view.root, sink, &throttle)
         })
         .inspect_err(|_| self.count_failed_snapshot())
+    }
+
+    /// Makes a view the snapshot on disk, even if that is as new. A damaged one is not kept for point-in-time recovery.
+    /// Returns `false`, and writes nothing, if a newer snapshot from the leader waits to be installed.
+    pub(crate) fn store_again(
+        &self,
+        view: &View,
+        is_stored_damaged: bool,
+        throttle: impl Fn(),
+    ) -> Result<bool, StorageError> {
+        let _storing = self.storing.lock();
+        let stored_index = self.stored().map_or(0, |stored| stored.record_index());
+        if stored_index > view.record_index() {
+            return Ok(false);
+        }
+        let is_of_use = !is_stored_damaged && stored_index < view.record_index();
+        let previous = if is_of_use { self.previous_snapshot } else { PreviousSnapshot::Replaced };
+        let body = |sink: &mut dyn Write| snapshot_file::encode(&view.root, sink, &throttle);
+        self.write_snapshot(&view.meta, view.log_bytes, previous, body)
+            .inspect_err(|_| self.count_failed_snapshot())?;
+        Ok(true)
     }
 
     fn store_image(

@@ -116,6 +116,11 @@ pub(crate) fn without_content(mut entry: Entry) -> Entry {
     entry
 }
 
+/// Stands for an entry that cannot be read. It [lacks content](lacks_content), so no node sends or accepts it.
+pub(crate) fn placeholder(log_id: LogId<u64>) -> Entry {
+    Entry { log_id, payload: EntryPayload::Normal(EntryBody { time_ms: 0, bytes: Bytes::new() }) }
+}
+
 /// Whether the content of the entry was left in the log.
 pub(crate) fn lacks_content(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(body) if body.bytes.is_empty())

@@ -59,8 +59,7 @@ impl HardState {
                 Code::UnsupportedStorageFormat,
                 format!("unsupported storage format for the vote: {detail}"),
             )
-            .advise("start the release that wrote it, or restore vote.bin, or remove the node from the cluster and add \
-                     it again with an empty directory")
+            .advise("the file is authentic, so another release wrote it: start that release")
         };
         let stored: Stored = rmp_serde::from_slice(bytes).map_err(|error| unreadable(error.to_string()))?;
         if stored.format != FORMAT {

@@ -14,6 +14,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -55,6 +56,8 @@ struct Shared {
     hard_state: Mutex<HardState>,
     /// A copy of the identity in `hard_state`, for callers that must not wait for the disk.
     identity: Mutex<Identity>,
+    /// See [`LogStore::retire`].
+    is_retired: AtomicBool,
     leadership_state: Arc<LeadershipState>,
     /// The replicators of the peers, on a cluster member.
     replicators: OnceLock<Arc<PeerReplicators>>,
@@ -82,6 +85,7 @@ impl LogStore {
             keyring,
             identity: Mutex::new(hard_state.identity),
             hard_state: Mutex::new(hard_state),
+            is_retired: AtomicBool::new(false),
             leadership_state,
             replicators: OnceLock::new(),
             vote_error: Mutex::default(),
@@ -138,6 +142,13 @@ impl LogStore {
     /// Writes the unchanged vote again, encrypted under the active storage key. Blocks until it is durable.
     pub(crate) fn reencrypt_vote(&self) -> std::result::Result<(), EngineError> {
         self.shared.hard_state.lock().store(&self.shared.dir, &self.shared.keyring)
+    }
+
+    /// Makes sure that this id casts no further vote: in this process at once, and in later ones when this returns.
+    /// Blocks.
+    pub(crate) fn retire(&self) -> std::result::Result<(), EngineError> {
+        self.shared.is_retired.store(true, Ordering::SeqCst);
+        vaylix_engine::vote::mark_old_copy(&self.shared.dir)
     }
 
     /// Stores this node's vote for itself before openraft starts the election, so that openraft need not wait
@@ -313,11 +324,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// Entries for a follower; none if they are damaged. openraft then asks again, until it learns that the
-    /// log begins after the damage.
+    /// Entries for a follower. openraft stops on an error and forbids an empty result, so for damaged entries it gets a
+    /// [placeholder](codec::placeholder), which the network refuses to send. openraft then asks again, until it learns
+    /// that the log begins after the damage.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>> {
         match self.read_entries(start, end).await {
-            Err(error) if self.report_damage(codec::sequence(start).get(), &error) => Ok(Vec::new()),
+            Err(error) if self.report_damage(codec::sequence(start).get(), &error) => {
+                let last = self.wal.last_id().ok_or(error)?;
+                Ok(vec![codec::placeholder(LogId::new(codec::log_id(&last).leader_id, start))])
+            }
             outcome => outcome,
         }
     }
@@ -352,6 +367,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
         let vote = *vote;
+        // openraft grants a vote, and counts its own, only after this call. The process is about to exit.
+        if self.shared.is_retired.load(Ordering::SeqCst) {
+            return std::future::pending().await;
+        }
         // Before the write: from here on another leader may be elected with the vote of this node.
         self.shared.leadership_state.record_vote(LeaderId::from(vote.leader_id));
         self.blocking(move |store| {

@@ -362,6 +362,9 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
+        if request.entries.iter().any(codec::lacks_content) {
+            return Err(unreachable("the entries for this peer are damaged on this node").into());
+        }
         let (vote, previous) = (request.vote, request.prev_log_id);
         let answer = self.0.deliver(request, option.hard_ttl()).await;
         let is_conflict = matches!(answer, Ok(AppendEntriesResponse::Conflict));

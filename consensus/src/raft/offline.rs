@@ -32,7 +32,7 @@ impl Content for RaftContent {
                 Code::WalDeserializationFailure,
                 format!("write-ahead log deserialization failed: {error}"),
             )
-            .advise("the log was written by a newer release, or is damaged: use that release, or restore a backup")
+            .advise("the entry is authentic, so a newer release wrote it: use that release")
             .because(error)
         })
     }
@@ -73,7 +73,11 @@ pub(crate) fn write_restored(
     let membership = StoredMembership::new(Some(last), membership);
     let meta = codec::snapshot_meta(last, membership);
     let mut root = rebuilt.root.clone();
-    root.begin_rebuilt(host::wall_ms());
+    let now_ms = host::wall_ms();
+    for reached in &rebuilt.raised_later {
+        root.outrun(*reached, now_ms);
+    }
+    root.begin_rebuilt(now_ms);
     snapshot_file::write(dir, &keyring, &meta, PreviousSnapshot::Replaced, |sink| {
         snapshot_file::encode(&root, sink, &|| ())
     })?;

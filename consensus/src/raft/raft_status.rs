@@ -200,6 +200,11 @@ pub(crate) async fn purge(raft: &Raft, record_index: u64) -> Result<(), Snapshot
     }
 }
 
+/// The last entry that openraft has purged. It reads no entry up to that one again.
+pub(crate) fn purged(raft: &Raft) -> Option<vaylix_engine::wal::RecordId> {
+    raft.metrics().borrow().purged.as_ref().map(codec::record_id)
+}
+
 /// Returns when openraft has stopped, with the reason unless it was shut down.
 pub(crate) async fn wait_until_stopped(raft: &Raft) -> Option<String> {
     // The full metrics change with each write. These change rarely, and end with openraft too.

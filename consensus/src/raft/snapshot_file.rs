@@ -86,11 +86,7 @@ fn position(head: &Head) -> Result<SnapshotPosition, StorageError> {
             Code::SnapshotDeserializationFailure,
             format!("snapshot deserialization failed: malformed log position: {error}"),
         )
-        .advise(
-            "start the release that wrote it, or restore snapshot.bin and manifest.bin together from a \
-             backup, or rebuild this node from another one (move the data directory aside and restart the \
-             node to resync it from the leader)",
-        )
+        .advise("the file is authentic, so another release wrote it: start that release")
     })
 }
 

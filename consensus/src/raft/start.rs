@@ -12,12 +12,13 @@ use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
-use vaylix_engine::snapshot;
 use vaylix_engine::wal::{self, Wal};
+use vaylix_engine::{set_aside, snapshot, vote};
 use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
 use super::cluster::time_sync::log_jump;
+use super::cluster::{old_copy, rejoin};
 use super::hard_state::HardState;
 use super::log_store::LogStore;
 use super::membership::is_sole_voter;
@@ -63,9 +64,7 @@ pub(crate) async fn start(
     let mut settings = config.clone();
     #[cfg(feature = "simulation")]
     let log_driver = host::simulated::LogDriver::attach(&mut settings.wal);
-    let opened = host::blocking(move || open(settings))
-        .await
-        .map_err(|error| StartError::Consensus(error.to_string()))??;
+    let opened = open_or_rejoin(settings, &transport).await?;
     let Opened {
         dir,
         keyring,
@@ -122,6 +121,32 @@ pub(crate) async fn start(
         batches: Mutex::default(),
         sweeps: Mutex::default(),
     })
+}
+
+/// Recovers the directory. If its files are of no use and a leader agrees, begins again without them.
+async fn open_or_rejoin(
+    mut config: Config,
+    transport: &Arc<dyn PeerTransport>,
+) -> Result<Opened, StartError> {
+    config.progress.begin("opening the data directory");
+    // The lock is held throughout, so that no other process uses the files between the two attempts.
+    let dir = match config.held.take() {
+        Some(dir) => dir,
+        None => {
+            let path = config.data_dir.clone();
+            host::blocking(move || DataDir::open_or_create(path)).await.map_err(consensus)??
+        }
+    };
+    let attempt = || {
+        let config = config.clone();
+        let dir = dir.clone();
+        host::blocking(move || open(config, dir))
+    };
+    match attempt().await.map_err(consensus)? {
+        Ok(opened) => return Ok(opened),
+        Err(failure) => rejoin::set_files_aside(failure, &config, &dir, transport).await?,
+    }
+    attempt().await.map_err(consensus)?
 }
 
 /// Bootstraps the cluster of a new standalone node; elects the only voter of a cluster.
@@ -196,13 +221,13 @@ fn member_config(timing: Timing) -> openraft::Config {
     }
 }
 
-fn open(config: Config) -> Result<Opened, StartError> {
+fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
     let tracker = config.progress.clone();
-    tracker.begin("opening the data directory");
-    let dir = match config.held {
-        Some(dir) => dir,
-        None => DataDir::open_or_create(&config.data_dir)?,
-    };
+    if set_aside::is_interrupted(&dir)? {
+        tracing::warn!("an earlier start was interrupted while it set damaged files aside: moving the rest");
+        set_aside::resume(&dir)?;
+    }
+    let set_aside_for = set_aside::cause(&dir)?;
     let keyring = Arc::new(Keyring::open_or_create_with(&dir, config.kek, host::wall_ms())?);
     match keyring.kek_id() {
         Some(kek) => tracing::info!(%kek, keys = keyring.count(), "the keyring is wrapped"),
@@ -216,10 +241,14 @@ fn open(config: Config) -> Result<Opened, StartError> {
     let covered = snapshot::covered(&dir, &keyring)?.map_or(0, |last| last.index);
     let stored = HardState::load(&dir, &keyring)?;
     let hard_state = match stored {
-        Some(hard_state) => hard_state,
+        Some(hard_state) => {
+            old_copy::check_marker(&dir)?;
+            hard_state
+        }
         None if config.cluster.is_some() => {
             HardState { identity: Identity::generate_unattached()?, vote: None }
         }
+        None if set_aside_for.is_some() => return Err(StartError::ClusterMember),
         None => HardState { identity: Identity::generate()?, vote: None },
     };
     if config.cluster.is_none() && hard_state.identity.cluster == ClusterId::NONE {
@@ -258,8 +287,13 @@ fn open(config: Config) -> Result<Opened, StartError> {
         require_no_gap(&dir, found, snapshot_index)
     })?;
     if stored.is_none() {
+        vote::forget_old_copy(&dir)?;
         hard_state.store(&dir, &keyring)?;
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
+    }
+    if let Some(cause) = set_aside_for {
+        let is_empty = found.last.is_none() && snapshot_index == 0;
+        applied_state.repairs.note_files_set_aside(&dir, cause, is_empty);
     }
     // An only voter has received no snapshot, and all of its log is committed.
     let may_conflict = !applied_state.is_sole_voter() && !has_fault!(leadership_state, ConflictingLogKept);
@@ -300,15 +334,7 @@ fn open(config: Config) -> Result<Opened, StartError> {
 /// Refuses a directory that has lost its identity: under a new id this node could vote a second time.
 fn require_fresh(dir: &DataDir, found: &wal::Recovery) -> Result<(), StorageError> {
     if found.last.is_some() || dir.snapshot().exists() {
-        return Err(StorageError::new(
-            Code::ChecksumValidationFailure,
-            "checksum validation failed for the vote: it is missing, but a log or snapshot exists",
-        )
-        .in_file(&dir.vote())
-        .advise(
-            "restore vote.bin, or rebuild this node from another one (move the data directory aside and \
-             restart the node to resync it from the leader)",
-        ));
+        return Err(vote::missing(dir));
     }
     Ok(())
 }
@@ -321,7 +347,7 @@ fn require_no_gap(dir: &DataDir, found: &wal::Recovery, applied: u64) -> Result<
             format!("the log begins after entry {}, but the snapshot ends with {applied}", purged.index),
         )
         .in_file(&dir.snapshot())
-        .advise("the snapshot was lost or replaced by an older one: restore it, or the whole directory")),
+        .damaged()),
         _ => Ok(()),
     }
 }
@@ -406,7 +432,7 @@ fn unreadable(dir: &DataDir, error: codec::BadRecord) -> StorageError {
         format!("write-ahead log deserialization failed: {error}"),
     )
     .in_file(&dir.wal())
-    .advise("the log was written by a newer release, or is damaged: start that release, or restore a backup")
+    .advise("the entry is authentic, so a newer release wrote it: start that release")
     .because(error)
 }
 
@@ -429,7 +455,7 @@ mod tests {
         config.wal.prezero = false;
         let mut state = vaylix_engine::state::State::new();
         (0..7).for_each(|index| state.skip(codec::sequence(index)));
-        let opened = open(config.clone()).unwrap();
+        let opened = open(config.clone(), DataDir::open_or_create(temp.path()).unwrap()).unwrap();
         let members = BTreeMap::from([(opened.hard_state.identity.node.get(), Member::default())]);
         opened
             .applied_state
@@ -471,7 +497,7 @@ mod tests {
         node.shutdown().await.unwrap();
 
         let Opened { dir, keyring, wal, mut hard_state, leadership_state, applied_state, recovery, .. } =
-            open(config.clone()).unwrap();
+            open(config.clone(), DataDir::open_or_create(temp.path()).unwrap()).unwrap();
         let vote = hard_state.vote.unwrap().leader_id;
         assert_eq!(vote.node_id, hard_state.identity.node.get(), "it was the leader when it stopped");
         // Earlier releases store the vote as committed once the node has won.

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, yield_now};
-use vaylix_access::peers::{Peer, RpcHandler, Unreachable};
+use vaylix_access::peers::{LocalNode, Peer, RpcHandler, Unreachable};
 use vaylix_client::protocol::Stream;
 use vaylix_fairness::after_ready_tasks;
 use vaylix_proto::Code;
@@ -55,7 +55,7 @@ impl PeerConnection {
     pub(super) async fn open(
         mut stream: Stream,
         secret: &ClusterSecret,
-        handler: &RpcHandler,
+        local: &LocalNode,
         peer: &Peer,
         channel: Channel,
         compression: Compression,
@@ -77,12 +77,12 @@ impl PeerConnection {
         }
         let agreement = hello.accept(&offer).map_err(Unreachable::new)?;
 
-        let was_member = handler.identity().cluster().is_some();
-        let mut initiator = Initiator::new(secret, handler, peer.node, channel).map_err(Unreachable::new)?;
+        let was_member = local.identity().cluster().is_some();
+        let mut initiator = Initiator::new(secret, local, peer.node, channel).map_err(Unreachable::new)?;
         let challenge = exchange(&mut stream, &mut input, 1, initiator.init.clone()).await?;
         let proof = initiator.sign(challenge).map_err(Unreachable::new)?;
         let counter_proof = exchange(&mut stream, &mut input, 2, proof).await?;
-        initiator.verify(handler, counter_proof).map_err(Unreachable::from)?;
+        initiator.verify(local, counter_proof).map_err(Unreachable::from)?;
 
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
         let last_received = Arc::new(Mutex::new(Instant::now()));

@@ -18,7 +18,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use vaylix_access::peers::{NodeId, NodeIdentity, RpcHandler};
+use vaylix_access::peers::{LocalNode, NodeId, NodeIdentity, RpcHandler};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::{Channel, ClusterSecret};
@@ -73,7 +73,7 @@ pub(super) struct Initiator<'a> {
 impl<'a> Initiator<'a> {
     pub(super) fn new(
         secret: &'a ClusterSecret,
-        handler: &RpcHandler,
+        local: &LocalNode,
         wanted: Option<NodeId>,
         channel: Channel,
     ) -> Result<Self, ErrorReply> {
@@ -82,7 +82,7 @@ impl<'a> Initiator<'a> {
         init.put_slice(&nonce()?);
         init.put_u64(wanted.map_or(0, NodeId::get));
         init.put_u8(channel as u8);
-        init.put_slice(&handler.identity().encode());
+        init.put_slice(&local.identity().encode());
         Ok(Self { secret, wanted, init: init.freeze(), challenge: Bytes::new() })
     }
 
@@ -97,14 +97,14 @@ impl<'a> Initiator<'a> {
     }
 
     /// Verifies that the responder knows the secret too, and is the wanted node.
-    pub(super) fn verify(&self, handler: &RpcHandler, mut counter_proof: Bytes) -> Result<(), ErrorReply> {
+    pub(super) fn verify(&self, local: &LocalNode, mut counter_proof: Bytes) -> Result<(), ErrorReply> {
         if counter_proof.len() < PROOF_LEN {
             return Err(malformed());
         }
         let proof = counter_proof.split_to(PROOF_LEN);
         let parts: [&[u8]; 4] = [RESPONDER_LABEL, &self.init, &self.challenge, &counter_proof];
         mac(self.secret, &parts).verify_slice(&proof).map_err(|_| invalid_proof())?;
-        handler.verify_peer(&NodeIdentity::decode(&counter_proof)?, self.wanted)
+        local.verify_peer(&NodeIdentity::decode(&counter_proof)?, self.wanted)
     }
 }
 

@@ -19,8 +19,8 @@ use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::Error::InvalidCertificate;
 use vaylix_access::BoxFuture;
 use vaylix_access::peers::{
-    CONNECT_PAUSE_MAX, Connections, Peer, PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture,
-    RpcHandler, Unreachable,
+    CONNECT_PAUSE_MAX, Connections, LocalNode, NodeIdentity, Peer, PeerCall, PeerResponseFuture,
+    PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
 };
 use vaylix_proto::frame::Compression;
 
@@ -129,7 +129,8 @@ impl Transport {
                 Link::Open(_) => *link = Link::Closed,
                 Link::Closed => {
                     slot.backoff.lock().check()?;
-                    *link = Link::Opening(tokio::spawn(self.open(handler.clone(), peer.clone(), channel)));
+                    let local = LocalNode::Running(handler.clone());
+                    *link = Link::Opening(tokio::spawn(self.open(local, peer.clone(), channel)));
                 }
             }
         };
@@ -152,7 +153,7 @@ impl Transport {
     /// One attempt to connect.
     fn open(
         &self,
-        handler: RpcHandler,
+        local: LocalNode,
         peer: Peer,
         channel: Channel,
     ) -> impl Future<Output = Result<PeerConnection, Unreachable>> + use<> {
@@ -168,7 +169,7 @@ impl Transport {
                     Some(tls) => Stream::Tls(Box::new(tls_handshake(stream, &tls, &peer.address).await?)),
                     None => Stream::Tcp(stream),
                 };
-                PeerConnection::open(stream, &secret, &handler, &peer, channel, compression).await
+                PeerConnection::open(stream, &secret, &local, &peer, channel, compression).await
             };
             timeout(HANDSHAKE_TIME_MAX, handshake).await.map_err(timed_out)?
         }
@@ -238,6 +239,21 @@ impl PeerTransport for Transport {
         timeout: Duration,
     ) -> PeerResponseFuture<'a> {
         Box::pin(self.send_call(peer, call, body, timeout))
+    }
+
+    fn ask_before_start<'a>(
+        &'a self,
+        own: &'a NodeIdentity,
+        peer: &'a Peer,
+        body: Bytes,
+        wait: Duration,
+    ) -> PeerResponseFuture<'a> {
+        let (opcode, channel) = route(PeerCall::Ask);
+        let opened = self.open(LocalNode::NotStarted(own.clone()), peer.clone(), channel);
+        Box::pin(async move {
+            let answer = timeout(wait, async { opened.await?.call(opcode, body).await }).await;
+            answer.unwrap_or_else(|_| Err(Unreachable::new("timed out waiting for a response")))
+        })
     }
 
     fn preconnect<'a>(&'a self, peer: &'a Peer) -> PreconnectFuture<'a> {

@@ -11,7 +11,8 @@
 //! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that joined later are
 //! not seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and is deleted once the
 //! cluster exists. Without a configured founding file, a weaker guard remains: a call from a *survivor*, a
-//! member of the earlier cluster that is not a seed.
+//! member of the earlier cluster that is not a seed. A seed that has [set its files aside](super::rejoin) is proof that
+//! a cluster exists, with or without a founding file.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -155,6 +156,14 @@ impl Cluster {
         }
     }
 
+    /// A node that is known to have data of a cluster, although this one may have no log.
+    pub(super) fn survivor(&self) -> Option<String> {
+        if self.0.applied_state.repairs.status().has_files_set_aside {
+            return Some(self.0.config.name.clone());
+        }
+        self.0.survivor.get().cloned()
+    }
+
     /// Checks that the node at `address` has this name, and belongs to no other cluster.
     pub(super) fn check_identity(
         &self,
@@ -235,12 +244,14 @@ async fn is_member(cluster: &Cluster) -> Option<bool> {
 }
 
 /// Reconciles the membership. A leader that is the only member updates its own name and address, and any
-/// leader finishes an interrupted change. A node that has lost its disk and is not a voter yet asks again to
+/// leader finishes an interrupted change and removes replaced ids.
+/// A node that has lost its disk and is not a voter yet asks again to
 /// replace its old id, because an earlier leader may have left the replacement unfinished.
 async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     if cluster.0.leadership_state.may_write().is_some() {
         cluster.update_own_address().await?;
-        return cluster.finish_change().await;
+        cluster.finish_change().await?;
+        return cluster.remove_replaced_id().await;
     }
     let members = cluster.members();
     let own = cluster.id();
@@ -292,6 +303,9 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
             }
             rejoined => rejoined,
         };
+    }
+    if cluster.0.applied_state.repairs.status().has_files_set_aside {
+        return Err(ClusterError::FilesSetAside(cluster.0.log_store.dir().damaged().display().to_string()));
     }
     let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
     if let Some(survivor) = called_by.chain(cluster.0.survivor.get().cloned()).min()
@@ -384,7 +398,8 @@ async fn rejoin(cluster: &Cluster, present: &[(Seed, NodeInfo)]) -> Result<(), C
         if info.members.iter().any(|listed| listed.node == own) {
             return Err(ClusterError::WaitingForLog);
         }
-        let namesake = info.members.iter().find(|listed| listed.member.name == *name);
+        let namesakes = info.members.iter().filter(|listed| listed.member.name == *name);
+        let namesake = namesakes.max_by_key(|listed| listed.member.addr == cluster.0.config.address);
         is_listed |= namesake.is_some();
         // A node that was meant as a further one must not take the vote of a member that is down.
         if let Some(other) = namesake.filter(|other| other.member.addr != cluster.0.config.address)

@@ -69,6 +69,12 @@ pub(crate) enum ClusterError {
     #[error("member {0} is still reachable")]
     StillReachable(String),
 
+    // Rejoining after damage.
+    #[error("the cluster has no member {name} at {address}")]
+    NotListed { name: String, address: String },
+    #[error("this node has applied writes that the leader lacks")]
+    OtherHistory,
+
     // Leadership transfers.
     #[error("there is no other voter")]
     NoOtherVoter,
@@ -125,6 +131,11 @@ pub(crate) enum ClusterError {
          loss, rebuild from that node (docs/recovery.md), or move its data directory aside"
     )]
     NotRestored(String),
+    #[error(
+        "this node has set its damaged files aside, so it does not bootstrap a cluster: start the other members \
+         on their data, or follow the quorum loss procedure. To bootstrap anyway, remove {0}"
+    )]
+    FilesSetAside(String),
     #[error("two nodes have the same id: one of them has a copy of the other's data directory")]
     SameId,
     #[error("added to the cluster; waiting for the log")]

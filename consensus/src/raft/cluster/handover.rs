@@ -54,10 +54,11 @@ impl Cluster {
         self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.reason_not_to_lead.is_none())
     }
 
-    /// Whether this member, which may be this node, is known to have a full or failing disk.
+    /// Whether this member, which may be this node, is known to have a full or failing disk, or damaged files.
     pub(super) fn has_bad_disk(&self, node: u64) -> bool {
         if node == self.id() {
-            return self.obstacle().is_some_and(Obstacle::is_of_disk);
+            let has_findings = self.0.applied_state.repairs.status().has_findings;
+            return has_findings || self.obstacle().is_some_and(Obstacle::is_of_disk);
         }
         self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.has_bad_disk)
     }

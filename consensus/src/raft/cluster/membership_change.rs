@@ -8,7 +8,11 @@
 //! - Voters change in two entries (joint consensus, Raft thesis §4.3). Between them, decisions need majorities of both
 //!   the old and the new voters. If a leader does not get to the second entry, the next leader writes it; if that
 //!   change removes the next leader itself, it transfers its leadership first.
-//! - A member that has lost its disk rejoins under a new id, which replaces the old one in one step.
+//! - A member that has lost its disk rejoins under a new id, which replaces all earlier ids of its name. The entry that
+//!   adds it as a learner drops the earlier learners, and the change that gives it a vote drops the earlier voters. So
+//!   the name is never missing, and has one vote in each set of voters, however often the replacement is interrupted.
+//! - If a voter answers, the leader removes the silent ids of the same name. They remain when the original disk returns
+//!   during a replacement, and releases up to 0.14 left them after a repeated one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,7 +48,7 @@ impl Cluster {
     pub(crate) async fn check_new_member(&self, name: &str, address: &str) -> Result<u64, ClusterError> {
         let found = bootstrap::query_node_info(self, address).await?;
         self.check_identity(name, address, &found)?;
-        self.check_release(address, &found)?;
+        self.check_release(address, found.level)?;
         Ok(found.node)
     }
 
@@ -57,26 +61,31 @@ impl Cluster {
     pub(crate) async fn join(&self, name: &str, address: &str) -> Result<(), ClusterError> {
         let node = self.check_new_member(name, address).await?;
         let member = Member::new(name, address);
-        match self.member_named(name) {
-            Ok(listed) if listed.node != node => replace(self, node, member).await,
-            _ => {
-                let _guard = self.lock_membership().await?;
-                self.promote_to_voter(node, member, None).await
-            }
+        if !self.namesakes(name, node).is_empty() {
+            return replace(self, node, member).await;
         }
+        let _guard = self.lock_membership().await?;
+        self.promote_to_voter(node, member, &[]).await
     }
 
-    /// Removes the node called `name`.
+    /// Removes the node called `name`, with all its ids.
     ///
     /// # Errors
     /// Why the removal was refused or not finished.
     pub(crate) async fn remove(&self, name: &str) -> Result<(), ClusterError> {
-        let listed = self.member_named(name)?;
+        // The id that works goes last: the removal of the others may need its vote.
+        let works =
+            |listed: &MemberEntry| (listed.node == self.id(), !self.is_silent(listed.node), listed.voter);
+        let listed = self.members_named(name).into_iter().max_by_key(works);
+        let listed = listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))?;
+        for namesake in self.namesakes(name, listed.node) {
+            remove_node(self, namesake).await?;
+        }
         if listed.node != self.id() {
             return remove_node(self, listed.node).await;
         }
         let guard = self.lock_membership().await?;
-        self.ensure_quorum_without(listed.node).await?;
+        self.ensure_quorum_without(&[listed.node]).await?;
         drop(guard);
         let deadline = Instant::now() + SUCCESSOR_TIME_MAX;
         loop {
@@ -134,6 +143,42 @@ impl Cluster {
         self.finish_joint_config().await
     }
 
+    /// Removes one silent id that has the name of a voter that answers.
+    pub(super) async fn remove_replaced_id(&self) -> Result<(), ClusterError> {
+        for voter in self.voters() {
+            let name = &voter.member.name;
+            let replaced = self.namesakes(name, voter.node).into_iter().find(|node| self.is_silent(*node));
+            // A new leader counts every member as responsive at first, so the voter has to answer a query.
+            if let Some(replaced) = replaced
+                && !has_fault!(self.0.leadership_state, NamesakeKept)
+                && self.query_member(voter.node).await.is_some()
+            {
+                remove_node(self, replaced).await?;
+                tracing::info!(%name, former = replaced, "removed an earlier id of a member");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The ids of the members called `name`, except `node`.
+    fn namesakes(&self, name: &str, node: u64) -> Vec<u64> {
+        self.members_named(name).iter().map(|listed| listed.node).filter(|listed| *listed != node).collect()
+    }
+
+    /// Whether this leader has had no response from another member for a while.
+    fn is_silent(&self, node: u64) -> bool {
+        self.0.heartbeats.since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
+    }
+
+    /// Checks that none of these ids of the member `name` still responds.
+    pub(super) fn ensure_silent(&self, name: &str, ids: &[u64]) -> Result<(), ClusterError> {
+        if ids.iter().all(|node| self.is_silent(*node)) {
+            return Ok(());
+        }
+        Err(ClusterError::StillReachable(name.to_owned()))
+    }
+
     async fn finish_joint_config(&self) -> Result<(), ClusterError> {
         let configs =
             self.0.raft.server_metrics().borrow().membership_config.membership().get_joint_config().clone();
@@ -154,29 +199,37 @@ impl Cluster {
         Ok(guard)
     }
 
-    /// Waits until `node` has caught up as a learner, then makes it a voter in place of the voter `replaced`.
+    /// Waits until `node` has caught up as a learner, then makes it a voter in place of the members `replaced`.
     async fn promote_to_voter(
         &self,
         node: u64,
         member: Member,
-        replaced: Option<u64>,
+        replaced: &[u64],
     ) -> Result<(), ClusterError> {
         let listed = self.member(node);
-        if listed.as_ref().is_none_or(|listed| !listed.member.has_same_name_and_address(&member)) {
-            self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(node, member.clone())])), true)
-                .await?;
+        let is_current =
+            listed.as_ref().is_some_and(|listed| listed.member.has_same_name_and_address(&member));
+        let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
+        let (dropped, kept): (Vec<_>, Vec<_>) = self.members().into_iter().partition(is_dropped);
+        if !is_current || !dropped.is_empty() {
+            let mut nodes: BTreeMap<_, _> =
+                kept.into_iter().map(|other| (other.node, other.member)).collect();
+            nodes.insert(node, member.clone());
+            self.commit_membership(ChangeMembers::ReplaceAllNodes(nodes), true).await?;
         }
-        if listed.is_some_and(|listed| listed.voter) {
-            return Ok(());
+        if !listed.is_some_and(|listed| listed.voter) {
+            self.wait_until_caught_up(node, &member).await?;
         }
-        self.wait_until_caught_up(node, &member).await?;
         let mut voters = self.voters_without(replaced);
         voters.insert(node);
+        if voters == self.voters_without(&[]) {
+            return Ok(());
+        }
         self.commit_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
     }
 
-    fn voters_without(&self, node: Option<u64>) -> BTreeSet<u64> {
-        self.voters().iter().map(|listed| listed.node).filter(|voter| Some(*voter) != node).collect()
+    fn voters_without(&self, nodes: &[u64]) -> BTreeSet<u64> {
+        self.voters().iter().map(|listed| listed.node).filter(|voter| !nodes.contains(voter)).collect()
     }
 
     async fn wait_until_caught_up(&self, node: u64, member: &Member) -> Result<(), ClusterError> {
@@ -218,10 +271,10 @@ impl Cluster {
         }
     }
 
-    /// Checks that a majority of the voters without `node` can write a new entry. Asking them is not enough: a voter
+    /// Checks that a majority of the voters without `nodes` can write a new entry. Asking them is not enough: a voter
     /// whose disk hangs answers, yet no entry could be committed with it.
-    async fn ensure_quorum_without(&self, node: u64) -> Result<(), ClusterError> {
-        let remaining = self.voters_without(Some(node));
+    pub(super) async fn ensure_quorum_without(&self, nodes: &[u64]) -> Result<(), ClusterError> {
+        let remaining = self.voters_without(nodes);
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
         }
@@ -257,8 +310,8 @@ pub(super) async fn remove_node(cluster: &Cluster, node: u64) -> Result<(), Clus
         return Ok(());
     };
     let change = if listed.voter {
-        cluster.ensure_quorum_without(node).await?;
-        ChangeMembers::ReplaceAllVoters(cluster.voters_without(Some(node)))
+        cluster.ensure_quorum_without(&[node]).await?;
+        ChangeMembers::ReplaceAllVoters(cluster.voters_without(&[node]))
     } else {
         ChangeMembers::RemoveNodes(BTreeSet::from([node]))
     };
@@ -271,8 +324,8 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
     let _guard = cluster.lock_membership().await?;
     let found = bootstrap::query_node_info(cluster, &member.addr).await?;
     cluster.check_identity(&member.name, &member.addr, &found)?;
-    cluster.check_release(&member.addr, &found)?;
-    if found.node != node || cluster.member_named(&member.name).is_ok_and(|listed| listed.node != node) {
+    cluster.check_release(&member.addr, found.level)?;
+    if found.node != node || !cluster.namesakes(&member.name, node).is_empty() {
         return Err(ClusterError::OtherId { address: member.addr, name: found.name });
     }
     if found.initialized && cluster.member(node).is_none() {
@@ -281,10 +334,7 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
     // A host that has lost its disk and returns under another name would count as two voters, one of them
     // down for good.
     let is_down = |other: &MemberEntry| {
-        let silence = cluster.0.heartbeats.since_last_response(other.node);
-        other.node != cluster.id()
-            && (other.member.addr == member.addr
-                || silence.is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER))
+        other.node != cluster.id() && (other.member.addr == member.addr || cluster.is_silent(other.node))
     };
     if cluster.member(node).is_none()
         && let Some(down) = cluster.members().into_iter().filter(|other| other.voter).find(is_down)
@@ -292,38 +342,34 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
         return Err(ClusterError::MemberDown(down.member.name));
     }
     tracing::info!(name = %member.name, address = %member.addr, "adding a node that requested to join");
-    cluster.promote_to_voter(node, member, None).await
+    cluster.promote_to_voter(node, member, &[]).await
 }
 
-/// Replaces the member of the same name, whose disk is lost, with `node`.
+/// Replaces all other members of the same name, whose disks are lost, with `node`.
 pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
     cluster.leadership()?;
     let _guard = cluster.lock_membership().await?;
-    if cluster
-        .members()
-        .iter()
-        .any(|listed| listed.node == node && listed.voter && listed.member.has_same_name_and_address(&member))
-    {
-        return Ok(());
+    let mut former = cluster.namesakes(&member.name, node);
+    if former.is_empty() {
+        let is_done = |listed: MemberEntry| listed.voter && listed.member.has_same_name_and_address(&member);
+        let is_done = cluster.member(node).is_some_and(is_done);
+        return if is_done { Ok(()) } else { Err(ClusterError::UnknownMember(member.name)) };
     }
-    let former =
-        cluster.members().into_iter().find(|listed| listed.member.name == member.name && listed.node != node);
-    let former = former.ok_or_else(|| ClusterError::UnknownMember(member.name.clone()))?;
-    if cluster.0.heartbeats.since_last_response(former.node).is_none_or(|elapsed| elapsed < UNREACHABLE_AFTER)
-    {
-        return Err(ClusterError::StillReachable(member.name));
+    if has_fault!(cluster.0.leadership_state, NamesakeKept) {
+        former.truncate(1);
     }
+    cluster.ensure_silent(&member.name, &former)?;
     // Only a node that can be reached at its address becomes a member.
     let found = bootstrap::query_node_info(cluster, &member.addr).await?;
     if found.node != node || found.name != member.name {
         return Err(ClusterError::OtherId { address: member.addr, name: found.name });
     }
     cluster
-        .check_release(&member.addr, &found)
+        .check_release(&member.addr, found.level)
         .inspect_err(|reason| tracing::warn!(name = %member.name, %reason, "a member cannot rejoin"))?;
     tracing::info!(
-        name = %member.name, former = former.node, new = node,
+        name = %member.name, ?former, new = node,
         "member is rejoining without data: adding it under a new id"
     );
-    cluster.promote_to_voter(node, member, Some(former.node)).await
+    cluster.promote_to_voter(node, member, &former).await
 }

@@ -18,6 +18,7 @@
 //! | `stall` | a node that is behind and applies nothing sends its clients to other nodes |
 //! | `reachability` | a follower checks that it can connect to its leader |
 //! | `old_copy` | a node on an old copy of its data exits |
+//! | `rejoin` | a node that cannot start on its files sets them aside, if a leader agrees |
 //! | `snapshot_transfer` | snapshot transfer |
 //! | `disk_speed` | extends the timeouts that wait for slow disks |
 //! | `log_space` | a follower takes only the entries that its disk has space for |
@@ -49,8 +50,9 @@
 //!   its old id: that node can neither vote twice nor acknowledge entries that it does not have. Its old id counts as a
 //!   voter that is down until a membership change replaces it by the new one.
 //! - **A node that lost acknowledged entries cannot break the log.** If a node restarts from an old copy of its data,
-//!   the leader sees that its log is shorter than its match index, and the node exits. Every node also refuses to vote
-//!   for a log shorter than the highest commit index it knows, and does not become a candidate with one.
+//!   the leader sees that its log is shorter than its match index, and the node exits. Its id never votes again.
+//!   Every node also refuses to vote for a log shorter than the highest commit index it knows, and does not become a
+//!   candidate with one.
 //! - **A cluster is bootstrapped once.** The seed whose name sorts first does it, after *every* seed has answered that
 //!   it has no log and no vote. It alone writes the first entry, or stores a restored state. If any seed
 //!   has a log, or gets calls from a member of a cluster, a cluster exists, and no node bootstraps another one.
@@ -86,11 +88,12 @@ mod leader_loss;
 mod leadership_transfer;
 mod log_space;
 mod membership_change;
-mod old_copy;
+pub(in crate::raft) mod old_copy;
 mod preconnect;
 mod reachability;
 mod read_index;
 mod read_round;
+pub(in crate::raft) mod rejoin;
 mod rpc;
 mod rpc_handler;
 mod snapshot_transfer;
@@ -278,7 +281,7 @@ impl Cluster {
             spawn("state repair task", Box::pin(state_repair::run(cluster.clone()))),
             spawn(
                 "received-heartbeat task",
-                Box::pin(rpc_handler::forward_heartbeats(cluster.0.raft.clone(), acked_receiver)),
+                Box::pin(rpc_handler::forward_heartbeats(cluster.clone(), acked_receiver)),
             ),
         ];
         (cluster, tasks)
@@ -412,8 +415,14 @@ impl Cluster {
         self.members().into_iter().find(|listed| listed.node == node)
     }
 
+    /// The members called `name`. There are several while a new id replaces earlier ones.
+    fn members_named(&self, name: &str) -> Vec<MemberEntry> {
+        self.members().into_iter().filter(|listed| listed.member.name == name).collect()
+    }
+
+    /// The member called `name`; a voter, if there are several.
     fn member_named(&self, name: &str) -> Result<MemberEntry, ClusterError> {
-        let listed = self.members().into_iter().find(|listed| listed.member.name == name);
+        let listed = self.members_named(name).into_iter().max_by_key(|listed| listed.voter);
         listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))
     }
 
@@ -616,7 +625,7 @@ impl Cluster {
             forwards_commands: self.executes_forwarded(),
             restores: self.restores(),
             restores_chosen: self.restores_chosen(),
-            called_by: self.0.survivor.get().cloned(),
+            called_by: self.survivor(),
             has_founding_file: self.0.has_founding_file.load(Ordering::Acquire),
             reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),

@@ -3,19 +3,31 @@
 //! Raft rules out such a contradiction as long as no disk loses synced data. It arises when nodes start on
 //! old copies of their data. openraft does not detect it, and assumes that every entry up to its own commit
 //! index matches the leader's.
+//!
+//! A node that lacks entries which it had acknowledged must never vote again: together with a node that never had
+//! them, it could elect a leader without them. Only the leader that got the acknowledgement can tell, and that leader may
+//! be gone at the next start. So the node stops voting, syncs a marker, and only then exits. A start on that marker
+//! fails, or [rejoins](super::rejoin) under a new id. A crash before the marker is durable leaves an old copy that
+//! nothing has detected, as before the heartbeat.
 
 use std::cmp::Ordering;
 
 use openraft::LogId;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use vaylix_proto::ErrorReply;
+use vaylix_engine::{DataDir, StorageError, vote};
+use vaylix_proto::{Code, ErrorReply};
 
 use super::super::TypeConfig;
 use super::Cluster;
 use super::rpc_handler::AppendResult;
-use crate::fatal::refuse_data;
+use crate::error::StartError;
+use crate::fatal::{exit_for_restart, refuse_data};
 use crate::transport::refused;
 
+const OLD_COPY: &str =
+    "the data directory is an old copy: it is missing entries that this node had acknowledged";
+const OLD_COPY_ADVICE: &str =
+    "Start the node with an empty data directory so that it resyncs from the leader";
 const OTHER_HISTORY: &str = "SRV-030 this node has applied writes that its leader lacks: nodes were started on an old copy of their \
      data. To keep these writes, stop all nodes and follow the quorum loss procedure to recover from this \
      node. To discard them, start this node with an empty data directory";
@@ -55,7 +67,7 @@ pub(super) fn check_snapshot(cluster: &Cluster, last: LogId<u64>) {
 }
 
 /// Whether one log can hold both entries. A log has one entry per index, and its terms never decrease.
-fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
+pub(super) fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
     match one.index.cmp(&other.index) {
         Ordering::Less => one.leader_id.term <= other.leader_id.term,
         Ordering::Equal => one.leader_id == other.leader_id,
@@ -66,11 +78,26 @@ fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
 /// Checks openraft's answer to a heartbeat. The heartbeat names the last entry that the leader knows to be on
 /// this node's disk, so a conflict means that acknowledged entries are lost. This node must exit then: its
 /// vote could elect a candidate that lacks those entries too.
-pub(super) fn check_heartbeat_answer(answer: &AppendResult) {
-    if matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
-        refuse_data(
-            "SRV-030 the data directory is an old copy: it is missing entries that this node had \
-             acknowledged. Start the node with an empty data directory so that it resyncs from the leader",
-        );
+pub(super) fn check_heartbeat_answer(cluster: &Cluster, answer: &AppendResult) {
+    if !matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
+        return;
     }
+    // This blocks the thread for one sync, which no longer matters.
+    if let Err(error) = cluster.0.log_store.retire() {
+        tracing::error!(%error, "cannot mark the data directory: do not start the node on it again");
+        refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));
+    }
+    if cluster.0.config.rejoins_after_damage {
+        exit_for_restart(&format!("SRV-030 {OLD_COPY}. At its next start, the node rejoins under a new id"));
+    }
+    refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));
+}
+
+/// Refuses a directory that an earlier process has found to be an old copy. Blocks.
+pub(in crate::raft) fn check_marker(dir: &DataDir) -> Result<(), StartError> {
+    if !vote::is_old_copy(dir)? {
+        return Ok(());
+    }
+    let error = StorageError::new(Code::InvalidArguments, OLD_COPY).in_file(&dir.old_copy_marker());
+    Err(StartError::OldCopy(error.advise(OLD_COPY_ADVICE)))
 }

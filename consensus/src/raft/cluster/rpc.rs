@@ -25,6 +25,9 @@ pub(super) enum ClusterRequest {
     ReadIndex,
     /// The sender was a member and has lost its disk: asks the leader to add it under its new id.
     Rejoin { node: u64, member: Member },
+    /// The sender cannot start on its files: asks the leader whether it may set them aside. Releases up to 0.14 refuse
+    /// this.
+    MayRejoin(RejoinRequest),
     /// The sender is new: asks the leader to add it, or to finish adding it. Releases up to 0.12 refuse this.
     Join { node: u64, member: Member },
     /// Asks the leader to remove this member.
@@ -41,6 +44,16 @@ pub(super) enum ClusterRequest {
     /// Asks the leader to send its state to `node`, whose own state has diverged.
     #[serde(rename = "Teach")]
     FetchState { node: u64 },
+}
+
+/// What a node that cannot start knows of itself.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RejoinRequest {
+    pub(super) member: Member,
+    /// The highest feature level that the node supports.
+    pub(super) level: u8,
+    /// The last committed entry that its readable files name.
+    pub(super) applied: Option<LogId<u64>>,
 }
 
 /// The response to a [`ClusterRequest`].
@@ -105,7 +118,7 @@ pub(super) struct NodeInfo {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restores_chosen: bool,
     /// The name of a survivor that called the node while the node was empty: a cluster member that is not a
-    /// seed. Releases up to 0.12 do not send it.
+    /// seed. A node that has set its files aside names itself. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) called_by: Option<String>,
     /// Whether its [founding file](crate::ClusterConfig::founding_file) exists. Releases up to 0.13 do not send it.

@@ -11,15 +11,17 @@ use tokio::time::{Instant, timeout};
 use vaylix_engine::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
-use super::super::{Raft, TypeConfig, codec};
+use super::super::{TypeConfig, codec};
 use super::rpc::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
 use super::vote_round::run_election;
-use super::{Cluster, ClusterError, log_space, membership_change, old_copy, snapshot_transfer, state_repair};
+use super::{
+    Cluster, ClusterError, log_space, membership_change, old_copy, rejoin, snapshot_transfer, state_repair,
+};
 use crate::BoxFuture;
 use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
-use crate::transport::{NodeIdentity, PeerCall, refused};
+use crate::transport::{NodeIdentity, PeerCall, check_node_id, refused};
 
 /// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a
 /// leader repeats those that are not answered, so they would pile up while the disk hangs.
@@ -133,6 +135,7 @@ impl RpcHandler {
             ClusterRequest::Rejoin { node, member } => {
                 to_response(membership_change::replace(cluster, node, member).await)
             }
+            ClusterRequest::MayRejoin(request) => to_response(rejoin::consent(cluster, request).await),
             ClusterRequest::Join { node, member } => {
                 to_response(membership_change::admit(cluster, node, member).await)
             }
@@ -264,7 +267,7 @@ impl RpcHandler {
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;
         let answer = inner.raft.append_entries(heartbeat).await;
-        old_copy::check_heartbeat_answer(&answer);
+        old_copy::check_heartbeat_answer(&self.0, &answer);
         if matches!(answer, Ok(AppendEntriesResponse::Success)) {
             self.0.contact().record();
             self.0.update_commit_index(committed);
@@ -340,22 +343,11 @@ fn to_response(done: Result<(), ClusterError>) -> ClusterResponse {
     }
 }
 
-fn check_node_id(identity: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
-    match wanted {
-        Some(wanted) if identity.node() != Some(wanted) => Err(refused(format!(
-            "expected node {wanted}, but {} is node {} now: its data directory was lost or replaced",
-            identity.name,
-            identity.node().map_or(0, NodeId::get)
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
-pub(super) async fn forward_heartbeats(raft: Raft, mut heartbeats: mpsc::Receiver<Heartbeat>) {
+pub(super) async fn forward_heartbeats(cluster: Cluster, mut heartbeats: mpsc::Receiver<Heartbeat>) {
     while let Some(heartbeat) = heartbeats.recv().await {
-        let answer = raft.append_entries(heartbeat).await;
-        old_copy::check_heartbeat_answer(&answer);
+        let answer = cluster.0.raft.append_entries(heartbeat).await;
+        old_copy::check_heartbeat_answer(&cluster, &answer);
         if let Err(error) = answer {
             tracing::debug!(%error, "openraft rejected a heartbeat");
         }

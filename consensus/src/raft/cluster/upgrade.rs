@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use vaylix_engine::FeatureLevel;
 
-use super::rpc::NodeInfo;
 use super::{Cluster, ClusterError, MemberEntry};
 use crate::identity::NodeId;
 use crate::status::MemberRelease;
@@ -101,9 +100,9 @@ impl Cluster {
     }
 
     /// Refuses a node that could not apply the entries of this cluster.
-    pub(super) fn check_release(&self, address: &str, info: &NodeInfo) -> Result<(), ClusterError> {
-        let (supported, current) =
-            (FeatureLevel::new(info.level), self.0.applied_state.reader().feature_level());
+    pub(super) fn check_release(&self, address: &str, level: u8) -> Result<(), ClusterError> {
+        let supported = FeatureLevel::new(level);
+        let current = self.0.applied_state.reader().feature_level();
         if supported < current {
             return Err(ClusterError::TooOld { address: address.to_owned(), supported, current });
         }

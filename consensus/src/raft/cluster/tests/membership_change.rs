@@ -1,10 +1,15 @@
 //! Interrupted membership changes.
 
+use std::collections::BTreeMap;
+
+use openraft::ChangeMembers;
+use tempfile::TempDir;
 use tokio::time::timeout;
 use vaylix_proto::{Command, Reply};
 
 use super::trio::{BRISK, CALM, HASTY, PATIENCE, Trio, until};
 use crate::config::Timing;
+use crate::raft::Member;
 
 /// A joint configuration must not last: every decision needs majorities of two sets of voters.
 #[tokio::test]
@@ -50,6 +55,57 @@ async fn a_node_that_is_being_removed_leaves_the_end_of_it_to_another() {
     until("it leads no cluster that it does not belong to", || (!trio.node(1).is_leader()).then_some(()))
         .await;
     trio.set_through(&[0, 2], "new").await;
+}
+
+/// Returns when the leader, node 0, lists exactly the three running nodes, all as voters.
+async fn wait_for_three_voters(trio: &Trio) {
+    let mut expected: Vec<_> = (0..3).map(|node| (trio.node(node).identity().node, true)).collect();
+    expected.sort();
+    until("three voters, and no other member", || {
+        let members = trio.node(0).status().cluster?.members;
+        let mut listed: Vec<_> = members.iter().map(|member| (member.node, member.voter)).collect();
+        listed.sort();
+        (listed == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_replacement_that_loses_its_disk_again_leaves_one_member_of_its_name() {
+    let mut trio = Trio::start([CALM; 3]).await;
+    // It gets no entries, so it stays a learner.
+    trio.starve(2);
+    for is_last in [false, false, true] {
+        trio.crash(2);
+        trio.replace_disk(2, TempDir::new().unwrap());
+        if is_last {
+            trio.heal();
+        }
+        trio.start_node(2).await;
+        let id = trio.node(2).identity().node;
+        let members = until("the new id is listed", || {
+            let members = trio.node(0).status().cluster?.members;
+            members.iter().any(|member| member.node == id).then_some(members)
+        })
+        .await;
+        assert!(members.len() <= 4, "an earlier learner has stayed: {members:?}");
+    }
+    wait_for_three_voters(&trio).await;
+}
+
+/// Releases up to 0.14 have left such clusters.
+#[tokio::test]
+async fn the_leader_removes_dead_ids_that_have_the_name_of_a_live_voter() {
+    let trio = Trio::start([CALM; 3]).await;
+    let cluster = trio.rpc_handler(0).0;
+    let guard = cluster.lock_membership().await.unwrap();
+    let dead = |id| BTreeMap::from([(id, Member::new("n2", "2"))]);
+    for change in [ChangeMembers::AddNodes(dead(7)), ChangeMembers::AddVoters(dead(8))] {
+        cluster.0.raft.change_membership(change, true).await.unwrap();
+    }
+    assert_eq!(cluster.members_named("n2").len(), 3);
+    drop(guard);
+    wait_for_three_voters(&trio).await;
 }
 
 /// The leader, node 0, begins to remove node 1 and is cut off in the joint configuration. The other nodes

@@ -361,6 +361,7 @@ impl Trio {
             cluster: Some(ClusterConfig {
                 joins: false,
                 founding_file: None,
+                rejoins_after_damage: false,
                 name: format!("n{own}"),
                 address: own.to_string(),
                 seeds: seeds.collect(),

@@ -1,0 +1,364 @@
+//! Repairs the files of a running node from its memory.
+//!
+//! Verification records its findings here, and a repair replaces the files that they name. A node that cannot start has
+//! no memory to repair from, and [rejoins](crate::raft::cluster::rejoin) instead.
+//!
+//! | Damaged | Repair |
+//! |---|---|
+//! | the keyring, the vote | written again |
+//! | the snapshot, the manifest | a new snapshot |
+//! | the purge marker | written again, with a new segment |
+//! | a segment | a new segment, then a snapshot that covers the damaged one, then a purge up to its end |
+//! | an older snapshot | deleted; point-in-time recovery begins with the one before it |
+//!
+//! The purge ends point-in-time recovery to the times before the damage. Other voters have that history too, but a single
+//! server has the only copy. So a single server purges only a segment that would stop its start.
+//!
+//! # Why it is safe
+//! - **No promise changes.** The vote is written as it is, under the lock of all its writes. Only applied entries leave
+//!   the log, and only after a snapshot with them is durable. The node keeps its id, and Raft notices nothing.
+//! - **Memory is what the node serves from.** The files were checked when it read them, and the members compare their
+//!   states. A quarantined state is never written, and a snapshot never replaces a newer one.
+//! - **A crash at any point is harmless.** Each step is one that a key rotation or a snapshot takes too, and replaces one
+//!   file atomically. The damaged file stays until its replacement is durable. So the next start finds either intact
+//!   files, or damage that it would have found without the repair.
+//! - **A repair is not trusted.** The findings stay until a verification no longer has them, and so long the node does
+//!   not count among those that may fail.
+
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use vaylix_engine::scrub::{Scrubbed, Watch};
+use vaylix_engine::{DataDir, StorageError, set_aside, snapshot};
+
+use crate::error::{RepairError, SnapshotError};
+use crate::host;
+use crate::parts::Parts;
+use crate::raft::offline::RaftContent;
+use crate::snapshots::{Snapshots, blocking};
+use crate::status::RepairStatus;
+
+/// How often a caller should repair and verify again before it gives up. One round is not always enough: a regular
+/// snapshot may move a damaged one among the older snapshots, between the verification and the repair.
+pub const REPAIR_ROUNDS_MAX: usize = 3;
+
+/// How long a repair waits until the entries of a damaged segment are applied.
+const APPLY_TIME_MAX: Duration = Duration::from_secs(10);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a node looks whether the operator has removed `damaged/`.
+const SET_ASIDE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+const REPAIR_ADVICE: &str =
+    "the node repairs this by itself, so do not restart it before another verification finds nothing";
+const HISTORY_ADVICE: &str = "the current data is intact, but a point-in-time restore cannot pass this segment; it \
+     stays until its retention ends";
+
+/// A completed repair.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Repair {
+    /// How the node was repaired.
+    pub method: RepairMethod,
+    /// The finding: its code, its message and the file.
+    pub cause: String,
+}
+
+/// How a node was repaired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairMethod {
+    /// The running node has replaced the file.
+    Memory,
+    /// The node has set its files aside, and gets the data from the leader.
+    Rejoin,
+}
+
+impl RepairMethod {
+    /// The name of the method in logs and audit events.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Rejoin => "rejoin",
+        }
+    }
+}
+
+/// Is told of each repair. It must not block, or call the node.
+pub type RepairListener = Box<dyn Fn(&Repair) + Send>;
+
+/// The findings and the repairs of a node.
+#[derive(Default)]
+pub(crate) struct Repairs(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    has_findings: bool,
+    /// The findings that a repair can fix.
+    due: Vec<Damage>,
+    last_ms: Option<u64>,
+    has_files_set_aside: bool,
+    listener: Option<RepairListener>,
+    /// The last repair before there was a listener: that of the start.
+    unreported: Option<Repair>,
+}
+
+#[derive(Clone)]
+struct Damage {
+    file: DamagedFile,
+    cause: String,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum DamagedFile {
+    Keyring,
+    Vote,
+    /// Or its manifest.
+    Snapshot,
+    OlderSnapshot(PathBuf),
+    PurgeMarker,
+    Segment {
+        start: u64,
+        is_to_be_purged: bool,
+    },
+}
+
+impl Repairs {
+    pub(crate) fn status(&self) -> RepairStatus {
+        let state = self.0.lock();
+        RepairStatus {
+            has_findings: state.has_findings,
+            is_due: !state.due.is_empty(),
+            last_ms: state.last_ms,
+            has_files_set_aside: state.has_files_set_aside,
+        }
+    }
+
+    pub(crate) fn set_listener(&self, listener: RepairListener) {
+        let mut state = self.0.lock();
+        if let Some(repair) = state.unreported.take() {
+            listener(&repair);
+        }
+        state.listener = Some(listener);
+    }
+
+    /// The start has found files in `damaged/`. Each start reports the repair while the node `is_empty`, because a crash
+    /// may have come before the last report.
+    pub(crate) fn note_files_set_aside(&self, dir: &DataDir, cause: String, is_empty: bool) {
+        self.0.lock().has_files_set_aside = true;
+        tracing::warn!(
+            directory = %dir.damaged().display(),
+            "this node has set its earlier files aside: check the disk, and remove that directory once the node \
+             is ready"
+        );
+        if is_empty {
+            self.report(Repair { method: RepairMethod::Rejoin, cause });
+        }
+    }
+
+    fn report(&self, repair: Repair) {
+        tracing::warn!(method = repair.method.name(), cause = repair.cause, "storage repaired");
+        let mut state = self.0.lock();
+        state.last_ms = Some(host::wall_ms());
+        match &state.listener {
+            Some(listener) => listener(&repair),
+            None => state.unreported = Some(repair),
+        }
+    }
+}
+
+/// Verifies all files of the node, and records the findings. Blocks.
+pub(crate) fn scrub(node: &Parts, watch: &mut dyn Watch) -> ControlFlow<(), Scrubbed> {
+    let mut recorder = Recorder { node, watch, has_findings: false, due: Vec::new() };
+    let scrubbed =
+        vaylix_engine::scrub::scrub(&node.dir, &node.keyring, &node.wal, &RaftContent, &mut recorder);
+    let Recorder { has_findings, due, .. } = recorder;
+    let mut state = node.applied_state.repairs.0.lock();
+    // Only a complete verification shows that an earlier finding is gone.
+    if scrubbed.is_continue() || !due.is_empty() {
+        state.has_findings = has_findings;
+        state.due = due;
+    }
+    scrubbed
+}
+
+/// Passes a verification on to its watcher, and keeps the findings.
+struct Recorder<'a> {
+    node: &'a Parts,
+    watch: &'a mut dyn Watch,
+    has_findings: bool,
+    due: Vec<Damage>,
+}
+
+impl Watch for Recorder<'_> {
+    fn begin(&mut self, total_bytes: u64) {
+        self.watch.begin(total_bytes);
+    }
+
+    fn advance(&mut self, bytes: u64) -> ControlFlow<()> {
+        self.watch.advance(bytes)
+    }
+
+    fn found(&mut self, finding: StorageError) {
+        self.has_findings = true;
+        self.node.applied_state.repairs.0.lock().has_findings = true;
+        let finding = match remedy(self.node, &finding) {
+            Remedy::Repair(file) => {
+                self.due.push(Damage { file, cause: finding.summary() });
+                finding.advise(REPAIR_ADVICE)
+            }
+            Remedy::KeepHistory => finding.advise(HISTORY_ADVICE),
+            Remedy::Operator => finding,
+        };
+        self.watch.found(finding);
+    }
+}
+
+/// What happens about a finding.
+enum Remedy {
+    Repair(DamagedFile),
+    /// Nothing: no start reads the damage, and a purge would cost the only copy of the history before it.
+    KeepHistory,
+    Operator,
+}
+
+fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
+    let dir = &node.dir;
+    let Some(path) = finding.file().filter(|_| !dir.is_gone()) else { return Remedy::Operator };
+    // Memory has all that these files should hold, so the kind of the finding does not matter.
+    let replaceable = [
+        (dir.keyring(), DamagedFile::Keyring),
+        (dir.vote(), DamagedFile::Vote),
+        (dir.snapshot(), DamagedFile::Snapshot),
+        (dir.manifest(), DamagedFile::Snapshot),
+        (dir.wal_origin(), DamagedFile::PurgeMarker),
+    ];
+    if let Some((_, file)) = replaceable.into_iter().find(|(known, _)| known == path) {
+        return Remedy::Repair(file);
+    }
+    // The others hold history, which is deleted only if it is certainly damaged.
+    if !finding.is_damage() {
+        return Remedy::Operator;
+    }
+    if is_older_snapshot(dir, path) {
+        // A crash can leave the last snapshot among the older ones.
+        let is_last = !dir.snapshot().exists();
+        return Remedy::Repair(if is_last {
+            DamagedFile::Snapshot
+        } else {
+            DamagedFile::OlderSnapshot(path.into())
+        });
+    }
+    let Some(segment) = node.wal.damaged_segment(finding) else { return Remedy::Operator };
+    let is_to_be_purged = !segment.is_in_records || !node.applied_state.is_sole_voter();
+    if !is_to_be_purged && segment.closed_end.is_some_and(|end| end <= covered(node)) {
+        return Remedy::KeepHistory;
+    }
+    Remedy::Repair(DamagedFile::Segment { start: segment.start, is_to_be_purged })
+}
+
+/// The operator may keep other files in that directory.
+fn is_older_snapshot(dir: &DataDir, path: &Path) -> bool {
+    path.parent() == Some(&dir.older_snapshots()) && snapshot::is_snapshot_name(path)
+}
+
+/// The last record that the snapshot on disk covers.
+fn covered(node: &Parts) -> u64 {
+    node.applied_state.stored().map_or(0, |stored| stored.record_index())
+}
+
+/// Repairs what the last verification has found. One failure does not keep the other files from their repair.
+pub(crate) async fn repair(snapshots: &Snapshots) -> Result<(), RepairError> {
+    let due = snapshots.node.applied_state.repairs.0.lock().due.clone();
+    let mut outcome = Ok(());
+    // In the order of the verification, so the snapshot is intact before any log is purged.
+    for damage in due {
+        let is_snapshot = damage.file == DamagedFile::Snapshot;
+        let repaired = repair_one(snapshots, damage).await;
+        if is_snapshot && repaired.is_err() {
+            return repaired;
+        }
+        outcome = outcome.and(repaired);
+    }
+    outcome
+}
+
+/// Checks the snapshot on disk, and replaces it if it is damaged.
+pub(crate) async fn ensure_intact_snapshot(snapshots: &Snapshots) -> Result<(), SnapshotError> {
+    let node = snapshots.node.clone();
+    let Err(finding) = blocking(move || snapshot::check_last(&node.dir, &node.keyring)).await? else {
+        return Ok(());
+    };
+    tracing::error!(code = %finding.code(), cause = finding.summary(), "the snapshot is damaged");
+    match repair_one(snapshots, Damage { file: DamagedFile::Snapshot, cause: finding.summary() }).await {
+        Ok(()) => Ok(()),
+        Err(RepairError::Failed(error)) => Err(error),
+        Err(obstacle) => Err(finding.advise(format!("cannot replace the file now: {obstacle}")).into()),
+    }
+}
+
+async fn repair_one(snapshots: &Snapshots, damage: Damage) -> Result<(), RepairError> {
+    let node = snapshots.node.clone();
+    match damage.file {
+        DamagedFile::Keyring => blocking(move || node.keyring.rewrite(&node.dir)).await??,
+        DamagedFile::Vote => blocking(move || node.log_store.reencrypt_vote()).await??,
+        DamagedFile::Snapshot if has_fault!(node.leadership_state, RepairWithoutSnapshot) => {}
+        DamagedFile::Snapshot => snapshots.rewrite(true).await?,
+        DamagedFile::OlderSnapshot(path) => {
+            blocking(move || snapshot::remove_older(&node.dir, &[path])).await??
+        }
+        DamagedFile::PurgeMarker => blocking(move || node.wal.renew()).await??,
+        DamagedFile::Segment { start, is_to_be_purged } => {
+            replace_segment(snapshots, start, is_to_be_purged).await?;
+        }
+    }
+    snapshots.node.applied_state.repairs.report(Repair { method: RepairMethod::Memory, cause: damage.cause });
+    Ok(())
+}
+
+/// Makes the segment that begins with the record `start` needless.
+async fn replace_segment(
+    snapshots: &Snapshots,
+    start: u64,
+    is_to_be_purged: bool,
+) -> Result<(), RepairError> {
+    let node = &snapshots.node;
+    let wal = node.wal.clone();
+    blocking(move || wal.renew()).await??;
+    let deadline = Instant::now() + APPLY_TIME_MAX;
+    let last = loop {
+        // Looked up each time, because a new leader may replace the entries that are not committed.
+        let Some(last) = node.wal.last_in_segment(start) else { return Ok(()) };
+        if last <= node.applied_state.applied_record_index() {
+            break last;
+        }
+        if Instant::now() >= deadline {
+            return Err(RepairError::NotApplied);
+        }
+        sleep(APPLY_POLL_INTERVAL).await;
+    };
+    if covered(node) < last {
+        snapshots.rewrite(false).await?;
+    }
+    if is_to_be_purged {
+        snapshots.purge_damaged(last).await?;
+        tracing::warn!(index = last, "deleted the damaged log: this node cannot restore to an earlier entry");
+    }
+    Ok(())
+}
+
+/// Notices when the operator has removed `damaged/`, and returns then.
+pub(crate) async fn watch_files_set_aside(node: Arc<Parts>) {
+    let repairs = &node.applied_state.repairs;
+    while repairs.status().has_files_set_aside {
+        sleep(SET_ASIDE_POLL_INTERVAL).await;
+        let dir = node.dir.clone();
+        // After an error, the next look decides.
+        if let Ok(Ok(false)) = host::blocking(move || set_aside::is_in_use(&dir)).await {
+            repairs.0.lock().has_files_set_aside = false;
+        }
+    }
+}
