@@ -166,6 +166,26 @@ impl Shared {
         self.node.local().now_ms
     }
 
+    /// Makes the thread attempt an upload, and returns why that has not succeeded. Blocks.
+    pub(crate) fn upload_error(&self, is_cancelled: &AtomicBool) -> Option<String> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(10);
+        let number = self.flushes.fetch_add(1, Ordering::AcqRel) + 1;
+        self.wake();
+        while !is_cancelled.load(Ordering::Relaxed) {
+            let published = self.published.borrow();
+            if published.answered_flush >= number {
+                return if published.has_succeeded {
+                    None
+                } else {
+                    published.status.error.as_ref().map(Error::to_string)
+                };
+            }
+            drop(published);
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Some("this node no longer archives".to_owned())
+    }
+
     /// What this node remembers of the archive of its present cluster.
     pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
         // Only the thread of the archive takes it.

@@ -92,11 +92,13 @@ impl Folder {
     }
 }
 
-/// Starts a drill if one is requested or scheduled. It must get to the entry `archived`.
+/// Starts a drill if one is requested or scheduled. It must get to the entry `archived`. `is_behind`: the last
+/// upload has failed, so the archive may lack acknowledged writes.
 pub(crate) fn start_if_due(
     shared: &Arc<Shared>,
     folder: &Folder,
     archived: u64,
+    is_behind: bool,
     earlier: &Record,
 ) -> Result<Option<Job<Record>>> {
     let now_ms = shared.now_ms();
@@ -126,7 +128,7 @@ pub(crate) fn start_if_due(
             }
         };
         let context = DrillContext { cluster: folder.cluster, report, is_cancelled };
-        run(&of_job, &folder, archived, earlier, &context)
+        run(&of_job, &folder, archived, is_behind, earlier, &context)
     });
     job.map(Some).inspect_err(|_| shared.update(|status| status.drill_progress = None))
 }
@@ -137,6 +139,7 @@ fn run(
     shared: &Shared,
     folder: &Folder,
     archived: u64,
+    is_behind: bool,
     mut record: Record,
     context: &DrillContext<'_>,
 ) -> Record {
@@ -170,6 +173,22 @@ fn run(
         }
         ledger.inspection = inspection;
     }
+    if let Verdict::Passed { base_index, .. } = verdict {
+        (context.report)("deleting old objects");
+        ledger.retention_error = None;
+        if let Err(error) = retain(shared, folder, drill.ended_ms, base_index, ledger) {
+            tracing::warn!(%error, "cannot delete old objects; will retry after the next restore drill");
+            ledger.retention_error = Some(one_line(&error.to_string()));
+        }
+    }
+    // Only now, because the retention may have freed a full store.
+    if is_behind
+        && drill.outcome == DrillOutcome::Passed
+        && let Some(error) = shared.upload_error(context.is_cancelled)
+    {
+        drill.outcome = DrillOutcome::Skipped;
+        drill.reason = one_line(&format!("it did not cover the latest writes: {error}"));
+    }
     let Drill { duration_ms, keys, reason, .. } = &drill;
     match drill.outcome {
         DrillOutcome::Passed => tracing::info!(duration_ms, keys, "the restore drill passed"),
@@ -180,14 +199,6 @@ fn run(
             tracing::error!(%reason, "the restore drill failed; uploading a base snapshot")
         }
         DrillOutcome::Skipped => tracing::warn!(%reason, "the restore drill was skipped"),
-    }
-    if let Verdict::Passed { base_index, .. } = verdict {
-        (context.report)("deleting old objects");
-        ledger.retention_error = None;
-        if let Err(error) = retain(shared, folder, drill.ended_ms, base_index, ledger) {
-            tracing::warn!(%error, "cannot delete old objects; will retry after the next restore drill");
-            ledger.retention_error = Some(one_line(&error.to_string()));
-        }
     }
     if let Err(error) = folder.write_drill(&drill, ledger) {
         tracing::warn!(%error, "cannot upload the restore drill result");

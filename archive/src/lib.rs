@@ -36,6 +36,7 @@ mod origin;
 mod ownership;
 mod restore;
 mod retention;
+mod revisions;
 mod store;
 mod survey;
 #[cfg(test)]

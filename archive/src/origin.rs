@@ -115,6 +115,13 @@ impl NewCluster {
              grants; lease TTLs restart, and maintenance mode reverts to its state at that time",
             shown_time(restored.time_ms)
         );
+        if request.at.is_some() {
+            // If an earlier cluster is restored, the chosen one has begun above all revisions of that.
+            let index = if cluster == folder.cluster { restored.index } else { 0 };
+            for reached in folder.revisions_after(index, &self.tracker)? {
+                restored.state.outrun(reached, now_ms());
+            }
+        }
         let origin = RestoredFrom {
             cluster: cluster.to_string(),
             time_ms: restored.time_ms,

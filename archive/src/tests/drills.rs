@@ -99,8 +99,12 @@ fn retention_frees_a_store_that_takes_no_more_objects() {
     let node =
         site.start_with(site.config("a"), &[3, 2, 1], Schedule { keep: Some(Duration::ZERO), ..ON_REQUEST });
     assert_eq!(node.flush(), Err(Error::Store("full".into())));
-    assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+    let drill = node.drill();
     assert_eq!(node.folder.bases().unwrap().len(), 2);
+    assert!(drill.outcome == DrillOutcome::Skipped && drill.reason.ends_with("full"), "{drill:?}");
+    assert_eq!(node.archiver.status().drill_passed_ms, None, "the archive lacks the latest writes");
+    site.fail(Fault::None);
+    assert_eq!(node.drill().outcome, DrillOutcome::Passed);
 }
 
 /// A node with four bases, and the states of the two steps after each.

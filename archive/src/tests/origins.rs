@@ -147,3 +147,35 @@ fn a_copy_that_lags_does_not_replace_the_later_writes_of_the_own_location() {
     };
     assert!(new.state().is_err_and(|error| error.to_string().contains("has later writes")));
 }
+
+#[test]
+fn a_rebuild_continues_above_a_revision_that_was_raised_after_its_time() {
+    for has_later_base in [false, true] {
+        let site = Site::new();
+        let mut node = site.start("a");
+        let before = node.step("before");
+        node.step("ordinary");
+        assert_eq!(restore(&site, None, Some(before.time_ms())).unwrap().revision(), before.revision());
+        let payload = Payload::RaiseRevision(5_000_000_000_000_000);
+        let span = tracing::Span::none();
+        let proposal = Proposal { span, caller: 0, access_revision: 0, write: None, author: None, payload };
+        site.block_on(node.node.propose(proposal)).unwrap();
+        let highest = node.step("after").revision();
+        if has_later_base {
+            node.stop();
+            // A base is due when the log has been purged before its upload.
+            let alone = site.block_on(Node::start(site.config("a"))).unwrap();
+            site.block_on(alone.snapshot()).unwrap();
+            site.block_on(alone.shutdown()).unwrap();
+            until("the directory is free", || {
+                vaylix_engine::DataDir::open_existing(site.root.path().join("a")).is_ok()
+            });
+            node = site.start("a");
+            node.await_bases(2);
+        }
+        node.let_time_pass();
+        node.stop();
+        let restored = restore(&site, None, Some(before.time_ms())).unwrap();
+        assert!(restored.len() == 1 && restored.revision() > highest, "{}", restored.revision());
+    }
+}

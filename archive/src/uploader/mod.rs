@@ -172,7 +172,8 @@ impl Uploader {
         let uploaded = self.probe().and_then(|()| self.upload(is_flush));
         // Also after a failure of the store: only the retention after a drill frees one that is full.
         if uploaded.as_ref().err().is_none_or(Error::is_of_store) {
-            return uploaded.and(self.maintain());
+            let maintained = self.maintain(uploaded.is_err());
+            return uploaded.and(maintained);
         }
         uploaded
     }
@@ -216,12 +217,12 @@ impl Uploader {
     }
 
     /// What can wait for the upload of the log.
-    fn maintain(&mut self) -> Result<()> {
+    fn maintain(&mut self, is_behind: bool) -> Result<()> {
         if self.refreshed.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
             self.refresh()?;
         }
         self.read_past()?;
-        self.start_drill_if_due()
+        self.start_drill_if_due(is_behind)
     }
 
     /// Uploads the rest once more: when all nodes stop, no leader follows.

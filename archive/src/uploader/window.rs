@@ -129,7 +129,7 @@ impl Uploader {
         (lost.from_ms < lost.to_ms).then_some(lost)
     }
 
-    pub(super) fn start_drill_if_due(&mut self) -> Result<()> {
+    pub(super) fn start_drill_if_due(&mut self, is_behind: bool) -> Result<()> {
         let awaits_base = self.base_job.is_some() || !self.is_restorable() && self.base_failure.is_none();
         if self.past.drill_job.is_some() || awaits_base || self.base().is_none() {
             return Ok(());
@@ -138,7 +138,7 @@ impl Uploader {
         self.publish();
         let Some(earlier) = &self.past.drills else { return Ok(()) };
         let archived = self.end.filter(|_| self.has_base_in_chain()).map_or(0, |end| end.index);
-        self.past.drill_job = drills::start_if_due(&self.shared, &self.folder, archived, earlier)?;
+        self.past.drill_job = drills::start_if_due(&self.shared, &self.folder, archived, is_behind, earlier)?;
         Ok(())
     }
 
