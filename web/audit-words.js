@@ -59,6 +59,7 @@ const EVENTS = {
   state_relearned: "Resynchronized this node's state from the leader",
   storage_damage: "Detected a corrupt file",
   storage_key_rotation: "Rotated the encryption key",
+  storage_repaired: "Repaired corrupt files",
   storage_verification: "Requested storage verification",
   storage_verified: "Verified the storage",
   suppressed: "Suppressed events because of high volume",

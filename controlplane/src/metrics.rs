@@ -233,6 +233,11 @@ fn storage(page: &mut Page, report: &MetricsReport) {
             overview.last_verification.map_or(0, |verified| verified.findings),
         ),
         (
+            "vaylix_storage_files_set_aside",
+            "1 while the directory damaged/ holds the files that this node gave up when it rejoined.",
+            u64::from(status.repairs.has_files_set_aside),
+        ),
+        (
             "vaylix_storage_key_age_seconds",
             "Age of the active encryption key.",
             overview.now_ms.saturating_sub(status.keys.active_created_ms) / 1000,
@@ -254,6 +259,11 @@ fn storage(page: &mut Page, report: &MetricsReport) {
             Page::seconds(Duration::from_millis(verified.ended_at_ms)),
         );
     }
+    page.gauge(
+        "vaylix_storage_repaired_timestamp_seconds",
+        "Unix time of the last repair of damaged files; 0 if there was none since startup.",
+        Page::seconds(Duration::from_millis(status.repairs.last_ms.unwrap_or(0))),
+    );
     if let Some(snapshot) = status.snapshot {
         let taken = Duration::from_millis(snapshot.taken_ms);
         page.gauge(

@@ -131,6 +131,7 @@ impl Cluster {
             seeds,
             joins: options.cluster_join,
             founding_file: options.cluster_founding_file.as_ref().map(|file| options.data_dir.join(file)),
+            rejoins_after_damage: options.cluster_rejoin_after_damage,
             acknowledge: match options.write_ack_mode {
                 AckMode::All => Acknowledge::All,
                 AckMode::Replica | AckMode::Local => Acknowledge::Majority,

@@ -78,9 +78,14 @@ pub(crate) enum ServerError {
 }
 
 impl ServerError {
-    /// Whether another start with the same settings would fail in the same way.
-    pub(crate) fn is_in_settings(&self) -> bool {
-        matches!(self, Self::Arguments(_) | Self::TlsSettings(_))
+    /// The exit status of the server. A supervisor restarts it after status 1, but not after those that say that
+    /// another start would fail in the same way.
+    pub(crate) fn exit_status(&self) -> u8 {
+        match self {
+            Self::Arguments(_) | Self::TlsSettings(_) => 2,
+            Self::Start(StartError::OldCopy(_)) => 3,
+            _ => 1,
+        }
     }
 
     /// What the program prints.

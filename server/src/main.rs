@@ -67,8 +67,7 @@ fn main() -> ExitCode {
         Err(error) => {
             logging::print_error(&error.line());
             logging::flush();
-            // A supervisor starts a server again that failed, and not one that has the wrong settings.
-            if serves && error.is_in_settings() { ExitCode::from(2) } else { ExitCode::FAILURE }
+            if serves { ExitCode::from(error.exit_status()) } else { ExitCode::FAILURE }
         }
     }
 }

@@ -251,6 +251,11 @@ pub(crate) struct Options {
           value_parser = between::<u64>(Days, 0, KEY_ROTATION_DAYS_MAX))]
     pub(crate) key_rotation_days: u64,
 
+    /// How often the node verifies its files and repairs damaged ones, in seconds (0: only on request).
+    #[arg(long, default_value_t = 7 * SECONDS_PER_DAY, help_heading = STORAGE,
+          value_parser = between::<u64>(Seconds, 0, VERIFY_INTERVAL_SECONDS_MAX))]
+    pub(crate) storage_verify_interval_seconds: u64,
+
     /// How often expired keys are deleted, in seconds.
     #[arg(long, default_value_t = 1, help_heading = STORAGE, value_parser = positive::<u64>(Seconds))]
     pub(crate) expiration_sweep_interval_seconds: u64,
@@ -407,6 +412,11 @@ pub(crate) struct Options {
     /// data directory.
     #[arg(long, help_heading = CLUSTER, value_parser = path())]
     pub(crate) cluster_founding_file: Option<PathBuf>,
+
+    /// If this member cannot start because its files are damaged or outdated, move them to `damaged/` in the
+    /// data directory and resync from the leader. The other members must have a quorum.
+    #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
+    pub(crate) cluster_rejoin_after_damage: bool,
 
     /// Address (`host:port`) that this node advertises to other nodes and clients [default: its address in
     /// --cluster-peers].
@@ -782,6 +792,8 @@ pub(crate) const DEFAULT_PASSWORD: &str = "vaylix";
 const DEFAULT_KEY_ROTATION_DAYS: u64 = KEY_AGE_MAX_DEFAULT.as_secs() / SECONDS_PER_DAY;
 /// A hundred years.
 const KEY_ROTATION_DAYS_MAX: u64 = 36_500;
+/// A year.
+const VERIFY_INTERVAL_SECONDS_MAX: u64 = 366 * SECONDS_PER_DAY;
 pub(crate) const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 const NETWORK: &str = "Network and sessions";

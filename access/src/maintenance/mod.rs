@@ -1,13 +1,14 @@
 //! What an operator does to one node: drain it, rotate its key, verify its files, read its audit log. Also
 //! the maintenance mode of the cluster.
 
+mod schedule;
 pub(crate) mod scrub;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use vaylix_consensus::{BoxFuture, RotationError};
+use vaylix_consensus::{BoxFuture, Repair, RotationError};
 use vaylix_proto::{ErrorReply, OperationKind, Reply};
 
 use self::scrub::ScrubSummary;
@@ -35,6 +36,13 @@ pub struct Maintenance {
 
 impl Maintenance {
     pub(crate) fn new(gateway: Gateway) -> Self {
+        // The node outlives the gateway, and must not keep the audit log open.
+        let recorder = Arc::downgrade(&gateway.recorder);
+        gateway.node.set_repair_listener(Box::new(move |Repair { method, cause }: &Repair| {
+            if let Some(recorder) = recorder.upgrade() {
+                recorder.audit.record("storage_repaired", &[("method", method.name()), ("cause", cause)]);
+            }
+        }));
         let scrubs = ConcurrencyLimit::new(1);
         let audit_reads = ConcurrencyLimit::shared(AUDIT_READS_AT_ONCE_MAX, 1);
         Self { gateway, draining: Arc::default(), last_verified: Arc::default(), scrubs, audit_reads }

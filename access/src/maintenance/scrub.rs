@@ -1,10 +1,13 @@
 //! Verification of the node's files while it runs. The client receives progress and findings; findings are also written
-//! to the server's log and to the audit log.
+//! to the server's log and to the audit log. The node then [repairs](vaylix_consensus::Node::repair) what it can, and
+//! verifies again, before the next verification begins.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use vaylix_consensus::REPAIR_ROUNDS_MAX;
 use vaylix_consensus::throttle::Throttle;
 use vaylix_engine::error::StorageError;
 use vaylix_engine::scrub::{Scrubbed, Watch};
@@ -89,7 +92,7 @@ impl Maintenance {
         })
     }
 
-    fn start_scrub(&self) -> mpsc::Receiver<Result<Verification, ErrorReply>> {
+    pub(super) fn start_scrub(&self) -> mpsc::Receiver<Result<Verification, ErrorReply>> {
         let (messages, receiver) = mpsc::channel(PROGRESS_BUFFER_MAX);
         let maintenance = self.clone();
         let scrubs = self.scrubs.clone();
@@ -98,7 +101,11 @@ impl Maintenance {
                 return;
             }
             let sender = messages.clone();
-            let work = scrubs.spawn("scrub", move |throttle| maintenance.scrub(throttle, sender));
+            let runtime = Handle::current();
+            let work = scrubs.spawn("scrub", move |throttle| {
+                maintenance.scrub(throttle, Some(sender));
+                maintenance.repair(throttle, &runtime);
+            });
             // The client may leave while the verification is queued; a running one notices that itself.
             tokio::select! {
                 () = messages.closed() => {}
@@ -110,12 +117,31 @@ impl Maintenance {
         receiver
     }
 
-    fn scrub(&self, throttle: &Throttle, messages: mpsc::Sender<Result<Verification, ErrorReply>>) {
+    /// Repairs what the last verification has found, and verifies again. Blocks.
+    fn repair(&self, throttle: &Throttle, runtime: &Handle) {
+        for _ in 0..REPAIR_ROUNDS_MAX {
+            if !self.gateway.node.status().repairs.is_due {
+                return;
+            }
+            let (done, repaired) = oneshot::channel();
+            let node = self.gateway.node.clone();
+            // The receiver waits until the task has ended.
+            runtime.spawn(async move { drop(done.send(node.repair().await)) });
+            match repaired.blocking_recv() {
+                Ok(Ok(())) => self.scrub(throttle, None),
+                Ok(Err(error)) => return tracing::error!(%error, "storage repair failed"),
+                Err(_stopping) => return,
+            }
+        }
+    }
+
+    /// Blocks. Without a `client`, nothing cancels the verification.
+    fn scrub(&self, throttle: &Throttle, client: Option<Client>) {
         let begun_at_ms = now_ms();
         let mut progress = ScrubProgress {
             gateway: &self.gateway,
             throttle,
-            messages,
+            client,
             done: 0,
             total: 0,
             reported_at: Instant::now(),
@@ -127,7 +153,7 @@ impl Maintenance {
             ControlFlow::Break(()) => (false, Scrubbed::default()),
         };
         let audit_events = if is_complete { progress.verify_audit_log() } else { 0 };
-        let ScrubProgress { messages, done: bytes, findings, .. } = progress;
+        let ScrubProgress { done: bytes, findings, .. } = progress;
         let ended_at_ms = now_ms();
         let result = if is_complete { "complete" } else { "cancelled" };
         let details: [(&str, &str); 3] =
@@ -150,16 +176,17 @@ impl Maintenance {
             findings,
         };
         *self.last_verified.lock() = Some(verified);
-        // The client may have gone; the result is in the status too.
-        drop(messages.blocking_send(Ok(Verification::Done(verified))));
+        progress.send(Verification::Done(verified));
     }
 }
+
+type Client = mpsc::Sender<Result<Verification, ErrorReply>>;
 
 /// Reports a verification to its client.
 struct ScrubProgress<'a> {
     gateway: &'a Gateway,
     throttle: &'a Throttle,
-    messages: mpsc::Sender<Result<Verification, ErrorReply>>,
+    client: Option<Client>,
     done: u64,
     total: u64,
     reported_at: Instant,
@@ -167,6 +194,13 @@ struct ScrubProgress<'a> {
 }
 
 impl ScrubProgress<'_> {
+    fn send(&self, message: Verification) {
+        if let Some(client) = &self.client {
+            // The client may have gone: then the next call of `advance` ends the verification.
+            drop(client.blocking_send(Ok(message)));
+        }
+    }
+
     /// Verifies the chain of the audit log; returns the number of its events.
     fn verify_audit_log(&mut self) -> u64 {
         let path = &self.gateway.recorder.audit.settings().path;
@@ -201,30 +235,29 @@ impl ScrubProgress<'_> {
             let details = [("error_code", *code), ("file", file), ("offset", &offset)];
             self.gateway.recorder.audit.record("storage_damage", &details);
         }
-        // The client may have gone: then the next call of `advance` ends the verification.
-        drop(self.messages.blocking_send(Ok(Verification::Finding(finding))));
+        self.send(Verification::Finding(finding));
     }
 }
 
 impl Watch for ScrubProgress<'_> {
     fn begin(&mut self, total_bytes: u64) {
         self.total = total_bytes;
-        let begun = Verification::Progress { done_bytes: 0, total_bytes };
-        // The client may have gone: then the first call of `advance` ends the verification.
-        drop(self.messages.blocking_send(Ok(begun)));
+        self.send(Verification::Progress { done_bytes: 0, total_bytes });
     }
 
     fn advance(&mut self, bytes: u64) -> ControlFlow<()> {
         self.done += bytes;
-        if self.messages.is_closed() {
+        if self.client.as_ref().is_some_and(Client::is_closed) {
             return ControlFlow::Break(());
         }
-        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+        if let Some(client) = &self.client
+            && self.reported_at.elapsed() >= PROGRESS_INTERVAL
+        {
             self.reported_at = Instant::now();
             // The log grows during the verification.
             let (done_bytes, total_bytes) = (self.done, self.total.max(self.done));
             // A slow client gets the next progress message instead.
-            drop(self.messages.try_send(Ok(Verification::Progress { done_bytes, total_bytes })));
+            drop(client.try_send(Ok(Verification::Progress { done_bytes, total_bytes })));
         }
         self.throttle.pause_if_busy(1.0);
         ControlFlow::Continue(())

@@ -66,6 +66,7 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("state_relearned", "The node replaced its state with a copy from the leader."),
     ("storage_damage", "The node found a damaged file."),
     ("storage_key_rotation", "A user rotated the encryption key."),
+    ("storage_repaired", "The node replaced a damaged file, or set its files aside to rejoin its cluster."),
     ("storage_verification", "A user requested a storage verification."),
     ("storage_verified", "The node finished verifying its storage."),
     (

@@ -319,6 +319,10 @@ impl Bound {
                 return Err(ServerError::Open(refusal));
             }
         };
+        let verify_interval = Duration::from_secs(config.options.storage_verify_interval_seconds);
+        if !verify_interval.is_zero() {
+            access.maintenance.verify_storage_every(verify_interval);
+        }
         if is_limited_user && (access.users.is_administrator_created() || cluster_config.is_some()) {
             administrator::warn_of(&config.options.user, cluster_config.is_some());
         }

@@ -1,7 +1,9 @@
 //! The line that `vaylix invite` prints and `vaylix join` reads: all that the nodes of a cluster share.
 //!
 //! It is `vaylix-invitation-1.`, a TOML document in base64url, and `.end`. The document has the tables `settings`,
-//! and `files` with a list of contents in base64url for each setting that names files. It may have `ipv6 = true`.
+//! and `files` with a list of contents in base64url for each setting that names files. It may have `ipv6 = true`, and
+//! `cluster-rejoin-after-damage`. That setting is outside of `settings`, where `join` of 0.14 would copy it into a file that
+//! its server refuses.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use toml::{Table, Value};
 
+use super::REJOIN_SETTING;
 use crate::error::{ServerError, refuse};
 
 const BEGINNING: &str = "vaylix-invitation-1.";
@@ -45,11 +48,14 @@ impl Invitation {
             .iter()
             .map(|(setting, contents)| ((*setting).to_owned(), encoded(contents).into()))
             .collect();
-        let document = Table::from_iter([
-            ("settings".to_owned(), Value::Table(self.settings.clone())),
+        let mut settings = self.settings.clone();
+        let rejoins = settings.remove_entry(REJOIN_SETTING);
+        let mut document = Table::from_iter([
+            ("settings".to_owned(), Value::Table(settings)),
             ("files".to_owned(), Value::Table(files)),
             ("ipv6".to_owned(), self.has_ipv6.into()),
         ]);
+        document.extend(rejoins);
         format!("{BEGINNING}{}{END}", URL_SAFE_NO_PAD.encode(document.to_string()))
     }
 
@@ -71,7 +77,8 @@ impl Invitation {
     fn parse(encoded: &str) -> Option<Self> {
         let mut document: Table =
             String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?.parse().ok()?;
-        let Value::Table(settings) = document.remove("settings")? else { return None };
+        let Value::Table(mut settings) = document.remove("settings")? else { return None };
+        settings.extend(document.remove_entry(REJOIN_SETTING));
         let mut files = BTreeMap::new();
         for (name, contents) in document.get("files")?.as_table()? {
             let (setting, _) = SHARED_FILES.into_iter().find(|(setting, _)| setting == name)?;

@@ -31,6 +31,7 @@ use crate::{aliases, cluster};
 const SETTINGS_FILE: &str = "vaylix.toml";
 const FOUNDING_SETTING: &str = "cluster-founding-file";
 const FOUNDING_FILE: &str = "new-cluster";
+const REJOIN_SETTING: &str = "cluster-rejoin-after-damage";
 const DEFAULT_PORT: u16 = 9173;
 
 /// All addresses of a host, and those of IPv4 alone.
@@ -107,6 +108,10 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     // The settings of a cluster from an earlier release stay as they are.
     if founders.len() > 1 && !settings.contains_key("cluster-peers") {
         settings.entry(FOUNDING_SETTING).or_insert(FOUNDING_FILE.into());
+        // A server with data may have to go back to an earlier release, which refuses this setting.
+        if !has_data {
+            settings.entry(REJOIN_SETTING).or_insert(true.into());
+        }
     }
     match founders.len() {
         1 => drop(settings.remove("cluster-peers")),

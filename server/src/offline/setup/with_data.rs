@@ -10,7 +10,7 @@ use vaylix_settings::INSTALLED_DIR;
 
 use super::invitation::Invitation;
 use super::node_files::Role;
-use super::{peers_of, read_node, read_settings};
+use super::{REJOIN_SETTING, peers_of, read_node, read_settings};
 use crate::error::{ServerError, refuse};
 use crate::own_files::exists;
 
@@ -55,11 +55,11 @@ pub(super) fn name_at(address: &str, present: &Table) -> Result<Option<String>, 
     Ok(if is_own { text("node-id").map(str::to_owned) } else { None })
 }
 
-/// Whether a member takes this setting from an invitation. The others are tuned for its host by now.
+/// Whether a member takes this setting from an invitation. The others are tuned for its host by now, and its
+/// operator decides whether it rejoins after damage.
 pub(super) fn is_of_cluster(setting: &str) -> bool {
-    ["cluster-", "tls-", "ssl", "archive", "user", "password"]
-        .into_iter()
-        .any(|start| setting.starts_with(start))
+    let starts = ["cluster-", "tls-", "ssl", "archive", "user", "password"];
+    setting != REJOIN_SETTING && starts.into_iter().any(|start| setting.starts_with(start))
 }
 
 /// Names each setting that has changed, because clients depend on the addresses of such a node.
