@@ -14,6 +14,7 @@
 x-environment: &environment
   VAYLIX_CLUSTER_PEERS: n1@n1:9173,n2@n2:9173,n3@n3:9173
   VAYLIX_CLUSTER_SECRET_FILE: /run/vaylix/cluster-secret
+  VAYLIX_CLUSTER_REJOIN_AFTER_DAMAGE: "true"
   VAYLIX_METRICS_BIND: 0.0.0.0:9176
   # Lets HAProxy and Prometheus use the metrics port whether or not the nodes use TLS.
   VAYLIX_METRICS_WITHOUT_TLS: "true"

@@ -16,12 +16,65 @@ tests:
             exp_annotations:
               summary: "the last backup is older than 26 hours"
               description: "Check the job that runs vaylixctl backup save. See docs/recovery.md, Backups."
-  # Nobody has ever made a backup.
+  # There has never been a backup. Node a repairs a file in minute 10, and restarts. Node b keeps files set aside.
+  - interval: 5m
+    input_series:
+      - { series: 'up{job="vaylix",instance="a"}', values: "1x330" }
+      - { series: 'vaylix_storage_repaired_timestamp_seconds{job="vaylix",instance="a"}', values: "0 0 600 0x330" }
+      - { series: 'vaylix_storage_files_set_aside{job="vaylix",instance="a"}', values: "0x330" }
+      - { series: 'vaylix_storage_files_set_aside{job="vaylix",instance="b"}', values: "0x20 1x310" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: VaylixBackupOld, exp_alerts: [] }
+      - { eval_time: 25h, alertname: VaylixBackupMissing, exp_alerts: [] }
+      - eval_time: 27h
+        alertname: VaylixBackupMissing
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "the cluster has neither a backup nor an archive"
+              description: "Schedule vaylixctl backup save, or set --archive. See docs/recovery.md, Backups."
+      - { eval_time: 6m, alertname: VaylixStorageRepaired, exp_alerts: [] }
+      - eval_time: 1h
+        alertname: VaylixStorageRepaired
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "a has repaired corrupted data files"
+              description: "Check the node's disk. If its data directory contains damaged/, remove that once the node is ready. See docs/storage.md, Corruption and repair."
+      - eval_time: 27h
+        alertname: VaylixStorageRepaired
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: b, severity: ticket }
+            exp_annotations:
+              summary: "b has repaired corrupted data files"
+              description: "Check the node's disk. If its data directory contains damaged/, remove that once the node is ready. See docs/storage.md, Corruption and repair."
+  # With an archive or a backup, that alert is not even pending.
   - interval: 5m
     input_series:
       - { series: 'up{job="vaylix",instance="a"}', values: "1x2" }
+      - { series: 'vaylix_archive_reachable{job="vaylix",instance="a"}', values: "1x2" }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'ALERTS{alertname="VaylixBackupMissing"}', exp_samples: [] }
+  - interval: 5m
+    input_series:
+      - { series: 'up{job="vaylix",instance="a"}', values: "1x2" }
+      - { series: 'vaylix_backup_taken_timestamp_seconds{job="vaylix",instance="a"}', values: "1x2" }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'ALERTS{alertname="VaylixBackupMissing"}', exp_samples: [] }
+  # Node a cannot repair its damage, and node b does.
+  - interval: 1m
+    input_series:
+      - { series: 'vaylix_storage_findings{job="vaylix",instance="a"}', values: "0 1x30" }
+      - { series: 'vaylix_storage_findings{job="vaylix",instance="b"}', values: "0 1x5 0x25" }
     alert_rule_test:
-      - { eval_time: 10m, alertname: VaylixBackupOld, exp_alerts: [] }
+      - { eval_time: 5m, alertname: VaylixDamageOnDisk, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: VaylixDamageOnDisk
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: page }
+            exp_annotations:
+              summary: "a has corrupted data files"
+              description: "Check the server log or run vaylixctl storage verify to see which files are affected and what to do. Resolve the problem before the node restarts."
   # The leader dies after two and a half minutes, and the other node does not take over.
   - interval: 15s
     input_series:
@@ -337,7 +390,6 @@ tests:
       - { series: 'vaylix_disk_failing{job="vaylix",instance="a"}', values: "0x8 1x40" }
       - { series: 'vaylix_audit_failing{job="vaylix",instance="a"}', values: "0x8 1x40" }
       - { series: 'vaylix_memory_writes_refused{job="vaylix",instance="a"}', values: "0x8 1x40" }
-      - { series: 'vaylix_storage_findings{job="vaylix",instance="a"}', values: "0x8 1x40" }
       - { series: 'vaylix_disk_failing{job="vaylix",instance="b"}', values: "0x8 1 0x40" }
       - { series: 'vaylix_audit_failing{job="vaylix",instance="b"}', values: "0x8 1 0x40" }
       - { series: 'vaylix_disk_slow{job="vaylix",instance="b"}', values: "0x8 1 0x40" }
@@ -346,7 +398,6 @@ tests:
       - { series: 'vaylix_disk_failing{job="vaylix",instance="c"}', values: "0x50" }
       - { series: 'vaylix_audit_failing{job="vaylix",instance="c"}', values: "0x50" }
       - { series: 'vaylix_memory_writes_refused{job="vaylix",instance="c"}', values: "0x50" }
-      - { series: 'vaylix_storage_findings{job="vaylix",instance="c"}', values: "0x50" }
       - { series: 'vaylix_disk_slow{job="vaylix",instance="c"}', values: "0x50" }
     alert_rule_test:
       - { eval_time: 1m, alertname: VaylixDiskFull, exp_alerts: [] }
@@ -380,14 +431,6 @@ tests:
             exp_annotations:
               summary: "a has reached its memory limit and is rejecting new data"
               description: "Reads and deletions still work. See docs/storage.md, Running out of memory."
-      - { eval_time: 1m, alertname: VaylixDamageOnDisk, exp_alerts: [] }
-      - eval_time: 5m
-        alertname: VaylixDamageOnDisk
-        exp_alerts:
-          - exp_labels: { job: vaylix, instance: a, severity: page }
-            exp_annotations:
-              summary: "a has corrupted data files"
-              description: "Check the server log or run vaylixctl storage verify to see which files are affected and what to do. Resolve the problem before the node restarts."
       - { eval_time: 1m, alertname: VaylixDiskTooSlowForElections, exp_alerts: [] }
       - eval_time: 5m
         alertname: VaylixDiskTooSlowForElections
