@@ -1,6 +1,6 @@
 //! The disk of a process: it knows what has been synced, and ends the process at its crash point.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -59,6 +59,13 @@ impl Disk {
     /// The files as a snapshot of the machine would have them now.
     pub(crate) fn copy(&self) -> Files {
         self.state.lock().durable.after_crash(CrashMode::Killed)
+    }
+
+    /// Replaces the content of a file in place, as decay does: the process is not told, and no crash undoes it.
+    pub(crate) fn overwrite(&self, name: &Path, content: &[u8]) {
+        let path = self.root.join(name);
+        std::fs::File::options().write(true).open(&path).unwrap().write_all(content).unwrap();
+        self.state.lock().durable.sync(&path);
     }
 
     /// The files that the crash has left. Whatever the process has done since is not among them.

@@ -26,7 +26,7 @@ const TOO_STRICT_ASSERTIONS: [&str; 2] = [
 pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
 
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
-pub(crate) const RARE_STATES: [(&str, &str); 15] = [
+pub(crate) const RARE_STATES: [(&str, &str); 19] = [
     (SNAPSHOT_INSTALLED, "installing a snapshot from the leader"),
     ("a leader without a quorum", "no quorum: stepping down"),
     ("a full window", "the window is full"),
@@ -40,6 +40,10 @@ pub(crate) const RARE_STATES: [(&str, &str); 15] = [
     ("a node on an old copy", "the data directory is an old copy"),
     ("a node beside old copies", "has applied writes that its leader lacks"),
     ("a member that returns without its data", "member is rejoining without data"),
+    ("a repair from memory", "storage repaired method=\"memory\""),
+    ("a damaged member that rejoins", "storage repaired method=\"rejoin\""),
+    ("a crash while files are set aside", "interrupted while it set damaged files aside"),
+    ("a damaged log that is purged", "deleted the damaged log"),
     ("a membership change that another leader finishes", "finishing interrupted membership change"),
     ("a crash between a snapshot and a conflicting log", "a snapshot installation was interrupted"),
 ];

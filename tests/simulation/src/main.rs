@@ -10,6 +10,7 @@
 //! | `process`, `disk`, `network` | what a node runs on |
 //! | `clients` | the workload, and the promises that a client can check |
 //! | `judge` | the promises that need a look into the nodes |
+//! | `damage` | flips bits in files and wipes a replacement, beside the faults of the plan |
 //! | `old_copies` | restores machines from copies, at the end of a run |
 //!
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly.
@@ -19,6 +20,7 @@
 #![expect(unexpected_cfgs, reason = "tokio defines `tokio_unstable`")]
 
 mod clients;
+mod damage;
 mod disk;
 #[path = "../../../engine/src/crash_simulator/durable_files.rs"]
 #[expect(dead_code, reason = "no sync fails here")]
@@ -47,7 +49,7 @@ use self::run::{Run, Summary};
 const FIXED_SEEDS: Range<u64> = 0..8;
 
 /// The faults in the code that the simulator has to find, each with the words of its finding.
-const KNOWN_FAULTS: [(InjectedFault, &[&str]); 13] = [
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 16] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
     (InjectedFault::ReadIndexApplied, STALE_READ),
     (InjectedFault::ReadsUnconfirmed, STALE_READ),
@@ -62,6 +64,9 @@ const KNOWN_FAULTS: [(InjectedFault, &[&str]); 13] = [
     (InjectedFault::LearnerReady, NO_PROGRESS),
     (InjectedFault::HistoryUnchecked, &["panicked", "another history"]),
     (InjectedFault::ConflictingLogKept, BROKEN_LOG),
+    (InjectedFault::RejoinUnconfirmed, &["has changed its files"]),
+    (InjectedFault::RepairWithoutSnapshot, &["is still damaged"]),
+    (InjectedFault::NamesakeKept, NO_PROGRESS),
 ];
 
 /// A stale read that misses a new key looks like its early end.

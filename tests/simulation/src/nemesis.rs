@@ -109,7 +109,12 @@ impl Nemesis {
         slot.driver = Some(Driver::start(&self.world, node, files, self.injected_fault));
     }
 
-    fn cut_power(&mut self, node: usize, downtime: Duration) {
+    /// What the next start of a node finds; `None` for an empty disk.
+    pub(crate) fn files(&mut self, node: usize) -> &mut Option<Files> {
+        &mut self.slots[node].files
+    }
+
+    pub(crate) fn cut_power(&mut self, node: usize, downtime: Duration) {
         self.hit(node, Fault::Crash(CrashMode::PowerLoss, CrashPoint::Now), downtime);
         self.bury(node);
     }

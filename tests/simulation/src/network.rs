@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use vaylix_consensus::{
-    BoxFuture, NodeIdentity, Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler, Unreachable,
+    BoxFuture, LocalNode, NodeIdentity, Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler,
+    Unreachable,
 };
 use vaylix_proto::ErrorReply;
 
@@ -130,7 +131,22 @@ impl PeerTransport for Transport {
         within: Duration,
     ) -> PeerResponseFuture<'a> {
         Box::pin(async move {
-            let answer = timeout(within, self.exchange(peer, call, body)).await;
+            let local = self.0.handler().map(LocalNode::Running);
+            let answer = timeout(within, self.exchange(local, peer, call, body)).await;
+            answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("timed out waiting for a response")))
+        })
+    }
+
+    fn ask_before_start<'a>(
+        &'a self,
+        own: &'a NodeIdentity,
+        peer: &'a Peer,
+        body: Bytes,
+        within: Duration,
+    ) -> PeerResponseFuture<'a> {
+        Box::pin(async move {
+            let local = self.0.is_alive().then(|| LocalNode::NotStarted(own.clone()));
+            let answer = timeout(within, self.exchange(local, peer, PeerCall::Ask, body)).await;
             answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("timed out waiting for a response")))
         })
     }
@@ -154,9 +170,15 @@ impl PeerTransport for Transport {
 }
 
 impl Transport {
-    async fn exchange(&self, peer: &Peer, call: PeerCall, body: Bytes) -> Result<Bytes, Unreachable> {
+    async fn exchange(
+        &self,
+        local: Option<LocalNode>,
+        peer: &Peer,
+        call: PeerCall,
+        body: Bytes,
+    ) -> Result<Bytes, Unreachable> {
         let (world, from, to) = (&self.0.world, self.0.node, node_at(peer));
-        let handler = self.0.handler().ok_or_else(|| Unreachable::new("the process has ended"))?;
+        let handler = local.ok_or_else(|| Unreachable::new("the process has ended"))?;
         if world.network.link(from, to).drops_calls {
             sleep(SILENCE_MAX).await;
             return Err(Unreachable { is_unsent: true, ..Unreachable::new("connection timed out") });

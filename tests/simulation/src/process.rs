@@ -18,6 +18,7 @@ use vaylix_consensus::{
 };
 use vaylix_engine::{BackupDir, DataDir, wal};
 
+use crate::damage;
 use crate::disk::Disk;
 use crate::durable_files::{self, CrashMode, Files};
 use crate::journal::as_speaker;
@@ -99,6 +100,7 @@ impl Process {
             snapshot_log_bytes: Some(shape.snapshot_log_bytes),
             cluster: Some(ClusterConfig {
                 joins: false,
+                rejoins_after_damage: true,
                 founding_file: Some(dir.join("data").join(FOUNDING_FILE)),
                 name: name_of(self.node),
                 address: self.node.to_string(),
@@ -181,7 +183,9 @@ impl simulated::Machine for Process {
     }
 
     fn abort(&self) {
-        if self.is_alive() {
+        if self.world.machine(self.node).has_damage {
+            self.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
+        } else if self.is_alive() {
             self.world.fail(format_args!("{} has ended its process", name_of(self.node)));
         }
     }
@@ -230,7 +234,7 @@ impl Driver {
         let booting = Arc::clone(&process);
         runtime.spawn(async move {
             if let Err(error) = Arc::clone(&booting).boot(path).await {
-                booting.world.fail(format_args!("{} does not start: {error}", name_of(node)));
+                damage::judge_failed_start(&booting, &*error);
             }
         });
         Self { process, runtime, _dir: dir }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
 use crate::clients::Clients;
+use crate::damage::Damage;
 use crate::journal::Journal;
 use crate::judge::Judge;
 use crate::nemesis::Nemesis;
@@ -33,7 +34,9 @@ impl Run {
         let clients = Clients::start(&world);
         let mut nemesis = Nemesis::new(&world, &plan, clients.operator.clone(), injected_fault);
         let mut judge = Judge::new(&world);
+        let mut damage = Damage::new(&world, clients.operator.clone(), seed);
         while !world.has_finding() {
+            damage.step(&mut nemesis);
             nemesis.step();
             clients.take_turn();
             world.advance();
@@ -41,7 +44,8 @@ impl Run {
             if world.now() <= FAULTY_TIME {
                 continue;
             }
-            let waiting = if judge.is_whole { clients.unfinished() } else { Some("a member") };
+            let waiting =
+                if judge.is_whole && damage.is_over() { clients.unfinished() } else { Some("a member") };
             match waiting {
                 None => {
                     clients.judge();

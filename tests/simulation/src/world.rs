@@ -54,6 +54,8 @@ pub(crate) struct Machine {
     pub(crate) has_lost_power: bool,
     /// Whether its disk is an old copy, on which the node may exit.
     pub(crate) has_old_copy: bool,
+    /// Whether a file has a flipped bit, so that the node may refuse to start, or end when it reads that file.
+    pub(crate) has_damage: bool,
     pub(crate) conditions: Conditions,
 }
 

@@ -258,6 +258,8 @@ fn an_archive_leaves_room_on_its_disk() {
     assert!(refusal.unwrap().1.contains("nearly full"));
     let (status, said) = ctl(&server, &["archive", "drill"]);
     assert!(status == Some(1) && said.contains("did not cover the latest writes"), "{said}");
+    let (_, said) = ctl(&server, &["archive", "status"]);
+    assert!(said.contains("was skipped: it did not cover the latest writes"), "{said}");
     fs::write(mount.ballast(), vec![0; 200_000]).unwrap();
 }
 

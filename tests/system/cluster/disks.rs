@@ -121,7 +121,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// With its vote a node could be elected that lacks entries which this one had acknowledged.
 #[test]
-fn a_node_with_an_old_copy_of_its_data_exits_and_rejoins_when_wiped() {
+fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_id() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
@@ -147,9 +147,15 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_rejoins_when_wiped() {
     }
     cluster.set("k", b"x");
 
-    cluster.nodes[back].wipe();
+    // No leader is needed to tell it again.
+    let refusal = cluster.nodes[back].try_start().unwrap_err().to_string();
+    assert!(refusal.contains("[SRV-030]") && refusal.contains("old-copy"), "{refusal}");
+    assert!(refusal.contains("exit status: 3"), "{refusal}");
+
+    cluster.nodes[back].add_flags(&["--cluster-rejoin-after-damage"]);
     cluster.nodes[back].start();
     cluster.nodes[back].expect("k", b"x");
+    assert!(cluster.nodes[back].dir().join("damaged/old-copy").exists());
 }
 
 #[test]

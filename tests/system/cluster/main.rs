@@ -14,6 +14,7 @@ mod feature_flags;
 mod followers;
 mod forming;
 mod forwarding;
+mod healing;
 mod hosts;
 mod membership;
 mod programming;

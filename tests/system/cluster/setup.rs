@@ -445,3 +445,38 @@ fn an_emptied_host_keeps_the_names_and_gets_no_founding_file() {
         assert_eq!(host.name(), "a");
     }
 }
+
+#[test]
+fn only_new_clusters_rejoin_after_damage_by_default() {
+    const SETTING: &str = "cluster-rejoin-after-damage = true\n";
+    let [first, second, third] = [(); 3].map(|()| Host::new());
+    let addresses = [&first, &second, &third].map(|host| host.address.to_string());
+    let init = ["init", &addresses[0], &addresses[1], &addresses[2]];
+    first.set_up(&init, "").unwrap();
+    second.join(&first, &[]);
+    assert!(first.text("vaylix.toml").contains(SETTING) && second.text("vaylix.toml").contains(SETTING));
+    let give_data = |host: &Host| {
+        fs::create_dir_all(host.file("data")).unwrap();
+        fs::write(host.file("data/keyring.bin"), "").unwrap();
+    };
+    let remove_setting = |host: &Host| {
+        fs::write(host.file("vaylix.toml"), host.text("vaylix.toml").replace(SETTING, "")).unwrap()
+    };
+
+    // A member keeps its own choice, whatever the invitation says.
+    third.join(&first, &[]);
+    give_data(&third);
+    give_data(&second);
+    remove_setting(&second);
+    assert!(second.join(&first, &[]).starts_with("nothing to change"));
+    // As written by release 0.14.
+    remove_setting(&first);
+    assert!(first.set_up(&init, "").unwrap().starts_with("nothing to change"));
+    assert!(third.join(&first, &[]).starts_with("nothing to change"));
+
+    let single = Host::new();
+    single.set_up(&["init", "db-1"], "").unwrap();
+    give_data(&single);
+    single.set_up(&["init", "db-1", "db-2", "db-3"], "").unwrap();
+    assert!(!single.text("vaylix.toml").contains(SETTING));
+}
