@@ -219,6 +219,9 @@ pub struct Fill {
     pub quota_bytes: Option<u64>,
     /// Whether the writes of at least one user are refused for lack of memory.
     pub lacks_memory: bool,
+    /// Whether only the users who have used up their share lack memory. Release 0.14 does not send it.
+    #[serde(default)]
+    pub is_only_share_full: bool,
     /// Whether writes are refused for lack of disk space.
     pub lacks_disk: bool,
 }

@@ -82,8 +82,8 @@ async fn health(origin: &Origin, query: Option<&str>) -> Response<Body> {
 
 async fn health_failure(origin: &Origin, query: Option<&str>) -> Option<String> {
     let etcd = &origin.shared.etcd;
-    let Standing { leader, is_full, .. } = etcd.standing();
-    for (alarm, is_raised) in [("NOSPACE", is_full), ("CORRUPT", etcd.is_quarantined())] {
+    let Standing { leader, is_full_for_all, .. } = etcd.standing();
+    for (alarm, is_raised) in [("NOSPACE", is_full_for_all), ("CORRUPT", etcd.is_quarantined())] {
         if is_raised && !is_excluded(query, alarm) {
             return Some(format!("ALARM {alarm}"));
         }

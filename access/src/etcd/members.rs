@@ -10,6 +10,7 @@ use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::forwarding::Request;
 use super::{Error, Etcd, conclude};
+use crate::core::limits::fill::lacks_memory_for_all;
 use crate::core::rbac::edit::Edit;
 use crate::core::{Authority, Caller, Operation};
 
@@ -34,8 +35,10 @@ pub struct Standing {
     pub commit_index: u64,
     /// The last entry that this node has applied.
     pub applied_index: u64,
-    /// Whether memory or disk are full.
+    /// Whether any user's writes are refused for lack of memory or disk space.
     pub is_full: bool,
+    /// Whether that holds for all users.
+    pub is_full_for_all: bool,
     /// The members, by name.
     pub members: Vec<Member>,
 }
@@ -90,6 +93,7 @@ impl Etcd {
             commit_index: status.commit_index,
             applied_index: status.applied_index,
             is_full: fill.lacks_disk || fill.lacks_memory,
+            is_full_for_all: fill.lacks_disk || lacks_memory_for_all(fill),
             members: members.collect(),
         }
     }

@@ -243,7 +243,7 @@ fn a_follower_sets_a_quota_and_sums_all_nodes_or_names_the_missing_one() {
 
 #[test]
 fn a_team_that_fills_the_memory_leaves_room_for_the_others() {
-    let server = Server::start(&["--memory-limit-bytes", "192MiB"]).unwrap();
+    let server = Server::start(&["--memory-limit-bytes", "192MiB", "--etcd-port", "0"]).unwrap();
     let mut shop = App::create(&server, "shop", "");
     let mut bank = App::create(&server, "bank", "");
     let write = |number: usize| set_command(&format!("shop/{number}"), vec![b'v'; 100_000]);
@@ -256,6 +256,12 @@ fn a_team_that_fills_the_memory_leaves_room_for_the_others() {
     for line in ["set bank/a 1", "lease 10"] {
         bank.call(&command(line)).unwrap();
     }
+    // A load balancer must keep the node for the other team.
+    let etcd = Etcd::of_admin(&server);
+    wait::until("the alarm is raised", || {
+        etcd.call("maintenance/alarm", &json!({})).to_string().contains("NOSPACE").then_some(())
+    });
+    assert_eq!(http::get(server.etcd_address(), "/health").unwrap().status, 200);
     // Whatever takes the rest of the reserve, the other team keeps its share.
     let mut admin = Connection::login(server.address()).unwrap();
     let refusal = (4000..8000).find_map(|number| admin.call(&write(number)).unwrap().err()).unwrap();

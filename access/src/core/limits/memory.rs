@@ -300,10 +300,12 @@ impl Memory {
         let limit = judge.thresholds.limit;
         self.reserve.set_in_use(reserve.is_full, limit);
         let first = if has_shares { reserve } else { judge };
+        let is_share_full = has_shares && self.reserve.is_share_taken();
         *self.fills.of_memory.lock() = Fill {
             size_bytes: first.thresholds.limit.saturating_sub(first.room_bytes.min(judge.room_bytes)),
             quota_bytes: Some(first.thresholds.limit),
-            lacks_memory: judge.is_full || has_shares && self.reserve.is_share_taken(),
+            lacks_memory: judge.is_full || is_share_full,
+            is_only_share_full: is_share_full && !judge.is_full,
             lacks_disk: false,
         };
         self.is_at_ceiling.store(resident >= judge.thresholds.ceiling, Ordering::Relaxed);
