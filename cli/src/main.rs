@@ -232,6 +232,9 @@ fn read_script(session: &mut Session, mut input: Input, exit_on_error: bool) -> 
         if matches!(event, Event::Line(_)) {
             continue;
         }
+        if matches!(event, Event::Unreadable(_)) {
+            session.abort_multi();
+        }
         let is_cut_short = matches!(event, Event::End) && session.report_unfinished_txn()?;
         match handle_other_event(event, session)? {
             Some(status) if !(is_cut_short && exit_on_error) => return Ok(status),

@@ -42,8 +42,7 @@ pub(crate) struct Session {
     /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
     /// sees the refusal first.
     skips_transaction: bool,
-    /// Whether the open `multi` lacks a line that was refused as a slip. Its `exec` must not commit the
-    /// others.
+    /// Whether the open `multi` lacks a line that the client has rejected. Its `exec` must not commit the others.
     is_multi_aborted: bool,
     /// The refusal of the last command, if it was refused.
     last_refusal: Option<Code>,
@@ -136,6 +135,7 @@ impl Session {
         {
             let message = "watch cannot be used in a script, because it never returns: run vaylix-client watch \
                  <pattern> from the shell";
+            self.abort_multi();
             return self.refuse(Code::InvalidArguments, message);
         }
         if self.skips_transaction
@@ -148,8 +148,14 @@ impl Session {
                 return self.refuse(Code::TransactionAborted, message);
             }
         }
+        // A comment is reported as an unknown command, but the transaction is complete without it.
+        let is_comment = line.trim_start().starts_with('#');
         let in_transaction = self.in_transaction();
+        self.last_refusal = None;
         let outcome = self.run(line)?;
+        if outcome == Outcome::Refused && self.last_refusal.is_none() && !is_comment {
+            self.abort_multi();
+        }
         self.skips_transaction |= in_transaction && self.last_refusal == Some(Code::TransactionExpired);
         Ok(outcome)
     }
@@ -191,6 +197,7 @@ impl Session {
             }
             Ok(Line::Exit) => Ok(Outcome::Exit),
             Err(error) => {
+                // At the prompt the user can retype a line. These errors suggest pasted text, whose `exec` follows.
                 self.is_multi_aborted |= matches!(
                     error,
                     TextError::Slip(_)
@@ -200,6 +207,11 @@ impl Session {
                 self.refuse(error.code(), &error.to_string())
             }
         }
+    }
+
+    /// Keeps the open `multi`, if there is one, from being committed without a line that was not sent.
+    pub(crate) fn abort_multi(&mut self) {
+        self.is_multi_aborted = true;
     }
 
     /// Prints why the client refuses a line.

@@ -106,11 +106,17 @@ fn a_slip_changes_nothing() {
 }
 
 #[test]
-fn a_slip_aborts_its_transaction() {
+fn any_rejected_line_aborts_the_transaction_of_a_script() {
     let server = Server::start(&[]).unwrap();
-    let script = b"set old 1\nmulti\ndel old # moved\nset new 1\nexec\nmulti\nset next 1\nexec\n";
-    let (output, _) = client(&server, "", script);
-    assert!(output.contains("SRV-100"), "{output}");
+    let mut script = b"set old 1\n".to_vec();
+    for rejected in
+        [&b"del old # moved"[..], b"set label new primary", b"sett a 1", b"watch a*", b"set a \xff"]
+    {
+        script.extend([b"multi\nset new 1\n", rejected, b"\ndel old\nexec\n"].concat());
+    }
+    script.extend(b"sett a 1\nmulti\n# a comment\nset next 1\nexec\n");
+    let (output, status) = client(&server, "", &script);
+    assert_eq!((output.matches("SRV-100").count(), status), (5, 0), "{output}");
     let exists = ["old", "new", "next"].map(|key| client(&server, &format!("exists {key}"), b"").0);
     assert_eq!(exists, ["true\n", "false\n", "true\n"]);
 }

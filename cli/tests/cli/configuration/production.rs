@@ -272,6 +272,12 @@ fn of_five_instances_four_keep_serving_while_one_refuses_a_value() {
     log += "down\nrefused\nup 1\n";
     folder.await_text("log", &log);
 
+    // A new instance starts with the current keys.
+    let late = folder.start(&server, &words);
+    await_line(&late, "locks/app/trial shows a halted");
+    assert_eq!(finish(late).1, Some(3));
+    log += "refused\n";
+
     folder.write("mended", "");
     assert_eq!(folder.finish(&server, &["del", "locks/app/trial"]).1, Some(0));
     log += &"down\nup bad\n".repeat(INSTANCES);

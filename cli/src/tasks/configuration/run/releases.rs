@@ -1,15 +1,19 @@
 //! Decides when the program gets other variables.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use vaylix_client::Error;
 
-use super::rollout::{Rollout, Turn};
+use super::rollout::{Rollout, Turn, trial_key};
 use super::{LOG, Run, UNCHANGED};
 use crate::tasks::configuration::keys::{Keys, Snapshot};
 use crate::tasks::configuration::variables::Variables;
 use crate::tasks::configuration::{PAUSE_MAX, PAUSE_MIN, tell, tell_problem};
+
+/// How long the lookup of a halted rollout may delay the exit.
+const TRIAL_LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Variables, and the first keys that gave them.
 #[derive(Clone)]
@@ -82,6 +86,22 @@ impl<'a> Releases<'a> {
             () = self.update() => {}
         }
         Ok(None)
+    }
+
+    /// Explains a failed program: a new instance starts with the current keys, even if they have halted a rollout.
+    pub(super) async fn report_open_trial(&self) {
+        let Some(rollout) = &self.rollout else { return };
+        // The program's exit status is the result, so a cluster that does not answer only costs this hint.
+        if let Ok(Ok(true)) = timeout(TRIAL_LOOKUP_TIME_MAX, rollout.has_open_trial()).await {
+            let key = trial_key(&rollout.lock);
+            tell_problem(
+                LOG,
+                &format!(
+                    "the program failed, and {key} shows a halted or unfinished rolling restart: new instances \
+                     start with the current keys, so undo the change if it is wrong"
+                ),
+            );
+        }
     }
 
     /// Waits until the keys give other variables than the newest, and takes those.

@@ -40,6 +40,13 @@ impl Rollout {
         Self { options, lock: lock.to_owned() }
     }
 
+    /// Whether a trial has begun and not succeeded.
+    pub(super) async fn has_open_trial(&self) -> Result<bool, Error> {
+        let client = self.options.clone().connect().await?;
+        let read = client.txn().then(key(&trial_key(&self.lock)).get()).await?;
+        Ok(read.value(0).is_some())
+    }
+
     pub(super) async fn await_turn(&self) -> Result<Turn, Error> {
         let client = self.options.clone().connect().await?;
         let lock = client.lock(&self.lock).await?;

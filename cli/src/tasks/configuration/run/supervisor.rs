@@ -66,6 +66,9 @@ impl<'a> Supervisor<'a> {
                         return Ok(status);
                     }
                     if !self.go_back(status) {
+                        if !status.success() {
+                            releases.report_open_trial().await;
+                        }
                         return Ok(status);
                     }
                 }
