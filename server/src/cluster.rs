@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use vaylix_consensus::{Acknowledge, ClusterConfig, Seed, Timing};
@@ -130,7 +131,7 @@ impl Cluster {
             address: own_address,
             seeds,
             joins: options.cluster_join,
-            founding_file: options.cluster_founding_file.as_ref().map(|file| options.data_dir.join(file)),
+            founding_file: founding_file(options),
             rejoins_after_damage: options.cluster_rejoin_after_damage,
             acknowledge: match options.write_ack_mode {
                 AckMode::All => Acknowledge::All,
@@ -264,6 +265,14 @@ fn from_password(options: &Options) -> Result<ClusterSecret, ServerError> {
     ClusterSecret::from_password(user, password).or_else(|error| {
         refuse_secret(format!("cannot derive a secret from --replication-password: {error}"))
     })
+}
+
+/// `vaylix init` creates the file in the data directory of the settings file, and cannot know of a later
+/// `--data-dir`. That file takes precedence, so that the node deletes it: it would outlast the loss of the data.
+fn founding_file(options: &Options) -> Option<PathBuf> {
+    let name = options.cluster_founding_file.as_ref()?;
+    let of_init = options.data_dir_in_file.as_ref().map(|dir| dir.join(name)).filter(|file| file.is_file());
+    Some(of_init.unwrap_or_else(|| options.data_dir.join(name)))
 }
 
 #[cfg(test)]

@@ -418,6 +418,10 @@ pub(crate) struct Options {
     #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
     pub(crate) cluster_rejoin_after_damage: bool,
 
+    /// The data directory in the settings file, which an option or a variable may have overridden.
+    #[arg(skip)]
+    pub(crate) data_dir_in_file: Option<PathBuf>,
+
     /// Address (`host:port`) that this node advertises to other nodes and clients [default: its address in
     /// --cluster-peers].
     #[arg(long, help_heading = CLUSTER, value_parser = text)]
@@ -989,8 +993,10 @@ fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<
     let mut warnings = effective_settings::warnings(&command, &matches, &file);
     warnings.extend(unknown_variables(&command, std::env::vars_os().map(|(name, _)| name)));
     warnings.extend(aliases::warnings(is_variable_set));
+    let mut options = Options::from_arg_matches(&matches)?;
+    options.data_dir_in_file = file.value("data-dir").map(PathBuf::from);
     Ok(ParsedSettings {
-        options: Options::from_arg_matches(&matches)?,
+        options,
         user_configured: is_configured("user"),
         password_configured: is_configured("password"),
         role_configured: is_configured("replication_role"),

@@ -93,6 +93,11 @@ impl SettingsFile {
         self.values.contains_key(long)
     }
 
+    /// The text of an option that has one value.
+    pub(crate) fn value(&self, long: &str) -> Option<&str> {
+        self.values.get(long)?.first().map(String::as_str)
+    }
+
     /// The same command with the values of the file as defaults.
     pub(crate) fn apply(&self, command: Command) -> Command {
         command.mut_args(|option| match option.get_long().and_then(|long| self.values.get(long)) {

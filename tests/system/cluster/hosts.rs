@@ -71,7 +71,12 @@ impl Host {
     }
 
     pub(crate) fn start(&mut self) {
+        self.start_with(&[]);
+    }
+
+    pub(crate) fn start_with(&mut self, options: &[&str]) {
         let mut command = SERVER.command().unwrap();
+        command.args(options);
         let host = self.address.ip().to_string();
         command.arg("--config").arg(self.file("vaylix.toml")).args(["--bind", &host, "--admin-bind", &host]);
         command.args(STABLE_ELECTIONS).args(LONG_ACK_TIMEOUT);

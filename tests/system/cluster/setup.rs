@@ -31,6 +31,25 @@ fn emptied_hosts_found_no_second_cluster_until_the_operator_says_so() {
 }
 
 #[test]
+fn nodes_with_another_data_directory_bootstrap_and_the_contexts_reach_them() {
+    let _permit = CLUSTERS.acquire();
+    let mut hosts = [(); 2].map(|()| Host::new());
+    hosts[0].set_up(&["init", &hosts[0].address.to_string(), &hosts[1].address.to_string()], "").unwrap();
+    hosts[1].join(&hosts[0], &[]);
+    for host in &mut hosts {
+        let disk = host.file("disk");
+        host.start_with(&["--data-dir", disk.to_str().unwrap()]);
+    }
+    hosts[0].await_voters(2);
+    until("the founding file is used up", || (!hosts[0].file("data/new-cluster").exists()).then_some(()));
+    let top = until("the context has a login", || {
+        hosts[1].run(&CTL, &["--context", "cluster", "top", "--once"], "").ok()
+    });
+    assert!(hosts.iter().all(|host| top.contains(&host.endpoint())), "{top}");
+    assert_eq!(hosts[1].text("ctl.toml").matches("password_file").count(), 2);
+}
+
+#[test]
 fn clients_need_nothing_but_a_printed_url_or_an_exported_context() {
     let (_permit, hosts) = found_cluster();
     for host in &hosts {

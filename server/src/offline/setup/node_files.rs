@@ -9,7 +9,7 @@ use vaylix_settings::{Address, Contexts, INSTALLED_DIR};
 
 use super::invitation::{Invitation, SHARED_FILES};
 use super::{DEFAULT_PORT, FOUNDING_SETTING, SETTINGS_FILE, read_settings};
-use super::{address_in, is_address_of_one_host, paths_in, with_data};
+use super::{address_in, is_address_of_one_host, paths_in, peers_of, with_data};
 use crate::error::{ServerError, refuse};
 use crate::own_files::{self, Readers, exists};
 use crate::{aliases, cluster, tls};
@@ -195,14 +195,22 @@ fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted
         }
         (None, port) => port.map(|port| format!("127.0.0.1:{port}")),
     };
-    if let Some(endpoint) = endpoint {
+    let password_file = settings.get("password-file").map(|file| format!("password_file = {file}\n"));
+    let password_file = password_file.unwrap_or_default();
+    if let Some(endpoint) = &endpoint {
         ctl += &format!("endpoints = [\"{endpoint}\"]\n");
-        // At the usual address, the tool finds the installed server's password by itself.
-        if dir == Path::new(INSTALLED_DIR)
-            && let Some(file) = settings.get("password-file")
-        {
-            ctl += &format!("password_file = {file}\n");
-        }
+    }
+    // At the usual address, the tool finds the installed server's password by itself.
+    if endpoint.is_some() || dir != Path::new(INSTALLED_DIR) {
+        ctl += &password_file;
+    }
+    // Not the current context: `drain` and `health` must not pass to another node when this one is down.
+    let endpoints = control_planes(settings)?;
+    if endpoints.len() > 1 {
+        let endpoints = Value::from(endpoints);
+        ctl += &format!(
+            "\n[contexts.cluster]\nssl = true\ntls_ca_cert = {file}\nendpoints = {endpoints}\n{password_file}"
+        );
     }
     Ok([(tls::AUTHORITY_FILE, authority), ("client.toml", client), (Contexts::FILE, ctl)].map(
         |(name, content)| Wanted {
@@ -212,6 +220,16 @@ fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted
             keeps_earlier: false,
         },
     ))
+}
+
+/// The control planes of the listed nodes, at the ports that `init` and `join` give them.
+fn control_planes(settings: &Table) -> Result<Vec<String>, ServerError> {
+    let peers = peers_of(settings)?;
+    let addresses = peers.iter().filter_map(|peer| {
+        let Address { host, port } = Address::parse(&peer.address).ok()?;
+        Some(Address { host, port: port?.checked_add(1) }.to_string())
+    });
+    Ok(addresses.collect())
 }
 
 /// Root writes secrets for the group of the service, and any other user for itself.
