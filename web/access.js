@@ -304,11 +304,21 @@ function sessions(body) {
       },
     ],
   });
+  const missing = h("div", {});
   const shown = pagedList({
     what: "sessions",
     permission: "the user_admin permission on *",
     list,
-    fetchPage: (token) => page("/v1/sessions", "sessions", { local: local.box.checked })(token),
+    async fetchPage(pageToken) {
+      const answer = await get(query("/v1/sessions", { local: local.box.checked, pageSize: 100, pageToken }));
+      const names = answer.missing?.map((member) => visible(member.nodeName)).join(", ");
+      fill(
+        missing,
+        names &&
+          h("p", { class: "banner warn" }, `The list excludes sessions on ${names}, which did not respond.`),
+      );
+      return { rows: answer.sessions ?? [], nextToken: answer.nextToken };
+    },
     emptyNode: () => empty("No sessions"),
   });
   const timer = setInterval(
@@ -318,6 +328,7 @@ function sessions(body) {
   fill(
     body,
     h("p", { class: "lead" }, "Active connections, streams and logins across the cluster. ", local.node),
+    missing,
     h("div", { class: "card flush" }, shown.node),
   );
 

@@ -56,12 +56,20 @@ pub struct Unreachable {
     pub code: Option<Code>,
     /// Whether the request has certainly not left this node.
     pub is_unsent: bool,
+    /// Whether the peer's host refused the connection, so that no process listens at the address.
+    pub is_not_listening: bool,
 }
 
 impl Unreachable {
     /// The peer did not answer.
     pub fn new(reason: impl std::fmt::Display) -> Self {
-        Self { reason: reason.to_string(), code: None, is_unsent: false }
+        Self { reason: reason.to_string(), ..Self::default() }
+    }
+
+    /// The connection attempt failed with this error.
+    #[must_use]
+    pub fn of_connect(error: &std::io::Error) -> Self {
+        Self { is_not_listening: error.kind() == std::io::ErrorKind::ConnectionRefused, ..Self::new(error) }
     }
 
     /// Whether the peer refused because it belongs to another cluster. Valid only if the peer knows the
@@ -73,7 +81,7 @@ impl Unreachable {
 
 impl From<ErrorReply> for Unreachable {
     fn from(refusal: ErrorReply) -> Self {
-        Self { reason: refusal.to_string(), code: refusal.known_code(), is_unsent: false }
+        Self { reason: refusal.to_string(), code: refusal.known_code(), ..Self::default() }
     }
 }
 

@@ -261,6 +261,24 @@ pub(crate) fn kind_of(message: &str, field: &str) -> Option<&'static str> {
     }
 }
 
+/// How the text of a query parameter is read.
+pub(crate) enum QueryType {
+    Switch,
+    Number,
+    Text,
+}
+
+/// The type of the query parameter for a message's field, by its name in JSON. None if no parameter has that name.
+pub(crate) fn query_type(message: &str, name: &str) -> Option<QueryType> {
+    let schema = &document()["components"]["schemas"][message]["properties"][name];
+    match (schema["type"].as_str()?, schema["format"].as_str()) {
+        ("boolean", _) => Some(QueryType::Switch),
+        ("integer", _) | ("string", Some(_)) => Some(QueryType::Number),
+        ("string", None) => Some(QueryType::Text),
+        _ => None,
+    }
+}
+
 /// The message that a field holds, and whether it holds a list of them.
 pub(crate) fn message_of(message: &str, field: &str) -> Option<(&'static str, bool)> {
     let schema = schema_of(message, field)?;

@@ -68,8 +68,12 @@ fn encode_stream<M: Message, S: Stream<Item = Result<M>> + Send + 'static>(
 
 /// The methods of all services.
 pub(super) fn router(operations: &'static [Operation], lifecycle: &Lifecycle) -> Router {
-    let reflection =
-        || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(DESCRIPTORS)
+            // Tools need `google.rpc.ErrorInfo` to decode the details of an error.
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+    };
     let health = HealthServer::new(health::Service(lifecycle.clone()));
     let built = "the descriptors were encoded by the same build";
     let mut router = Routes::new(health.max_decoding_message_size(BODY_BYTES_MAX))

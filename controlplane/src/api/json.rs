@@ -15,7 +15,7 @@ use super::operation::{EncodedRequest, Mark, Operation};
 use super::{raw, wait};
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
-use crate::openapi;
+use crate::openapi::{self, QueryType};
 use crate::query::{self, number, parameters, switch};
 
 /// The fields of a request: those of the body, the parameters of the path and the query parameters.
@@ -137,29 +137,16 @@ fn read(
                 fields.entry("page").or_insert(Value::Null)["size"] = Value::String(value);
             }
             "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
-            // Read as false, `validateOnly` would execute what was only to be validated.
-            "validateOnly" | "values" | "count" | "reveal" | "details" | "preview" | "skipGaps"
-            | "keysOnly" | "escaped" | "binaryKeys" | "withoutLastUse" | "local" | "withSecretCounts" => {
-                let is_on = switch(&name, &value)?;
-                fields.insert(name, Value::Bool(is_on));
+            _ => {
+                let value = match openapi::query_type(operation.request, &name) {
+                    // Read as false, `validateOnly` would execute what was only to be validated.
+                    Some(QueryType::Switch) => Value::Bool(switch(&name, &value)?),
+                    Some(QueryType::Number) => number::<u64>(&name, &value).map(|_| Value::String(value))?,
+                    Some(QueryType::Text) => Value::String(value),
+                    None => return Err(query::unknown(&name)),
+                };
+                fields.insert(name, value);
             }
-            "expectedConfigVersion"
-            | "expectedVersion"
-            | "expectedRevision"
-            | "expectedToken"
-            | "atRevision"
-            | "atTimeMs"
-            | "sinceMs"
-            | "revision" => {
-                number::<u64>(&name, &value)?;
-                fields.insert(name, Value::String(value));
-            }
-            // Fields of messages that are strings.
-            "delimiters" | "only" | "contains" | "valueContains" | "prefix" | "glob" | "after"
-            | "permission" | "key" | "user" | "message" | "set" | "name" => {
-                fields.insert(name, Value::String(value));
-            }
-            _ => return Err(query::unknown(&name)),
         }
     }
     for (name, value) in &path? {
@@ -297,6 +284,21 @@ fn whole_number(number: f64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_documented_query_parameter_has_a_type() {
+        for operation in crate::api::table().iter().filter(|operation| !operation.has_body()) {
+            let fields =
+                openapi::document()["components"]["schemas"][operation.request]["properties"].as_object();
+            for name in fields.into_iter().flat_map(Map::keys).filter(|name| *name != "page") {
+                assert!(
+                    openapi::query_type(operation.request, name).is_some(),
+                    "{name} of {}",
+                    operation.request
+                );
+            }
+        }
+    }
 
     #[test]
     fn fields_are_those_of_protocol_buffers() {

@@ -24,6 +24,20 @@ use crate::limits::{MEMBER_ANSWER_TIME_MAX, REQUEST_TIME_MAX};
 pub(crate) struct Answers<R> {
     pub(crate) given: Vec<(MemberStatus, R)>,
     pub(crate) missing: Vec<MissingMember>,
+    /// How many of the missing members refused the connection, as the host of a stopped node does.
+    pub(crate) stopped_count: usize,
+}
+
+/// Why a member has not answered.
+struct NoAnswer {
+    reason: String,
+    is_stopped: bool,
+}
+
+impl From<String> for NoAnswer {
+    fn from(reason: String) -> Self {
+        Self { reason, is_stopped: false }
+    }
 }
 
 /// Sends each member its `request`, all at the same time and this node included. A member without a request
@@ -62,17 +76,22 @@ pub(crate) async fn ask_all<Q: Unary>(
     outcomes.extend(calls.join_all().await);
     outcomes.sort_by(|(a, _), (b, _)| (&a.name, a.node).cmp(&(&b.name, b.node)));
 
-    let mut answers = Answers { given: Vec::new(), missing: Vec::new() };
+    let mut answers = Answers { given: Vec::new(), missing: Vec::new(), stopped_count: 0 };
     for (member, outcome) in outcomes {
-        let decode =
-            |bytes| Q::Response::decode(bytes).map_err(|error| format!("its response is invalid: {error}"));
+        let decode = |bytes| {
+            Q::Response::decode(bytes)
+                .map_err(|error| NoAnswer::from(format!("its response is invalid: {error}")))
+        };
         match outcome.and_then(decode) {
             Ok(response) => answers.given.push((member, response)),
-            Err(reason) => answers.missing.push(MissingMember {
-                node_id: member.node.to_string(),
-                node_name: member.name,
-                reason,
-            }),
+            Err(NoAnswer { reason, is_stopped }) => {
+                answers.stopped_count += usize::from(is_stopped);
+                answers.missing.push(MissingMember {
+                    node_id: member.node.to_string(),
+                    node_name: member.name,
+                    reason,
+                });
+            }
         }
     }
     Ok(answers)
@@ -84,12 +103,16 @@ async fn ask_self(lifecycle: Lifecycle, request: Bytes) -> Result<Bytes> {
 }
 
 /// The message that another member answers, or why there is none.
-async fn ask_other(gateway: Gateway, node: NodeId, request: Bytes) -> Result<Bytes, String> {
+async fn ask_other(gateway: Gateway, node: NodeId, request: Bytes) -> Result<Bytes, NoAnswer> {
     // A timeout of the transport closes the connection that forwarded writes use too. So this one ends first.
     let response = timeout(MEMBER_ANSWER_TIME_MAX, gateway.ask_member(node, request, REQUEST_TIME_MAX)).await;
     let response = response
         .map_err(|_elapsed| format!("it did not respond within {} s", MEMBER_ANSWER_TIME_MAX.as_secs()))?;
-    forwarding::decode_response(&response.map_err(unreachable_reason)?).map_err(refusal_reason)
+    let response = response.map_err(|error| NoAnswer {
+        is_stopped: error.is_not_listening,
+        reason: unreachable_reason(error),
+    })?;
+    Ok(forwarding::decode_response(&response).map_err(refusal_reason)?)
 }
 
 fn unreachable_reason(error: Unreachable) -> String {

@@ -131,9 +131,13 @@ pub(crate) async fn plan_revocation(
         _ => return Err(ApiError::field("user", "specify a user or a grant, not both")),
     };
     let mut caller = auth.identify().await?;
-    let LostKeys { writable, forbidden } = auth.access()?.users.keys_lost_by(&mut caller, command).await?;
+    let LostKeys { writable, forbidden, separable } =
+        auth.access()?.users.keys_lost_by(&mut caller, command).await?;
     let keys = writable.iter().chain(&forbidden).take(PAGE_DEFAULT);
+    let separable_max = if request.details { PAGE_DEFAULT } else { 0 };
+    let separable = separable.iter().filter_map(|key| str::from_utf8(key).ok()).take(separable_max);
     Ok(PlanRevocationResponse {
+        separable_keys: separable.map(str::to_owned).collect(),
         header: header(&caller),
         keys: keys.map(ToString::to_string).collect(),
         key_count: (writable.len() + forbidden.len()) as u64,

@@ -59,7 +59,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Resul
             with_kept: !newest_first,
         })
     };
-    let Answers { given, mut missing } = ask_all(&auth, &caller, read).await?;
+    let Answers { given, mut missing, .. } = ask_all(&auth, &caller, read).await?;
     missing.extend(members.iter().filter(|member| passed(member).is_none()).map(|member| MissingMember {
         node_id: member.node.to_string(),
         node_name: member.name.clone(),

@@ -1,4 +1,5 @@
-//! The sessions of the whole cluster. A call fails if a member does not answer: a thief may be connected there.
+//! The sessions of the whole cluster. A list names the members that it lacks. Ending sessions fails if a member
+//! that may be running does not answer: a thief may be connected there.
 //!
 //! Each node numbers its own sessions. So the id of a session on another node ends with `@` and that node's name.
 
@@ -17,11 +18,12 @@ pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Res
         if auth.is_forwarded() { format!("@{}", caller.executor().node_name) } else { String::new() };
     let mut sessions = own_sessions(&auth, &mut caller, &suffix).await?;
     let mut has_more = false;
+    let mut missing = Vec::new();
     if !auth.is_forwarded() && !request.local {
         let own = caller.executor().node_id;
         let question = |member: &MemberStatus| (member.node.to_string() != own).then(|| request.clone());
         let answers = ask_all(&auth, &caller, question).await?;
-        check_complete(&answers.missing, "the list would be incomplete")?;
+        missing = answers.missing;
         for (_, answer) in answers.given {
             has_more |= !answer.next_token.is_empty();
             sessions.extend(answer.sessions);
@@ -32,7 +34,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Res
     if has_more && let Some(last) = sessions.last() {
         next_token.clone_from(&last.id);
     }
-    Ok(ListSessionsResponse { header: header(&caller), sessions, next_token })
+    Ok(ListSessionsResponse { header: header(&caller), sessions, next_token, missing })
 }
 
 async fn own_sessions(auth: &RequestAuth, caller: &mut Caller, suffix: &str) -> Result<Vec<Session>> {
@@ -58,7 +60,7 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     if auth.is_forwarded() || local || user.is_empty() && !id.contains('@') {
         let choice = if user.is_empty() { SessionChoice::Id(id) } else { SessionChoice::User(user) };
         let ended_count = auth.access()?.users.end_sessions(&mut caller, choice).await? as u64;
-        return Ok(EndSessionsResponse { header: header(&caller), ended_count });
+        return Ok(EndSessionsResponse { header: header(&caller), ended_count, missing: Vec::new() });
     }
     let (id, node) = id.split_once('@').unzip();
     // This node refuses a user without the permission, even if only another node has the session.
@@ -69,22 +71,19 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     let is_asked = |member: &MemberStatus| node.is_none_or(|node| node == member.name);
     let answers = ask_all(&auth, &caller, |member| is_asked(member).then(|| question.clone())).await?;
     let ended_count = answers.given.iter().map(|(_, answer)| answer.ended_count).sum();
-    check_complete(
-        &answers.missing,
-        &format!("{ended_count} terminated, but other sessions may still be open"),
-    )?;
-    Ok(EndSessionsResponse { header: header(&caller), ended_count })
+    if answers.missing.len() > answers.stopped_count {
+        return Err(incomplete(ended_count, &answers.missing));
+    }
+    Ok(EndSessionsResponse { header: header(&caller), ended_count, missing: answers.missing })
 }
 
-fn check_complete(missing: &[MissingMember], consequence: &str) -> Result<()> {
-    if missing.is_empty() {
-        return Ok(());
-    }
+fn incomplete(ended_count: u64, missing: &[MissingMember]) -> ApiError {
     let each: Vec<_> =
         missing.iter().map(|member| format!("{}: {}", member.node_name, member.reason)).collect();
     let message = format!(
-        "{consequence}: not every member responded ({}). Send the request to each running node with the `local` option",
+        "{ended_count} terminated, but other sessions may still be open: not every member responded ({}). Send the \
+         request to each running node with the `local` option",
         each.join("; ")
     );
-    Err(ApiError::new(Code::ReplicationAcknowledgementUnavailable, message))
+    ApiError::new(Code::ReplicationAcknowledgementUnavailable, message)
 }

@@ -31,7 +31,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListTokensRequest) -> Resul
 }
 
 /// Adds the uses on other members to this node's page, and says which last uses are certain.
-fn add_uses(list: &mut ListTokensResponse, Answers { given, missing }: Answers<ListTokensResponse>) {
+fn add_uses(list: &mut ListTokensResponse, Answers { given, missing, .. }: Answers<ListTokensResponse>) {
     list.missing = missing;
     let known_since = given.iter().map(|(_, page)| page.uses_known_since_ms);
     list.uses_known_since_ms = known_since.fold(list.uses_known_since_ms, u64::max);

@@ -5,6 +5,7 @@ use vaylix_proto::Code;
 use vaylix_proto::text::grant_warning;
 
 use super::cluster::get_status;
+use super::missing::{add_missing, describe_missing};
 use super::{Session, lost_keys};
 use crate::connection::Kind;
 use crate::error::Error;
@@ -130,7 +131,8 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
                 Some(false) => format!("nothing was removed: user {holder} did not have role {role}"),
                 None => format!("user {holder} does not have role {role}"),
             };
-            let plan = PlanRevocationRequest { role: role.clone(), user: holder.clone(), grant: None };
+            let plan =
+                PlanRevocationRequest { role: role.clone(), user: holder.clone(), ..Default::default() };
             lost_keys::confirm(&mut session, plan).await?;
             session.change(RevokeRoleRequest { role: role.clone(), user: holder.clone() }, &text).await?;
             repeat_for_programs(&session, had_role == Some(false), &text)
@@ -181,7 +183,7 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
                 false => format!("role {role} no longer has {permission} on {pattern}"),
             };
             let plan =
-                PlanRevocationRequest { role: role.clone(), user: String::new(), grant: grant.clone() };
+                PlanRevocationRequest { role: role.clone(), grant: grant.clone(), ..Default::default() };
             lost_keys::confirm(&mut session, plan).await?;
             session.change(RevokePermissionRequest { role: role.clone(), grant }, &text).await?;
             repeat_for_programs(&session, removed.is_empty(), &text)?;
@@ -226,6 +228,12 @@ pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<
         warn_of_one_node(&mut session).await?;
     }
     let answer = session.client.call(Kind::CHANGE, EndSessionsRequest { id, user, local }).await?;
+    if !answer.missing.is_empty() {
+        let missing = describe_missing(&answer.missing);
+        print_status(&format!(
+            "warning: a member that refuses connections is assumed to have no sessions: {missing}"
+        ))?;
+    }
     if is_one && answer.ended_count == 0 {
         return Err(Error::Local(format!("there is no {what}{place}")));
     }
@@ -265,8 +273,13 @@ async fn sessions(mut session: Session, local: bool) -> Result<(), Error> {
     if !local {
         warn_of_one_node(&mut session).await?;
     }
-    let all =
+    let mut all =
         session.client.list(|page| ListSessionsRequest { page, local }, |all| &mut all.next_token).await?;
+    let of_pages = std::mem::take(&mut all.missing);
+    add_missing(&mut all.missing, of_pages);
+    if !all.missing.is_empty() {
+        print_status(&format!("warning: the list may be incomplete: {}", describe_missing(&all.missing)))?;
+    }
     let row = |session: &vaylix_admin_proto::v1::Session| {
         vec![
             session.id.clone(),

@@ -162,7 +162,7 @@ impl Transport {
         let timed_out = |_elapsed| Unreachable::new("connection timed out");
         async move {
             let connected = timeout(CONNECT_TIME_MAX, connect(&peer.address)).await;
-            let stream = connected.map_err(timed_out)?.map_err(Unreachable::new)?;
+            let stream = connected.map_err(timed_out)?.map_err(|error| Unreachable::of_connect(&error))?;
             prepare(&stream).map_err(Unreachable::new)?;
             let handshake = async {
                 let stream = match tls {

@@ -18,7 +18,7 @@ use vaylix_testkit::process::TIMEOUT;
 
 use crate::support::{admin_address, by_admin, channel, run, shared_server};
 
-/// Lists the services by one version of the reflection protocol, and gets the file of one of them.
+/// Lists the services by one version of the reflection protocol, and gets the files of one of them and of errors.
 macro_rules! reflected_services {
     ($version:ident, $channel:expr) => {{
         use $version::server_reflection_client::ServerReflectionClient;
@@ -32,6 +32,7 @@ macro_rules! reflected_services {
         let requests = vec![
             request(MessageRequest::ListServices(String::new())),
             request(MessageRequest::FileContainingSymbol("vaylix.admin.v1.ClusterService".to_owned())),
+            request(MessageRequest::FileContainingSymbol("google.rpc.ErrorInfo".to_owned())),
         ];
         let mut answers =
             client.server_reflection_info(tokio_stream::iter(requests)).await.unwrap().into_inner();
@@ -40,12 +41,14 @@ macro_rules! reflected_services {
         else {
             panic!("no list of services");
         };
-        let Some(MessageResponse::FileDescriptorResponse(files)) =
-            answers.message().await.unwrap().unwrap().message_response
-        else {
-            panic!("no file");
-        };
-        assert!(!files.file_descriptor_proto.is_empty());
+        for _ in 0..2 {
+            let Some(MessageResponse::FileDescriptorResponse(files)) =
+                answers.message().await.unwrap().unwrap().message_response
+            else {
+                panic!("no file");
+            };
+            assert!(!files.file_descriptor_proto.is_empty());
+        }
         services.service.into_iter().map(|service| service.name).collect::<BTreeSet<String>>()
     }};
 }

@@ -97,7 +97,7 @@ fn after_a_leak_no_stolen_invitation_password_token_or_connection_works() {
 }
 
 #[test]
-fn calls_about_sessions_reach_every_member_or_fail() {
+fn sessions_and_exports_work_as_far_as_members_respond() {
     let (_permit, mut hosts) = found_cluster();
     let token = hosts[0].ctl(&["app", "create", "shop", "--write", "shop/", "--print-token"]).unwrap();
     hosts[0].ctl(&["key", "put", "shop/k", "confidential"]).unwrap();
@@ -113,8 +113,26 @@ fn calls_about_sessions_reach_every_member_or_fail() {
     assert_eq!(hosts[1].ctl(&end).unwrap(), "2 ended");
 
     let _connections = connect(&hosts, "shop", &token);
-    hosts[2].stop();
-    assert!(hosts[0].ctl(&["session", "list"]).unwrap_err().contains(&hosts[2].name()));
+    hosts[0].take_leadership(&hosts[0].text("password"));
+    hosts[2].server.as_ref().unwrap().signal("STOP").unwrap();
     let failure = hosts[0].ctl(&end).unwrap_err();
     assert!(failure.contains("2 terminated") && failure.contains(&hosts[2].name()), "{failure}");
+
+    // A stopped node has no sessions.
+    hosts[2].server = None;
+    let listed: Value = serde_json::from_str(&hosts[0].ctl(&["session", "list", "--json"]).unwrap()).unwrap();
+    assert_eq!(listed["missing"][0]["nodeName"], hosts[2].name());
+    assert_eq!(until("the connection is refused", || hosts[0].ctl(&end).ok()), "0 ended");
+
+    // Without a leader, an export cannot check its placeholders, and keeps them.
+    hosts[0].ctl(&["prefix", "set", "shop/", "--secret", "k"]).unwrap();
+    hosts[0].ctl(&["key", "put", "shop/pool", "20"]).unwrap();
+    until("the follower has the key", || hosts[1].ctl(&["key", "get", "shop/pool"]).ok());
+    hosts[0].server = None;
+    let file = hosts[1].file("shop.yaml");
+    fs::write(&file, "pool: 10\nk: ${K}\n").unwrap();
+    let export =
+        ["key", "export", "--prefix", "shop/", "--replace", "--skip-secrets", "--to", file.to_str().unwrap()];
+    hosts[1].ctl(&export).unwrap();
+    assert_eq!(hosts[1].text("shop.yaml"), "pool: 20\nk: ${K}\n");
 }

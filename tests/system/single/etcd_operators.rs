@@ -273,17 +273,23 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
 }
 
 #[tokio::test]
-async fn a_change_of_rights_names_the_keys_that_it_deletes_first() {
+async fn a_revocation_in_a_script_succeeds_and_spares_the_other_keys_of_a_lease() {
     let node = Node::start(&[]);
     let mut app = node.client(&node.app("api", "new/")).await;
-    node.ctl("grant add write old/* api").ok();
-    app.grant(7).await;
-    app.put("new/host", "1", 7).await;
-    app.put("old/host", "1", 7).await;
-    node.ctl("grant remove write old/* api").failed(2, "  new/host\n  old/host");
-    node.ctl("key get new/host").ok();
-    node.ctl("--yes grant remove write old/* api").failed(0, "this deletes 2 keys");
-    assert_eq!(node.admin().await.range(everything()).await.count, 0);
+    // The last key is a lock, whose holder must see its lease end.
+    for (lease, key, option, warning, left_count) in [
+        (5, "old/host", "", "deleted old/host", 1),
+        (6, "old/host", "--yes ", "  new/host\n  old/host", 0),
+        (7, "old/lock/7", "", "this deletes 2 keys", 0),
+    ] {
+        node.ctl("grant add write old/* api").ok();
+        app.grant(lease).await;
+        app.put("new/host", "1", lease).await;
+        app.put(key, "1", lease).await;
+        node.ctl(&format!("{option}grant remove write old/* api")).failed(0, warning);
+        node.ctl("user rights api write old/host").different();
+        assert_eq!(node.admin().await.range(everything()).await.count, left_count, "{lease}");
+    }
 
     app.grant(8).await;
     app.put("new/host", "1", 8).await;

@@ -53,6 +53,8 @@ pub struct LostKeys {
     pub writable: Vec<Key>,
     /// Keys that the user could no longer write.
     pub forbidden: Vec<Key>,
+    /// Those of the forbidden keys whose deletion before the change saves the writable keys of their lease.
+    pub separable: Vec<Key>,
 }
 
 /// The caller holds the lock for changes of the access rules. `replaced` are the rules that it has changed.
@@ -140,13 +142,26 @@ impl Search {
         let mut lost = LostKeys::default();
         for (user, leases) in self.by_user() {
             let identity = self.policy.identify(&user);
-            for key in leases.into_iter().flat_map(|lease| lease.deleted) {
-                let kind =
-                    if may_write(identity.as_ref(), &key) { &mut lost.writable } else { &mut lost.forbidden };
-                kind.push(key);
+            for lease in leases {
+                let (writable, forbidden): (Vec<_>, Vec<_>) =
+                    lease.deleted.into_iter().partition(|key| may_write(identity.as_ref(), key));
+                let is_plain =
+                    lease.kept.is_empty() && !forbidden.iter().any(|key| self.is_lock(key, lease.id));
+                if is_plain && !writable.is_empty() {
+                    lost.separable.extend(forbidden.iter().cloned());
+                }
+                lost.writable.extend(writable);
+                lost.forbidden.extend(forbidden);
             }
         }
         lost
+    }
+
+    /// Whether the holder relies on the lease to learn that it has lost this key. Locks and elections of etcd end
+    /// their keys with the id of the lease.
+    fn is_lock(&self, key: &[u8], lease: u64) -> bool {
+        let is_of_etcd = self.root.lease(lease).is_some_and(|found| found.is_of_etcd(lease));
+        !is_of_etcd || key.ends_with(format!("{:x}", lease.cast_signed().unsigned_abs()).as_bytes())
     }
 
     fn by_user(&self) -> Vec<(Text, Vec<LostLease>)> {
