@@ -164,6 +164,15 @@ impl Client {
         Self { endpoints: vec![endpoint.to_owned()], node: None, ..self.clone() }
     }
 
+    pub(crate) fn tls(&self) -> Option<&Arc<ClientConfig>> {
+        self.tls.as_ref()
+    }
+
+    /// The API token of the login, if that has no user name.
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.authorization.as_ref()?.to_str().ok()?.strip_prefix("Bearer ")
+    }
+
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.endpoints
     }

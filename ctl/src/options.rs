@@ -289,7 +289,8 @@ pub(crate) struct EtcdImport {
     /// [default: you]
     #[arg(long, value_name = "[PREFIX=]USER")]
     pub(crate) lease_owner: Vec<String>,
-    /// Ignored; accepted for compatibility with earlier releases
+    /// Address of the cluster's etcd API, which is used for leases only below feature level 6 [default: the
+    /// leader's listener]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) to: Option<String>,
     /// User name for authenticating to etcd

@@ -258,7 +258,7 @@ async fn dispatch(
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,
         Command::Archive(verb) => archive::run(session, *verb).await,
-        Command::Import(ImportVerb::Etcd(import)) => import::run(session, import).await,
+        Command::Import(ImportVerb::Etcd(import)) => import::run(session, import, login).await,
         Command::App(verb) => tokens::app(session, verb).await,
         Command::Token(verb) => tokens::token(session, verb).await,
         Command::User(verb) => access::user(session, verb, settings.user()).await,

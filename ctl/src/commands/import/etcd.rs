@@ -1,4 +1,4 @@
-//! A client for the etcd that is imported.
+//! A client for the etcd that is imported, and for the etcd API of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,12 @@ macro_rules! methods {
 
 methods! {
     "Auth/Authenticate" AuthenticateRequest => AuthenticateResponse;
+    "Cluster/MemberList" MemberListRequest => MemberListResponse;
+    "KV/Put" PutRequest => PutResponse;
     "KV/Range" RangeRequest => RangeResponse;
+    "KV/Txn" TxnRequest => TxnResponse;
+    "Lease/LeaseGrant" LeaseGrantRequest => LeaseGrantResponse;
+    "Lease/LeaseKeepAlive" LeaseKeepAliveRequest => LeaseKeepAliveResponse;
     "Maintenance/Alarm" AlarmRequest => AlarmResponse;
     "Lease/LeaseLeases" LeaseLeasesRequest => LeaseLeasesResponse;
     "Lease/LeaseTimeToLive" LeaseTimeToLiveRequest => LeaseTimeToLiveResponse;
@@ -48,14 +53,21 @@ pub(super) struct Etcd {
     errors: ConnectionErrors,
     login: Option<AuthenticateRequest>,
     token: Option<MetadataValue<Ascii>>,
+    /// Which options to check when the server cannot be reached.
+    advice: &'static str,
 }
 
 impl Etcd {
-    pub(super) async fn connect(address: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, Error> {
-        let (channel, errors) =
-            dial(address, tls, None).await.map_err(|failure| unreachable(address, &failure.reason))?;
+    pub(super) async fn connect(
+        address: &str,
+        tls: Option<&Arc<ClientConfig>>,
+        advice: &'static str,
+    ) -> Result<Self, Error> {
+        let (channel, errors) = dial(address, tls, None)
+            .await
+            .map_err(|failure| unreachable(address, &failure.reason, advice))?;
         let grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-        Ok(Self { address: address.to_owned(), grpc, errors, login: None, token: None })
+        Ok(Self { address: address.to_owned(), grpc, errors, login: None, token: None, advice })
     }
 
     pub(super) async fn log_in_as(&mut self, user: &str, password: String) -> Result<(), Error> {
@@ -121,7 +133,7 @@ impl Etcd {
             text if text.starts_with("etcdserver: ") || text.starts_with("vaylix: ") => "",
             _ => {
                 let reason = self.errors.tls_error().unwrap_or_else(|| message.to_string());
-                return unreachable(&self.address, &reason);
+                return unreachable(&self.address, &reason, self.advice);
             }
         };
         Error::Local(format!("{}: {message}{advice}", self.address))
@@ -129,12 +141,9 @@ impl Etcd {
 }
 
 /// The reasons of a connection name the options for the control plane, which do not help here.
-fn unreachable(address: &str, reason: &str) -> Error {
+fn unreachable(address: &str, reason: &str, advice: &str) -> Error {
     let reason = [" (", ": --", ": is that"]
         .iter()
         .fold(reason, |text, start| text.split(start).next().unwrap_or(text));
-    Error::Local(format!(
-        "cannot use the etcd API at {address}: {reason}; check the URL and its scheme (http:// or \
-         https://), as well as --from-ca-cert, --from-cert and --from-key"
-    ))
+    Error::Local(format!("cannot use the etcd API at {address}: {reason}; {advice}"))
 }

@@ -42,6 +42,15 @@ pub(super) fn check_prefixes(
     }
 }
 
+/// The refusal of an owner who lacks the permission for a key.
+pub(super) fn may_not_write(owner: Owner<'_>, key: &[u8]) -> Error {
+    Error::Local(format!(
+        "{} may not write {}, which has a lease; choose another owner with --lease-owner PREFIX=USER",
+        owner.unwrap_or("your user"),
+        key.escape_ascii()
+    ))
+}
+
 /// The leases as the restore takes them. To etcd, the id 0 means no lease.
 pub(super) fn for_restore(leased: &Leased, owners: &BTreeMap<i64, Owner<'_>>) -> Leases {
     let bits = |id: i64| NonZeroU64::new(id.cast_unsigned());

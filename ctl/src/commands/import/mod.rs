@@ -2,12 +2,13 @@
 //!
 //! One restore brings all keys and [leases], so an import is complete or has changed nothing. It keeps the
 //! versions, and lifts the revision far above etcd's: a client with a revision of etcd gets "compacted", never
-//! wrong data.
+//! wrong data. Below feature level 6, the leases follow [step by step](stepwise).
 
 mod etcd;
 mod leases;
 mod snapshot;
 mod source;
+mod stepwise;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -15,12 +16,14 @@ use std::fs::File;
 use std::io::Seek as _;
 
 use vaylix_admin_proto::v1::*;
+use vaylix_backup::leases::Leases;
 use vaylix_settings::{Secret, Unit};
 use vaylix_tls::ClientFiles;
 
 use self::etcd::Etcd;
 use self::leases::Owner;
 use self::source::{Leased, LeftOut, Limits, Report};
+use self::stepwise::Writer;
 use super::Session;
 use super::access::unless_denied;
 use super::backup::{counted, temporary_name, upload};
@@ -45,7 +48,13 @@ const ETCD_FEATURE_LEVEL: u32 = 4;
 /// The feature level from which a restore brings leases.
 const LEASES_FEATURE_LEVEL: u32 = 6;
 
-pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(), Error> {
+const SOURCE_ADVICE: &str = "check the URL and its scheme (http:// or https://), as well as --from-ca-cert, --from-cert and --from-key";
+
+pub(super) async fn run(
+    mut session: Session,
+    import: &EtcdImport,
+    login: Option<&Login>,
+) -> Result<(), Error> {
     let etcd = match &import.url {
         Some(url) => Some(connect_source(url, import).await?),
         None => None,
@@ -62,6 +71,7 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
         key: limit("--max-key-bytes")?,
         value: limit("--max-value-bytes")?,
         takes_binary_keys: level > ETCD_FEATURE_LEVEL,
+        restores_leases: level >= LEASES_FEATURE_LEVEL,
         quotas: unless_denied(session.client.call(Kind::READ, ListPrefixesRequest {}).await)?
             .unwrap_or_default()
             .quotas,
@@ -95,13 +105,9 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     check_users(&mut session, &users).await?;
     leases::check_prefixes(&leased, &import.lease_owner, &owners)?;
     check_room(&report, &owners, &settings)?;
-    // An earlier release would ignore the leases, and keep their keys for good.
+    let mut writer = None;
     if report.lease_count > 0 && level < LEASES_FEATURE_LEVEL {
-        return Err(Error::Local(
-            "the cluster cannot import leases atomically yet; upgrade it and run `vaylixctl upgrade \
-             finalize`, or import with vaylixctl 0.13"
-                .to_owned(),
-        ));
+        writer = Some(Writer::connect(&session, import.to.as_deref(), &settings, &leased, &owners).await?);
     }
     let plan = describe(&report, &users);
     if import.plan {
@@ -115,19 +121,12 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     }
     session.confirm(&plan, "Import").await?;
 
-    source::end_backup(&mut backup, report.revision, &leases::for_restore(&leased, &owners))?;
-    let name = temporary_name();
-    let interrupted = interruption::catch()?;
-    let restored = tokio::select! {
-        restored = restore(&mut session, backup, &name) => restored,
-        () = interrupted => Err(Error::Local("interrupted; the import is atomic, so either all keys or none were imported".to_owned())),
+    let restored_leases = match writer {
+        Some(_) => Leases { leases: Vec::new(), keys: Vec::new() },
+        None => leases::for_restore(&leased, &owners),
     };
-    if let Err(error) = session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await {
-        print_status(&format!(
-            "could not delete the temporary backup {name}, which may contain the etcd keys: {error}"
-        ))?;
-    }
-    restored?;
+    source::end_backup(&mut backup, report.revision, &restored_leases)?;
+    write(&mut session, login, backup, writer).await?;
     report.done = true;
     warn_of_earlier_revision(&mut session, &report).await?;
     if let Some((mut etcd, extent)) = running {
@@ -143,6 +142,53 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     }
     session.ui.show(&report, &format!("imported {}", contents(&report)))?;
     if report.source_changed { Err(Error::Local(changed(&report))) } else { Ok(()) }
+}
+
+/// Restores the backup, lets the `writer` add the leases if there is one, and removes the traces of both.
+async fn write(
+    session: &mut Session,
+    login: Option<&Login>,
+    backup: File,
+    mut writer: Option<Writer<'_>>,
+) -> Result<(), Error> {
+    let name = temporary_name();
+    let interrupted = interruption::catch()?;
+    let interruption = match writer {
+        Some(_) => "interrupted",
+        None => "interrupted; the import is atomic, so either all keys or none were imported",
+    };
+    let mut has_begun = false;
+    let steps = async {
+        if let Some(writer) = &mut writer {
+            writer.prepare(session, login).await?;
+        }
+        has_begun = true;
+        restore(session, backup, &name).await?;
+        if let Some(writer) = &mut writer {
+            writer.write().await?;
+        }
+        Ok::<(), Error>(())
+    };
+    let written = tokio::select! {
+        written = Box::pin(steps) => written,
+        () = interrupted => Err(Error::Local(interruption.to_owned())),
+    };
+    if has_begun
+        && let Err(error) =
+            session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await
+    {
+        print_status(&format!(
+            "could not delete the temporary backup {name}, which may contain the etcd keys: {error}"
+        ))?;
+    }
+    if let Some(writer) = writer {
+        writer.revoke_tokens(session).await?;
+        if has_begun && written.is_err() {
+            let clear = clear_command(session);
+            print_status(&format!("the import may be incomplete: run {clear}, and import again"))?;
+        }
+    }
+    written
 }
 
 async fn restore(session: &mut Session, mut backup: File, name: &str) -> Result<(), Error> {
@@ -228,11 +274,7 @@ async fn check_rights(
         let request =
             GetRightsRequest { name: owner.to_owned(), permission: "write".to_owned(), key: key.to_owned() };
         if session.client.call(Kind::READ, request).await?.allowed == Some(false) {
-            return Err(Error::Local(format!(
-                "{owner} may not write {}, which has a lease; choose another owner with --lease-owner \
-                 PREFIX=USER",
-                entry.key.escape_ascii()
-            )));
+            return Err(leases::may_not_write(Some(owner), &entry.key));
         }
     }
     Ok(())
@@ -275,7 +317,7 @@ async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     };
     let login = import.from_user.as_ref().map(login).transpose()?;
     let tls = is_encrypted.then(|| connection::tls(&files)).transpose()?;
-    let mut etcd = Etcd::connect(&address, tls.as_ref()).await?;
+    let mut etcd = Etcd::connect(&address, tls.as_ref(), SOURCE_ADVICE).await?;
     if let Some(Login { user, password }) = login {
         etcd.log_in_as(&user, password).await?;
     }

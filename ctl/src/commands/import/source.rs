@@ -34,6 +34,8 @@ pub(super) struct Limits {
     /// The longest value, in bytes.
     pub(super) value: u64,
     pub(super) takes_binary_keys: bool,
+    /// Whether a restore brings leases. Otherwise the backup must not have their keys, which would never expire.
+    pub(super) restores_leases: bool,
     pub(super) quotas: Vec<PrefixUsage>,
 }
 
@@ -241,7 +243,9 @@ impl<W: Write> Sorter<W> {
         report.expired_key_count =
             keys.extract_if(.., |entry| !ttls.contains_key(&entry.lease)).count() as u64;
         keys.sort_by_key(|entry| entry.create_revision);
-        keys.iter().try_for_each(|entry| backup.add(entry, None))?;
+        if limits.restores_leases {
+            keys.iter().try_for_each(|entry| backup.add(entry, None))?;
+        }
         backup.sink.flush()?;
         report.lease_count = ttls.len() as u64;
         report.leased_key_count = keys.len() as u64;
