@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::error::Error;
 use crate::options::Output;
 use crate::password;
-use crate::render::{table, yaml};
+use crate::render::{bytes, table, yaml};
 
 /// Prints results in the chosen format, and asks for confirmations.
 #[derive(Clone, Copy, Debug)]
@@ -127,42 +127,71 @@ const BAR_WIDTH: u64 = 30;
 /// The progress of a long operation, on one line of standard error that is redrawn; silent without a terminal.
 pub(crate) struct Progress {
     what: String,
-    total: u64,
+    /// None for a transfer of unknown size.
+    total: Option<u64>,
     done: u64,
-    shown_percent: Option<u64>,
+    /// Whether the unit is the byte. The line then shows the amount too.
+    is_transfer: bool,
+    shown_line: Option<String>,
     is_terminal: bool,
 }
 
 impl Progress {
+    /// The progress of work with `total` steps.
     pub(crate) fn new(what: String, total: u64) -> Self {
-        Self { what, total, done: 0, shown_percent: None, is_terminal: io::stderr().is_terminal() }
+        let is_terminal = io::stderr().is_terminal();
+        Self { what, total: Some(total), done: 0, is_transfer: false, shown_line: None, is_terminal }
     }
 
-    /// Adds bytes to the progress.
-    pub(crate) fn add(&mut self, bytes: u64) {
-        self.set(self.done + bytes, self.total);
+    /// The progress of a transfer, in bytes.
+    pub(crate) fn of_transfer(what: String, total_bytes: Option<u64>) -> Self {
+        let mut progress = Self::new(what, 0);
+        progress.total = total_bytes;
+        progress.is_transfer = true;
+        progress
+    }
+
+    /// Adds steps or bytes to the progress.
+    pub(crate) fn add(&mut self, count: u64) {
+        self.done += count;
+        self.redraw();
     }
 
     /// Sets the progress.
     pub(crate) fn set(&mut self, done: u64, total: u64) {
-        (self.done, self.total) = (done, total);
-        let percent = (self.done.min(self.total) * 100).checked_div(self.total).unwrap_or(100);
-        if self.is_terminal && self.shown_percent != Some(percent) {
-            self.shown_percent = Some(percent);
+        self.done = done;
+        self.total = Some(total);
+        self.redraw();
+    }
+
+    fn line(&self) -> String {
+        let mut parts = vec![self.what.clone()];
+        if let Some(total) = self.total {
+            let percent = (self.done.min(total) * 100).checked_div(total).unwrap_or(100);
+            parts.push(format!("{} {percent:3} %", bar(percent)));
+        }
+        if self.is_transfer {
+            parts.push(bytes(self.done));
+        }
+        parts.join(" ")
+    }
+
+    fn redraw(&mut self) {
+        if !self.is_terminal {
+            return;
+        }
+        let line = self.line();
+        if self.shown_line.as_ref() != Some(&line) {
             let mut stderr = io::stderr().lock();
             // The work goes on when its terminal has closed.
-            let shown = write!(stderr, "\r{} {} {percent:3} %", self.what, bar(percent))
-                .and_then(|()| stderr.flush());
-            if shown.is_err() {
-                self.is_terminal = false;
-                self.shown_percent = None;
-            }
+            self.is_terminal = write!(stderr, "\r{line}\u{1b}[K").and_then(|()| stderr.flush()).is_ok();
+            self.shown_line = self.is_terminal.then_some(line);
         }
     }
 
     /// Ends the current line, so that other output can follow; the next progress starts a new one.
     pub(crate) fn interrupt(&mut self) -> io::Result<()> {
-        if self.shown_percent.take().is_some() { print_status("") } else { Ok(()) }
+        if self.shown_line.take().is_some() { print_status("") } else { Ok(()) }
     }
 }
 
@@ -213,6 +242,17 @@ impl Drop for Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transfer_shows_its_bytes_and_a_bar_if_its_size_is_known() {
+        let line = |total_bytes| {
+            let mut progress = Progress::of_transfer("a.json".to_owned(), total_bytes);
+            progress.done = 3 << 20;
+            progress.line()
+        };
+        assert_eq!(line(None), format!("a.json {}", bytes(3 << 20)));
+        assert_eq!(line(Some(6 << 20)), format!("a.json {}  50 % {}", bar(50), bytes(3 << 20)));
+    }
 
     #[test]
     fn a_bar_is_as_full_as_the_work_is_done() {

@@ -61,6 +61,8 @@ enum Password {
     Asked,
     /// That of the server that is installed on this machine, or the default one, or else it is asked for.
     Unset,
+    /// As `Unset`, but this API token from `VAYLIX_URL` is used instead of asking.
+    UrlToken(String),
 }
 
 impl Password {
@@ -109,11 +111,12 @@ impl Settings {
                 }
             };
 
-        let Target { given, url, is_from_context } = Target::find(options, &selected, &current, &text)?;
+        let Target { given, mut url, is_from_context } = Target::find(options, &selected, &current, &text)?;
         if is_from_context && !current.endpoints.is_empty() {
             check_same_cluster(&name, &given, &text)?;
         }
-        let endpoints = given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
+        let endpoints: Vec<_> =
+            given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
 
         let user =
             options.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
@@ -121,7 +124,7 @@ impl Settings {
             .or(options.password_stdin.then_some(Password::Input))
             .or(options.ask_password.then_some(Password::Asked))
             .or(Password::of(url.password, selected.password_file));
-        let password = match password {
+        let mut password = match password {
             Some(password) => password,
             None => {
                 let given = variable("VAYLIX_PASSWORD").map(|value| Secret::new(&value).expose().to_owned());
@@ -131,6 +134,15 @@ impl Settings {
         };
 
         let has_credentials = user.is_some() || password != Password::Unset;
+        let is_from_environment = !is_elsewhere && !is_from_context;
+        if is_from_environment
+            && !has_credentials
+            && let Some(found) = url_with_token(&endpoints, &text)
+        {
+            password = Password::UrlToken(found.password.unwrap_or_default());
+            url.tls = found.tls.filter(|is_on| *is_on);
+            url.ca_cert = found.ca_cert;
+        }
         let asks_for_tls = url.tls == Some(true) || given.iter().any(|endpoint| is_https(endpoint));
         let mut ssl = asks_for_tls || selected.ssl || current.ssl;
         // A context says by itself whether its cluster speaks TLS.
@@ -197,7 +209,7 @@ impl Settings {
             Password::File(file) => first_line(file)?,
             Password::Input => password::from_input()?,
             Password::Asked => self.ask()?,
-            Password::Unset => {
+            Password::Unset | Password::UrlToken(_) => {
                 let servers = self.endpoints.iter().map(|endpoint| Address::parse(endpoint));
                 let servers: Vec<_> = servers.collect::<Result<_, _>>().map_err(Error::usage)?;
                 match installed_password(&self.user, &servers, DEFAULT_PORT).map_err(Error::usage)? {
@@ -207,7 +219,10 @@ impl Settings {
                     {
                         DEFAULT_PASSWORD.to_owned()
                     }
-                    None => self.ask()?,
+                    None => match &self.password {
+                        Password::UrlToken(token) => token.clone(),
+                        _ => self.ask()?,
+                    },
                 }
             }
         };
@@ -258,6 +273,19 @@ fn check_same_cluster(
          cluster with --context {context} or with --endpoint",
         endpoints.join(",")
     )))
+}
+
+/// `VAYLIX_URL`, if it has an API token and names the host of every endpoint. The token goes to no other host.
+fn url_with_token(endpoints: &[String], variable: &impl Fn(&str) -> Option<String>) -> Option<ConnectionUrl> {
+    // The variable may be meant for another program.
+    let url = parse_url("VAYLIX_URL", &variable("VAYLIX_URL")?).ok()?;
+    vaylix_proto::api_token::id_of(url.password.as_deref()?)?;
+    let is_named = |endpoint: &String| {
+        let mut hosts = url.servers.iter().filter_map(|(host, _)| host.as_deref());
+        Address::parse(endpoint)
+            .is_ok_and(|address| hosts.any(|host| host.eq_ignore_ascii_case(&address.host)))
+    };
+    endpoints.iter().all(is_named).then_some(url)
 }
 
 /// The variable of `vaylix-client` that names servers, and its value as a URL.
@@ -523,6 +551,22 @@ mod tests {
         check(&[("VAYLIXCTL_ENDPOINTS", "https://c:1;d")], "c:1 d:9174", "vaylix", true);
         let unclear = resolve(&Global::default(), &[("VAYLIX_SSL", "perhaps")]).unwrap_err().to_string();
         assert!(unclear.starts_with("VAYLIX_SSL: "), "{unclear}");
+    }
+
+    #[test]
+    fn the_token_in_the_url_is_the_last_resort_for_endpoints_on_its_hosts() {
+        let token = vaylix_proto::api_token::compose(&"0".repeat(16), &"1".repeat(64));
+        let url = format!("vaylixs://shop:{token}@a,b");
+        let with = |endpoints, password| {
+            let variables =
+                [("VAYLIX_URL", &*url), ("VAYLIXCTL_ENDPOINTS", endpoints), ("VAYLIX_PASSWORD", password)];
+            resolve(&Global::default(), &variables).unwrap()
+        };
+        let settings = with("A:1,b:2", "");
+        assert_eq!(settings.login(|_| Ok(false)).unwrap().unwrap().password, token);
+        assert!(settings.tls.is_some());
+        assert_eq!(with("a:1,c:2", "").password, Password::Unset);
+        assert_eq!(with("a:1", "x").password, Password::Given("x".to_owned()));
     }
 
     #[test]

@@ -333,7 +333,11 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     };
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
     let deleted = match &restored {
-        Err(Error::OutcomeUnknown(_)) => Ok(()),
+        Err(Error::OutcomeUnknown(_)) => Ok(print_status(&format!(
+            "warning: the unencrypted upload stays on the node, because the restore may still be reading it; \
+             afterwards, run `vaylixctl backup delete {name} --endpoint {}`",
+            session.client.address()
+        ))?),
         _ => session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await.map(drop),
     };
     restored?;
@@ -515,7 +519,7 @@ async fn receive(
 ) -> Result<DownloadBackupResponse, Error> {
     let mut stream = session.client.open(DownloadBackupRequest { name: name.to_owned() }).await?;
     let mut first = stream.next().await?.unwrap_or_default();
-    let mut progress = Progress::new(name.to_owned(), first.size_bytes);
+    let mut progress = Progress::of_transfer(name.to_owned(), Some(first.size_bytes));
     let mut count = 0;
     while let Some(response) = stream.next().await? {
         write(&response.chunk)?;
@@ -548,12 +552,12 @@ pub(super) async fn upload(
     let request = client.request(ReceiverStream::new(receiver));
     let mut service = BackupServiceClient::new(node.channel.clone());
     let sending = async {
-        let mut progress = Progress::new(file.display().to_string(), total);
+        let mut progress = Progress::of_transfer(file.display().to_string(), (total > 0).then_some(total));
         let mut message = UploadBackupRequest { name: name.to_owned(), chunk: Vec::new() };
         let mut count = 0;
         // A server that refuses the upload stops reading; its response contains the reason.
         while sender.send(message).await.is_ok() {
-            if count > 0 && total > 0 {
+            if count > 0 {
                 progress.add(count as u64);
             }
             let mut chunk = vec![0; CHUNK_BYTES];

@@ -18,7 +18,7 @@ use crate::commands::{STANDARD_STREAM, Session};
 use crate::connection::{Client, Kind};
 use crate::error::{Error, FailedEndpoint, file_error};
 use crate::options::{BackupContent, SaveBackup};
-use crate::output::print_status;
+use crate::output::{Progress, print_status};
 use crate::render::time;
 
 /// A backup that has arrived and is checked.
@@ -142,11 +142,13 @@ async fn fetch_from(
     };
     let silence_max = client.timeout(Kind::LONG_READ);
     let mut answer = SaveBackupResponse::default();
+    let mut progress = Progress::of_transfer(format!("receiving from {}:", client.address()), None);
     loop {
         let next = tokio::time::timeout(silence_max, stream.next()).await;
         let next = next.map_err(|_elapsed| failed("timed out waiting for backup data"))?;
         let Some(SaveBackupResponse { header, chunk, backup, leased_key_count }) = next? else { break };
         file.write_all(&chunk).map_err(file_error(path))?;
+        progress.add(chunk.len() as u64);
         answer.header = answer.header.or(header);
         answer.backup = backup;
         answer.leased_key_count = answer.leased_key_count.max(leased_key_count);
