@@ -7,7 +7,7 @@ import { moment, span, visible, zone } from "./format.js";
 import { unescapeKeys } from "./key-bytes.js";
 import { asFolder, invalid } from "./key-store.js";
 import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toastProblem } from "./parts.js";
-import { planDialog } from "./plan.js";
+import { planDialog, secretsChoice } from "./plan.js";
 import { may, mayAnywhere } from "./session.js";
 
 /** The field takes whole seconds. */
@@ -16,6 +16,7 @@ const rangeText = (range) => `${moment(firstSecond(range))} to ${moment(range.to
 
 function restoreFolder({ restorable = [] }) {
   const prunes = checkbox("Delete keys created after the selected time", true);
+  const secrets = secretsChoice();
   const time = h("input", { type: "datetime-local", step: "1", id: "archive-time", required: true });
   formDialog({
     title: "Restore a folder to a point in time",
@@ -27,6 +28,7 @@ function restoreFolder({ restorable = [] }) {
         "The cluster keeps running, and other folders are not affected. Nothing changes until you confirm the plan.",
       ),
       prunes.node,
+      h("p", {}, secrets.node),
     ],
     inputs: [
       {
@@ -52,7 +54,12 @@ function restoreFolder({ restorable = [] }) {
       if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("the time must be in the past");
       if (restorable.length > 0 && timeMs < firstSecond(restorable[0]))
         throw invalid(`the earliest restorable time is ${moment(firstSecond(restorable[0]))}`);
-      return { prefix: asFolder(typed.prefix), timeMs: String(timeMs), prune: prunes.box.checked };
+      return {
+        prefix: asFolder(typed.prefix),
+        timeMs: String(timeMs),
+        prune: prunes.box.checked,
+        ignoreSecrets: secrets.box.checked,
+      };
     },
     done: (request) =>
       planDialog({

@@ -104,6 +104,7 @@ export function flip(target) {
     });
   if (state === "on" && isSwitch(flag) && !isTargeted(flag) && fallback(flag) !== variant)
     return ask("switch", state, { intro: all, fields: () => ({ variant }) });
+  if (state === "on" && !flag.pausedVariant && !isSwitch(flag)) return focusCancel(serveOne(target));
   if (state === "on") {
     const intro = flag.hasRulesWhenResumed
       ? `The flag's rules will apply again. Served when no rule matches: ${othersText(flag)}.`
@@ -119,7 +120,7 @@ export function flip(target) {
 
 export function serveOne(target) {
   const { flag } = target;
-  editDialog(target, "switch", {
+  return editDialog(target, "switch", {
     title: `Serve one variant of ${visible(flag.name)} to all users`,
     intro: isTargeted(flag)
       ? "The flag's rules and rollout will be removed. You can undo this change."

@@ -44,10 +44,14 @@ export const isSwitch = (flag) => Boolean(flag.onVariant && flag.offVariant) && 
 export const fallback = (flag) => flag.otherVariant ?? flag.defaultVariant;
 export const isTargeted = (flag) => Boolean(flag.hasRulesWhenResumed || flag.rollout);
 
-/** A flag with `on` and `off` is on when some users can get `on`. Any other is on unless it is paused. */
+/**
+ * A flag with `on` and `off` is on when some users can get `on`. Any other is on unless it is paused, or serves
+ * `off` to all users.
+ */
 export function isOn(flag) {
   if (!flag.enabled) return false;
-  if (!isSwitch(flag)) return !flag.pausedVariant;
+  const isOffForAll = Boolean(flag.offVariant) && !isTargeted(flag) && fallback(flag) === flag.offVariant;
+  if (!isSwitch(flag)) return !flag.pausedVariant && !isOffForAll;
   if (flag.pausedVariant) return flag.pausedVariant === flag.onVariant;
   return isTargeted(flag) || flag.defaultVariant === flag.onVariant;
 }

@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { jsonTokens } from "./format.js";
 import { invalid } from "./key-store.js";
 import { checkbox, formDialog, mono } from "./parts.js";
-import { planDialog } from "./plan.js";
+import { planDialog, secretsChoice } from "./plan.js";
 
 /** The keys and values of one plan have at most half as many bytes. */
 const FILE_BYTES_MAX = 16 << 20;
@@ -117,6 +117,7 @@ export function importFolder(prefix, done) {
   });
   const prunes = checkbox("Delete keys that are not in the document (except secrets)", false);
   prunes.box.id = "import-prune";
+  const secrets = secretsChoice();
   formDialog({
     title: "Import",
     kind: "wide",
@@ -130,6 +131,7 @@ export function importFolder(prefix, done) {
         ". Nested objects become folders.",
       ),
       prefix !== "" && prunes.node,
+      h("p", {}, secrets.node),
     ],
     inputs: [
       { name: "file", label: "File", control: file },
@@ -148,7 +150,7 @@ export function importFolder(prefix, done) {
       planDialog({
         title: "Import these keys?",
         label: "Import",
-        request: { prefix, entries, prune, keepSecrets: true },
+        request: { prefix, entries, prune, keepSecrets: true, ignoreSecrets: secrets.box.checked },
         done,
       });
     },

@@ -29,7 +29,7 @@ const rollBack = (prefix, target, when, done) =>
   planDialog({
     title: `Roll back ${visible(prefix) || "all keys"} to ${when}?`,
     label: "Roll back",
-    request: { prefix, ...target },
+    request: { prefix, ...target, ignoreSecrets: true },
     note: "Keys without history are not affected.",
     done,
   });

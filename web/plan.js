@@ -7,7 +7,18 @@ import { ago, many, visible, whole } from "./format.js";
 import { keyFields } from "./key-bytes.js";
 import { messageInput } from "./key-edit.js";
 import { invalid } from "./key-store.js";
-import { badge, button, confirm, dialog, dialogActions, field, loading, problem, toast } from "./parts.js";
+import {
+  badge,
+  button,
+  checkbox,
+  confirm,
+  dialog,
+  dialogActions,
+  field,
+  loading,
+  problem,
+  toast,
+} from "./parts.js";
 
 /** Changes that are listed, and how many of them may be there for all to begin open. */
 const LISTED_MAX = 200;
@@ -79,12 +90,29 @@ export async function lastChange({ key, prefix }) {
   return (await get(query("/v1/history", scope))).changes?.[0];
 }
 
+/** The choice that becomes `ignoreSecrets` of a plan. */
+export function secretsChoice(isChecked = true, onchange = undefined) {
+  const choice = checkbox("Leave existing secrets unchanged", isChecked, onchange);
+  choice.box.id = "ignore-secrets";
+  return choice;
+}
+
+/** An empty text, a placeholder in any spelling, or a list or a map, which may lack its secret parts. */
+const PARTIAL_SECRET = /^\s*($|[$[{]|op:\/\/|vault:|(secret)?ref\+)|\$[{(]|\{\{|%env\(|<%/;
+
 /** Sends an ApplyRequest. */
 async function applyKeys(request) {
   const fields = { ...keyFields(request.key), binaryKeys: true, details: true };
   const plan = await post("/v1/apply", { ...request, ...fields });
-  const replaced = plan.changes?.find(({ secret, before, after }) => secret && before && after);
-  if (request.validateOnly && request.entries && !plan.plannerVersion && replaced)
+  const partial = new Set(
+    request.entries
+      ?.filter(({ text }) => text !== undefined && PARTIAL_SECRET.test(text))
+      .map(({ key }) => key),
+  );
+  const replaced = plan.changes?.find(
+    ({ key, secret, before, after }) => secret && before && after && partial.has(key),
+  );
+  if (request.validateOnly && !plan.plannerVersion && replaced)
     throw invalid(
       `the leader is running an older version that may overwrite ${visible(replaced.key)} with a placeholder`,
       "Upgrade the leader, or edit that key first.",
@@ -96,18 +124,9 @@ async function applyKeys(request) {
  * `send` takes `request` with the fields that all plans have, and returns the plan. With `typed`, the user has to type
  * that name first. `prepare` changes settings of the prefix after the user has agreed.
  */
-export function planDialog({
-  title,
-  request,
-  label,
-  note,
-  notice,
-  typed,
-  done,
-  prepare,
-  send = applyKeys,
-  skips = "previous value unavailable",
-}) {
+export function planDialog(options) {
+  const { title, request, label, note, notice, typed, done, prepare } = options;
+  const { send = applyKeys, skips = "previous value unavailable" } = options;
   const ask = (plan, force, warning) => {
     const counts = ["created", "updated", "deleted"]
       .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
@@ -126,7 +145,13 @@ export function planDialog({
     message.control.removeAttribute("autofocus");
     const total = counts.reduce((sum, [count]) => sum + count, 0);
     const isRecorded = Number(plan.unrecordedCount ?? 0) < total;
-    confirm({
+    const isUnprotected = request.ignoreSecrets && !plan.secretsIgnored;
+    const hasSecrets = plan.keptSecrets || plan.changes?.some(({ secret, before }) => secret && before);
+    const secrets = secretsChoice(request.ignoreSecrets, () => {
+      asking.close();
+      planDialog({ ...options, request: { ...request, ignoreSecrets: secrets.box.checked } });
+    });
+    const asking = confirm({
       title,
       label,
       typed,
@@ -154,6 +179,13 @@ export function planDialog({
         plan.warning && h("p", { class: "banner warn" }, `Warning: ${visible(plan.warning)}.`),
         plan.skippedCount && h("p", { class: "banner warn" }, skipped),
         kept && h("p", { class: "banner note break", id: "plan-kept" }, kept),
+        isUnprotected
+          ? h(
+              "p",
+              { class: "banner warn" },
+              "The leader is running an older version that cannot leave secrets unchanged. Check the list for secrets.",
+            )
+          : hasSecrets && request.ignoreSecrets !== undefined && h("p", {}, secrets.node),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),
         isRecorded && field(message.label, message.control),
       ],

@@ -23,6 +23,7 @@ use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
 
 use super::{Backups, Scope, document_error, imported_leases};
+use crate::configuration::pauses::EndingPauses;
 use crate::configuration::quotas::RestoredSizes;
 use crate::core::execute::proposal_error;
 use crate::core::limits::concurrency_limit::CancelOnDrop;
@@ -189,6 +190,31 @@ impl Backups {
             Ok((backup, present.saturating_sub(kept)))
         };
         self.with_file(path, FileWork::RestoreCheck, count).await
+    }
+
+    /// The warning that the restore ends the pauses of flags, if it does.
+    pub(super) async fn warn_of_pauses(
+        &self,
+        path: &Text,
+        backup: BackupReader,
+        checked: &Checked,
+    ) -> Result<(BackupReader, Option<String>), CallError> {
+        let root = self.gateway.root().await?;
+        let now_ms = root.now(self.gateway.now_ms());
+        let checked = checked.clone();
+        let compare = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
+            let mut pauses = EndingPauses::of(&root, now_ms);
+            if !pauses.is_empty() {
+                backup.entries(&checked, should_continue, |entry| {
+                    if is_live(entry.expires_at_ms, now_ms) {
+                        pauses.restore(&entry.key, &entry.value);
+                    }
+                    true
+                })?;
+            }
+            Ok((backup, pauses.warning()))
+        };
+        self.with_file(path, FileWork::RestoreCheck, compare).await
     }
 
     /// Restores a backup that has been checked, and fits in memory and in the quotas.

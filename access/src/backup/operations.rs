@@ -200,8 +200,10 @@ impl Backups {
             (backup, None)
         };
         let is_check = mode != RestoreMode::Execute;
+        let (backup, pause_warning) =
+            if is_check { self.warn_of_pauses(path, backup, &checked).await? } else { (backup, None) };
         // The prefixes come before the keys, so that no secret is shown in between.
-        let prefixes = match (summary.prefixes.as_deref(), scope) {
+        let mut prefixes = match (summary.prefixes.as_deref(), scope) {
             (Some(saved), Scope::Prefixes | Scope::Users) => {
                 restore_prefixes(caller, saved, quotas, is_check).await?
             }
@@ -210,6 +212,8 @@ impl Backups {
                 plan_without_prefixes(saved, &self.gateway.managed_prefixes()?)
             }
         };
+        // First, because a response has room for only some of the warnings.
+        prefixes.warnings.splice(..0, pause_warning);
         let has_changed_prefixes = !is_check && prefixes.changes != NameChanges::default();
         let reply = match self.restore_checked(authorized, path, backup, checked).await {
             Err(failure) if has_changed_prefixes => return Err(errors::after_prefixes(failure.reply).into()),

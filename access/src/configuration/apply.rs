@@ -138,6 +138,7 @@ impl Planning {
                 )));
             }
         }
-        Planner { root, identity, now_ms, cluster_id: self.cluster_id }.plan(&self.request)
+        let ignores_secrets = self.request.ignores_secrets;
+        Planner { root, identity, now_ms, cluster_id: self.cluster_id, ignores_secrets }.plan(&self.request)
     }
 }

@@ -1,37 +1,70 @@
-//! The rule for paused flags in plans: a plan changes the flag, and keeps its pause.
+//! The rule for paused flags in plans: a plan changes the flag, and keeps an operator's pause.
 
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use vaylix_engine::key::{Key, Shown};
+use vaylix_engine::state::StateView;
 use vaylix_flags::Flag;
 
-/// What a plan does to a stored flag.
+use super::name_some;
+
+/// What a plan does to a flag.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The flag gets the wanted value, or is deleted.
     AsWanted,
     /// The flag has the wanted definition in another spelling, as after a pause and a resume.
     Equal,
+    /// The flag gets this value: the wanted definition, with the mark that its pause belongs to the file.
+    Marked(Vec<u8>),
     /// The flag gets this value: the wanted definition with the stored pause.
     Paused(Vec<u8>),
     /// The flag stays, because its users would no longer get the value of the pause.
     Skipped,
 }
 
-/// `wanted` is none for a deletion.
-pub(super) fn outcome(name: &str, stored: &[u8], wanted: Option<&[u8]>) -> Outcome {
-    if wanted == Some(stored) {
+/// `wanted` is none for a deletion. Unless it is `from_file`, it is an earlier value, whose pause keeps its owner.
+pub(super) fn outcome(name: &str, stored: Option<&[u8]>, wanted: Option<&[u8]>, from_file: bool) -> Outcome {
+    if wanted == stored {
         return Outcome::AsWanted;
     }
-    // An invalid stored flag has no pause, and the write refuses an invalid new flag.
-    let (Ok(old), Ok(new)) =
-        (Flag::parse(name, stored), wanted.map(|value| Flag::parse(name, value)).transpose())
-    else {
-        return Outcome::AsWanted;
-    };
-    if new.as_ref().is_some_and(|new| new.to_json() == old.to_json()) {
+    // The write refuses an invalid new flag, and an invalid stored flag has no pause.
+    let Ok(new) = wanted.map(|value| Flag::parse(name, value)).transpose() else { return Outcome::AsWanted };
+    let old = stored.and_then(|value| Flag::parse(name, value).ok());
+    if old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| unmarked(old) == unmarked(new)) {
         return Outcome::Equal;
     }
+    match (old.filter(|old| operators_pause(old).is_some()), new) {
+        (Some(old), Some(new)) => keep_pause(&old, new),
+        (Some(_), None) => Outcome::Skipped,
+        (None, Some(new)) if from_file && new.paused_value().is_some() => mark(name, new),
+        (None, _) => Outcome::AsWanted,
+    }
+}
+
+/// The value that all users get because an operator has paused the flag.
+fn operators_pause(flag: &Flag) -> Option<Value> {
+    if flag.is_paused_by_file() { None } else { flag.paused_value() }
+}
+
+fn unmarked(flag: &Flag) -> String {
+    let mut flag = flag.clone();
+    flag.unmark_paused_by_file();
+    flag.to_json()
+}
+
+fn mark(name: &str, mut flag: Flag) -> Outcome {
+    flag.mark_paused_by_file();
+    let value = flag.to_json().into_bytes();
+    // A flag at its size limit has no room for the mark.
+    if Flag::parse(name, &value).is_ok() { Outcome::Marked(value) } else { Outcome::AsWanted }
+}
+
+fn keep_pause(old: &Flag, mut new: Flag) -> Outcome {
     let (Some(variant), Some(value)) = (old.paused_variant(), old.paused_value()) else {
         return Outcome::AsWanted;
     };
-    let Some(mut new) = new else { return Outcome::Skipped };
     // A source that tries to switch a flag off must not seem applied while users still get the feature.
     let disables = new.is_disabled_when_resumed() && !old.is_disabled_when_resumed();
     let is_off = old.variant_for("off").is_ok_and(|off| off == variant);
@@ -42,5 +75,91 @@ pub(super) fn outcome(name: &str, stored: &[u8], wanted: Option<&[u8]>) -> Outco
         Outcome::Paused(new.to_json().into_bytes())
     } else {
         Outcome::Skipped
+    }
+}
+
+/// The name of a key in its flag set, if it is in one.
+pub(super) fn flag_name<'k>(root: &StateView, key: &'k [u8]) -> Option<&'k str> {
+    let set = root.key_history().prefixes().deciding(key)?;
+    set.rules.flags.as_ref()?;
+    str::from_utf8(&key[set.prefix.len()..]).ok()
+}
+
+/// The value that the flag in `value` serves while it is paused.
+pub(super) fn paused_value(name: &str, value: &[u8]) -> Option<Value> {
+    Flag::parse(name, value).ok()?.paused_value()
+}
+
+/// The operators' pauses that a restore would end: at first all, less those that its backup has too.
+pub(crate) struct EndingPauses(BTreeMap<Key, Value>);
+
+impl EndingPauses {
+    /// Reads every flag, so it belongs on a blocking thread.
+    pub(crate) fn of(root: &StateView, now_ms: u64) -> Self {
+        let sets = root.key_history().prefixes().iter().filter(|managed| managed.rules.flags.is_some());
+        let entries =
+            sets.flat_map(|set| root.under(&set.prefix, None)).filter(|entry| entry.is_live(now_ms));
+        let pauses = entries.filter_map(|entry| {
+            let flag = Flag::parse(flag_name(root, entry.key_bytes())?, entry.value()).ok()?;
+            Some((Key::from(entry.key_bytes()), operators_pause(&flag)?))
+        });
+        Self(pauses.collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes an entry of the backup into account.
+    pub(crate) fn restore(&mut self, key: &[u8], value: &[u8]) {
+        if self.0.get(key).is_some_and(|served| paused_value("flag", value).as_ref() == Some(served)) {
+            self.0.remove(key);
+        }
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
+        let keys = name_some(self.0.keys().map(|key| format!("{:?}", Shown(key))));
+        Some(format!("the restore ends the pause of {keys}: pause the flags again afterwards"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_rule(condition: bool) -> Vec<u8> {
+        let start = r#""state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"off""#;
+        format!(r#"{{{start},"targeting":{{"if":[{condition},"on","off"]}}}}"#).into_bytes()
+    }
+
+    fn marked() -> Vec<u8> {
+        let Outcome::Marked(value) = outcome("f", None, Some(&with_rule(true)), true) else {
+            panic!("the rule of a file is not marked");
+        };
+        value
+    }
+
+    #[test]
+    fn a_file_can_change_and_delete_its_own_rule() {
+        let stored = marked();
+        assert_eq!(outcome("f", Some(&stored), Some(&with_rule(true)), true), Outcome::Equal);
+        assert_eq!(outcome("f", Some(&stored), Some(&with_rule(false)), true), Outcome::AsWanted);
+        assert_eq!(outcome("f", Some(&stored), None, true), Outcome::AsWanted);
+    }
+
+    #[test]
+    fn every_other_pause_belongs_to_the_operator() {
+        let mut paused = Flag::parse("f", &marked()).unwrap();
+        paused.pause("on").unwrap();
+        let paused_by_0_14 = String::from_utf8(marked()).unwrap().replace(r#"[true,"on""#, r#"[true,"off""#);
+        for stored in [with_rule(true), paused.to_json().into_bytes(), paused_by_0_14.into_bytes()] {
+            let changed = outcome("f", Some(&stored), Some(&with_rule(false)), true);
+            assert!(matches!(changed, Outcome::Paused(_)), "{changed:?}");
+            assert_eq!(outcome("f", Some(&stored), None, true), Outcome::Skipped);
+        }
+        assert_eq!(outcome("f", None, Some(&with_rule(true)), false), Outcome::AsWanted, "a restored pause");
     }
 }

@@ -1,8 +1,11 @@
 //! The rule for secrets in files: a placeholder stands for text that the cluster has, and the rest must fit.
 //!
 //! Nothing is filled in or merged. A value with a placeholder either leaves its key as it is, or is refused.
+//!
+//! These rules are frozen: files of released versions depend on them. A user who wants a plan to leave secrets alone
+//! says so, and the planner then does not look at their text.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 use serde_json::{Map, Value, json};
@@ -88,6 +91,17 @@ impl Rule<'_> {
         } else {
             Meaning::Misfit
         }
+    }
+
+    /// Whether `given` keeps all placeholders of `stored`, and adds some only next to them. The application then
+    /// resolves them, so the stored value is a template.
+    pub(super) fn extends_template(&self, stored: &[u8], given: &[u8]) -> bool {
+        let old = self.parts(&tree(stored)).placeholders;
+        let new = self.parts(&tree(given)).placeholders;
+        let places: HashSet<_> = old.iter().map(|(place, _)| place).collect();
+        new.len() > old.len()
+            && contains_all(&new, &old)
+            && new.iter().all(|(place, _)| places.contains(place))
     }
 
     /// Whether `given` equals `stored`, with any text for each placeholder in a secret.
@@ -316,6 +330,23 @@ mod tests {
             assert_eq!(of(new), Fits, "{new}");
         }
         assert_eq!(of("db://shop:other@${HOST}"), Value);
+    }
+
+    #[test]
+    fn only_a_template_can_gain_a_placeholder() {
+        let rule = Rule { masks: &|_| true, keeps_secrets: false };
+        for (stored, given, expected) in [
+            ("pg://app:${PW}@db1", "pg://app:${PW}@${HOST}", true),
+            ("pg://app:real@db1", "pg://app:${PW}@db1", false),
+            ("pg://app:real@${HOST}", "pg://${USER}:${PW}@db1", false),
+            (r#"["real","${A}"]"#, r#"["${B}","${A}"]"#, false),
+        ] {
+            assert_eq!(
+                rule.extends_template(stored.as_bytes(), given.as_bytes()),
+                expected,
+                "{stored} to {given}"
+            );
+        }
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub struct PlanRequest {
     /// Whether to write keys that have changed since the undone revision, and to skip those whose old values
     /// are gone or that have a lease.
     pub is_forced: bool,
+    /// Whether every existing masked key stays as it is, whatever the source has.
+    pub ignores_secrets: bool,
     /// Whether the client can show keys that are not UTF-8. Otherwise pruning leaves them, and any other plan
     /// that changes one is refused.
     pub with_binary_keys: bool,
@@ -99,6 +101,11 @@ impl PlanRequest {
     /// Whether the request undoes one revision, and overwrites no later change.
     fn is_plain_undo(&self) -> bool {
         matches!(self.source, PlanSource::Undo { .. }) && !self.is_forced
+    }
+
+    /// Whether the user has written the source. A backup, whose deadlines are exact, has values that were stored.
+    fn is_from_file(&self) -> bool {
+        matches!(self.source, PlanSource::Entries { keeps_expiries: true, .. })
     }
 
     /// The keys that planning may read.
@@ -189,10 +196,14 @@ struct Wanted<'a> {
     changed_secrets: Vec<&'a [u8]>,
     /// The secrets that stay, because the source lacks them or has placeholders for them.
     kept_secrets: Vec<&'a [u8]>,
+    /// The masked templates that gain a placeholder.
+    extended_templates: Vec<&'a [u8]>,
     /// The flags that get the definition of the source, and keep their pause.
     paused_flags: Vec<&'a [u8]>,
     /// The paused flags that stay as they are, because the source would end their pause.
     skipped_flags: Vec<&'a [u8]>,
+    /// The paused flags that stay as they are, although the source deletes them.
+    undeleted_flags: Vec<&'a [u8]>,
 }
 
 impl Wanted<'_> {
@@ -212,13 +223,26 @@ impl Wanted<'_> {
                     "the secrets {keys} will be overwritten, because the source has different values for them"
                 )
             }),
-            named(&self.paused_flags)
-                .map(|keys| format!("{keys} will stay paused: use `vaylixctl flag resume` to resume a flag")),
+            named(&self.extended_templates).map(|keys| {
+                format!(
+                    "the secrets {keys} gain a placeholder, which is stored literally: use --ignore-secrets to \
+                     keep the stored values"
+                )
+            }),
+            named(&self.paused_flags).map(|keys| {
+                format!("{keys} will stay paused until `vaylixctl flag resume` makes the rules apply again")
+            }),
             named(&self.skipped_flags).map(|keys| {
                 format!(
-                    "the paused flags {keys} are skipped, because the source deletes them, disables them \
-                     or changes the variant that they serve while paused: run `vaylixctl flag resume` \
-                     first"
+                    "the paused flags {keys} are skipped, because the source disables them or changes the \
+                     variant that they serve while paused: keep that variant in the source, or first choose \
+                     another with `vaylixctl flag pause --variant`"
+                )
+            }),
+            named(&self.undeleted_flags).map(|keys| {
+                format!(
+                    "the paused flags {keys} are not deleted, because applications would then use their own \
+                     default value: once that is safe, run `vaylixctl flag delete`"
                 )
             }),
         ];
@@ -237,6 +261,8 @@ pub(super) struct Planner<'a> {
     pub(super) identity: &'a Identity,
     pub(super) now_ms: u64,
     pub(super) cluster_id: [u8; 16],
+    /// See [`PlanRequest::ignores_secrets`].
+    pub(super) ignores_secrets: bool,
 }
 
 impl<'a> Planner<'a> {
@@ -253,15 +279,29 @@ impl<'a> Planner<'a> {
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
         };
         // A plain undo changes a pause only if its revision has made that pause.
-        let flags = if request.is_plain_undo() { BTreeMap::new() } else { self.keep_pauses(&mut wanted) };
+        let flags = if request.is_plain_undo() {
+            BTreeMap::new()
+        } else {
+            self.keep_pauses(&mut wanted, request.is_from_file())
+        };
         let mut warnings = wanted.warnings();
-        let Wanted { keys, present_count, mut skipped_keys, unnamed_count, kept_secrets, .. } = wanted;
+        let Wanted { keys, present_count, mut skipped_keys, unnamed_count, mut kept_secrets, .. } = wanted;
         let mut keys: Vec<(&[u8], Content<'_>)> = keys;
         for (key, content) in &mut keys {
             if let (Some(flag), Some((value, _))) = (flags.get(key), content) {
                 *value = flag;
             }
         }
+        keys.retain_mut(|(key, content)| {
+            if !self.is_ignored(key) || *content == self.present(key) {
+                return true;
+            }
+            kept_secrets.push(key);
+            // A secret that the source has counts as unchanged.
+            let is_in_source = content.is_some();
+            *content = self.present(key);
+            is_in_source
+        });
         let guard = |revision, count| match source {
             PlanSource::Entries { .. } | PlanSource::Archived { .. } => {
                 Guard::Prefix { prefix: prefix.to_owned().into(), revision, count }
@@ -303,6 +343,9 @@ impl<'a> Planner<'a> {
             value: content.map(|(value, _)| Cow::Owned(value.to_vec())),
             expires_at_ms: content.and_then(|(_, deadline)| deadline),
         };
+        if request.is_plain_undo() {
+            warnings.extend(self.ended_pauses(&keys));
+        }
         let sizes = keys.iter().map(|(key, content)| (*key, self.record_bytes(key, *content)));
         warnings.extend(self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning));
         Ok(Plan {
@@ -356,9 +399,9 @@ impl<'a> Planner<'a> {
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
             let old = present.map(|(old, _)| old);
-            if prefixes.masks(key, old.unwrap_or(value)) {
+            if prefixes.masks(key, old.unwrap_or(value)) && !self.is_ignored(key) {
                 // Empty variants and templates are usual in a flag, so only `${NAME}` counts there.
-                let is_flag = self.flag_name(key).is_some();
+                let is_flag = pauses::flag_name(self.root, key).is_some();
                 let rule = Rule {
                     masks: &|value| prefixes.masks(key, value),
                     keeps_secrets: keeps_secrets && !is_flag,
@@ -368,6 +411,11 @@ impl<'a> Planner<'a> {
                         wanted.keys.push((key, present));
                         wanted.kept_secrets.push(key);
                         continue;
+                    }
+                    Meaning::Fits | Meaning::Misfit
+                        if !keeps_secrets && old.is_some_and(|old| rule.extends_template(old, value)) =>
+                    {
+                        wanted.extended_templates.push(key);
                     }
                     Meaning::Fits => unasked.push(&**key),
                     Meaning::Misfit => misfits.push(&**key),
@@ -387,13 +435,13 @@ impl<'a> Planner<'a> {
         if let Some(keys) = named(&misfits) {
             return Err(invalid(format_args!(
                 "the source has a placeholder or a missing part in the secret {keys}, and the cluster \
-                 has no matching value to keep: provide the complete secret, or write the key with \
-                 `vaylixctl key put` first"
+                 has no matching value to keep: store the real value with `vaylixctl key put`, which takes any \
+                 text, and then apply with --ignore-secrets"
             )));
         } else if let Some(keys) = named(&unasked) {
             return Err(invalid(format_args!(
-                "a placeholder would replace the secret {keys}: use --skip-secrets to keep the secret, \
-                 or `vaylixctl key put` to store the placeholder literally"
+                "a placeholder would replace the secret {keys}: use --ignore-secrets or --skip-secrets to keep \
+                 the secret, or `vaylixctl key put` to store the text literally"
             )));
         }
         let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
@@ -478,6 +526,9 @@ impl<'a> Planner<'a> {
             )));
         }
         let unknown = u64::from(is_torn) * dropped + u64::from(is_whole) * first.origin.unrecorded_count;
+        // A secret that stays needs no old value, and may have changed since.
+        let (ignored, records): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|record| self.is_ignored(&record.key));
         let (erased, known): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.is_erased());
         if !erased.is_empty() && (!is_forced || known.is_empty()) {
             let keys = name_some(erased.iter().map(|record| format!("{:?}", record.key)));
@@ -498,6 +549,7 @@ impl<'a> Planner<'a> {
             return Err(lease_conflict(leased));
         }
         wanted.skipped_keys.extend(erased.iter().map(|record| record.key.to_string()));
+        wanted.kept_secrets.extend(ignored.into_iter().map(|record| &*record.key));
         Ok(Wanted { unnamed_count: unknown, ..wanted })
     }
 
@@ -505,9 +557,10 @@ impl<'a> Planner<'a> {
         check_reads_prefix(self.identity, prefix)?;
         super::history::check_reached(self.root, at, self.now_ms)?;
         let past = self.root.key_history().past(prefix, at).map_err(|why| unavailable(prefix, why))?;
-        past.check_known(|_| !is_forced).map_err(|why| unavailable(prefix, why))?;
+        past.check_known(|key| !is_forced && !self.is_ignored(key))
+            .map_err(|why| unavailable(prefix, why))?;
         let mut wanted = self.take_back(past.changed.iter().map(|(key, then)| (*key, *then)));
-        wanted.skipped_keys.extend(past.gaps(|_| true).map(|(_, keys)| keys.to_string()));
+        wanted.skipped_keys.extend(past.gaps(|key| !self.is_ignored(key)).map(|(_, keys)| keys.to_string()));
         Ok(wanted)
     }
 
@@ -525,12 +578,18 @@ impl<'a> Planner<'a> {
                 }
                 continue;
             }
-            if differs && then.is_some_and(has_lease) {
+            if differs && then.is_some_and(has_lease) && !self.is_ignored(key) {
                 wanted.revived.push(key);
             }
             wanted.keys.push((key, content));
         }
         wanted
+    }
+
+    /// Whether the key is an existing secret that the plan has to leave alone.
+    fn is_ignored(&self, key: &[u8]) -> bool {
+        let prefixes = self.root.key_history().prefixes();
+        self.ignores_secrets && self.present(key).is_some_and(|(value, _)| prefixes.masks(key, value))
     }
 
     /// The present entry of a key as its history sees it.
@@ -618,29 +677,38 @@ impl<'a> Planner<'a> {
         keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
     }
 
-    /// The name of a key in its flag set, if it is in one.
-    fn flag_name<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
-        let set = self.root.key_history().prefixes().deciding(key)?;
-        set.rules.flags.as_ref()?;
-        str::from_utf8(&key[set.prefix.len()..]).ok()
+    /// The warning for changes that end a pause.
+    fn ended_pauses(&self, changes: &[(&[u8], Content<'_>)]) -> Option<String> {
+        let ends_pause = |(key, content): &&(&[u8], Content<'_>)| {
+            let served =
+                |content: Content<'_>| pauses::paused_value(pauses::flag_name(self.root, key)?, content?.0);
+            served(self.present(key)).is_some_and(|before| served(*content) != Some(before))
+        };
+        let keys: Vec<_> = changes.iter().filter(ends_pause).map(|(key, _)| *key).collect();
+        named(&keys).map(|keys| format!("the undo ends the pause of {keys}"))
     }
 
     /// Skips the flags whose pause would end. Returns the values that other flags get instead of the wanted ones.
-    fn keep_pauses(&self, wanted: &mut Wanted<'a>) -> BTreeMap<&'a [u8], Vec<u8>> {
+    fn keep_pauses(&self, wanted: &mut Wanted<'a>, from_file: bool) -> BTreeMap<&'a [u8], Vec<u8>> {
         let mut values = BTreeMap::new();
         wanted.keys.retain(|&(key, content)| {
-            let (Some(name), Some((stored, _))) = (self.flag_name(key), self.present(key)) else {
-                return true;
-            };
-            match pauses::outcome(name, stored, content.map(|(value, _)| value)) {
+            let Some(name) = pauses::flag_name(self.root, key) else { return true };
+            let stored = self.present(key).map(|(value, _)| value);
+            match pauses::outcome(name, stored, content.map(|(value, _)| value), from_file) {
                 Outcome::AsWanted => {}
-                Outcome::Equal => drop(values.insert(key, stored.to_vec())),
+                Outcome::Equal => values.extend(stored.map(|stored| (key, stored.to_vec()))),
+                Outcome::Marked(value) => drop(values.insert(key, value)),
                 Outcome::Paused(value) => {
                     values.insert(key, value);
                     wanted.paused_flags.push(key);
                 }
                 Outcome::Skipped => {
-                    wanted.skipped_flags.push(key);
+                    let flags = if content.is_some() {
+                        &mut wanted.skipped_flags
+                    } else {
+                        &mut wanted.undeleted_flags
+                    };
+                    flags.push(key);
                     wanted.skipped_keys.push(Shown(key).to_string());
                     return false;
                 }

@@ -242,6 +242,7 @@ impl Fixture {
             prefix: prefix.into(),
             source,
             is_forced: false,
+            ignores_secrets: false,
             with_binary_keys: false,
             expected: None,
         };
@@ -470,6 +471,7 @@ async fn only_a_whole_set_returns_to_a_flag_that_is_left_out() {
             prefix: prefix.into(),
             source,
             is_forced: false,
+            ignores_secrets: false,
             with_binary_keys: false,
             expected: None,
         };

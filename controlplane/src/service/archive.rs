@@ -80,8 +80,16 @@ pub(crate) async fn restore_prefix(
     auth: RequestAuth,
     request: RestorePrefixRequest,
 ) -> Result<RestorePrefixResponse> {
-    let RestorePrefixRequest { prefix, time_ms, prune, validate_only, expected_plan, message, keys_only } =
-        request;
+    let RestorePrefixRequest {
+        prefix,
+        time_ms,
+        prune,
+        validate_only,
+        expected_plan,
+        message,
+        keys_only,
+        ignore_secrets,
+    } = request;
     if prefix.is_empty() {
         return Err(ApiError::field("prefix", "a value is required"));
     }
@@ -95,17 +103,20 @@ pub(crate) async fn restore_prefix(
         prefix,
         source: PlanSource::Archived { entries, prunes: prune },
         is_forced: false,
+        ignores_secrets: ignore_secrets,
         with_binary_keys: true,
         expected: (!expected_plan.is_empty()).then_some(expected_plan),
     };
-    let plan = if validate_only {
+    let mut plan = if validate_only {
         auth.access()?.configuration.plan(&mut caller, request).await?
     } else {
         auth.access()?.configuration.apply(&mut caller, request).await?
     };
-    let plan = configuration::describe(&mut caller, plan, false, keys_only).await?;
+    let kept = std::mem::take(&mut plan.kept_secrets);
+    let mut plan = configuration::describe(&mut caller, plan, false, keys_only).await?;
+    configuration::name_kept_secrets(&mut plan, kept, ignore_secrets);
     Ok(RestorePrefixResponse {
         header: header(&caller),
-        plan: Some(ApplyResponse { done: !validate_only, ..plan }),
+        plan: Some(ApplyResponse { done: !validate_only, secrets_ignored: ignore_secrets, ..plan }),
     })
 }

@@ -21,7 +21,7 @@ use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_ke
 const KEPT_SECRETS_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<ApplyResponse> {
-    let ApplyRequest { validate_only, reveal, keys_only, details, .. } = request;
+    let ApplyRequest { validate_only, reveal, keys_only, details, ignore_secrets, .. } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&request.message)?;
     let request = plan_request(request)?;
@@ -30,21 +30,32 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
     } else {
         auth.access()?.configuration.apply(&mut caller, request).await?
     };
-    let mut kept = std::mem::take(&mut plan.kept_secrets).into_iter().peekable();
+    let kept = std::mem::take(&mut plan.kept_secrets);
     let mut response = describe(&mut caller, plan, reveal, keys_only).await?;
     if details {
         response.planner_version = vaylix_admin_proto::PLANNER_VERSION;
-        let mut room_bytes = KEPT_SECRETS_BYTES_MAX;
-        while let Some(key) = kept.next_if(|key| key.len() < room_bytes) {
-            room_bytes -= key.len();
-            response.kept_secrets.push(key);
-        }
+    }
+    name_kept_secrets(&mut response, kept, details || ignore_secrets);
+    Ok(ApplyResponse {
+        header: header(&caller),
+        done: !validate_only,
+        secrets_ignored: ignore_secrets,
+        ..response
+    })
+}
+
+/// Lists as many secrets as fit, if the client knows that list. The warning counts the others.
+pub(super) fn name_kept_secrets(response: &mut ApplyResponse, kept: Vec<String>, has_list: bool) {
+    let mut kept = kept.into_iter().peekable();
+    let mut room_bytes = if has_list { KEPT_SECRETS_BYTES_MAX } else { 0 };
+    while let Some(key) = kept.next_if(|key| key.len() < room_bytes) {
+        room_bytes -= key.len();
+        response.kept_secrets.push(key);
     }
     if let Some(first) = kept.next() {
         let more = if kept.peek().is_some() { format!(" and {} more", kept.len()) } else { String::new() };
-        warn(&mut response, &format!("the secrets {first:?}{more} are left unchanged"));
+        warn(response, &format!("the secrets {first:?}{more} are left unchanged"));
     }
-    Ok(ApplyResponse { header: header(&caller), done: !validate_only, ..response })
 }
 
 /// A plan as a response without its header and `done`.
@@ -145,6 +156,7 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
         prefix,
         source,
         is_forced: force,
+        ignores_secrets: request.ignore_secrets,
         with_binary_keys: request.binary_keys || request.escaped,
         expected: Some(expected_plan).filter(|id| !id.is_empty()),
     })

@@ -270,8 +270,17 @@ pub(crate) fn expects_revision(request: &dyn Any) -> bool {
 }
 
 pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<PutKeyResponse> {
-    let PutKeyRequest { key, value, text, expected_version, expected_revision, ttl_ms, keep_ttl, message } =
-        request;
+    let PutKeyRequest {
+        key,
+        value,
+        text,
+        expected_version,
+        expected_revision,
+        ttl_ms,
+        keep_ttl,
+        message,
+        details,
+    } = request;
     let value =
         value_of(value, text).map_err(|Invalid { field, problem }| ApiError::field(field, problem))?;
     if keep_ttl && ttl_ms > 0 {
@@ -294,8 +303,11 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
     let version = expected_version.map_or(0, |version| version.saturating_add(1));
     let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
-    match caller.run(command).await.map_err(|error| expected.failure(&caller, error))? {
-        Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version }),
+    let result = caller.execute(command, Execution::default()).await;
+    let (reply, revision) = result.map_err(|error| expected.failure(&caller, error))?;
+    let revision = if details { revision.unwrap_or(0) } else { 0 };
+    match reply {
+        Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version, revision }),
         Reply::Bool(false) => Err(expected.conflict()),
         _ => Err(ApiError::unexpected_reply()),
     }

@@ -1,24 +1,28 @@
 //! Keys and their values.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _};
 
 use vaylix_admin_proto::v1::txn_condition::Operand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
 
+use super::access::unless_denied;
 use super::configuration::{Moment, prefixes};
+use super::feature_flags::pauses::{self, Write};
 use super::key_name::KeyName;
 use super::{Session, maintenance, open, txn};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::{Error, file_error};
 use crate::options::{KeyChange, KeyChoice, KeyVerb, NewValue};
-use crate::output::{print_status, write};
+use crate::output::{can_ask, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{self, bytes, escaped, keys, quoted, time};
 
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
+/// The keys that the plan of a deletion shows.
+const SAMPLE_KEYS_MAX: u32 = 10;
 /// Stands for a masked value.
 pub(super) const SECRET: &str = "(secret)";
 
@@ -37,7 +41,9 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             delete_prefix(session, prefix, *plan, message).await
         }
         KeyVerb::Delete { key, escaped, expected_version, expected_revision, message, .. } => {
-            let name = KeyName::of(&mut session, key.as_deref().unwrap_or_default(), *escaped).await?;
+            let key = key.as_deref().unwrap_or_default();
+            pauses::warn(&mut session, &[Write::Delete { key }]).await?;
+            let name = KeyName::of(&mut session, key, *escaped).await?;
             let done = format!("key {name} deleted");
             if let Some(revision) = expected_revision
                 && !name.escaped
@@ -215,6 +221,7 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
     let KeyChange { key, expected_version, keep_ttl, .. } = change;
     let value = read_value(&change.value)?;
     let value = if change.trim { crate::files::trimmed(&value).to_vec() } else { value };
+    pauses::warn(&mut session, &[Write::Put { key, value: &value }]).await?;
     let (value, ttl_ms, keep_ttl) = (Some(value), change.ttl.map_or(0, millis), *keep_ttl);
     if let Some(revision) = change.expected_revision {
         let step =
@@ -229,6 +236,7 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         ttl_ms,
         keep_ttl,
         message: change.message.clone(),
+        details: true,
         ..Default::default()
     };
     let answer = session.client.call(Kind::CHANGE, message).await?;
@@ -236,7 +244,12 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         0 => format!("key {} is written", change.key),
         version => format!("key {} is written and has version {version}", change.key),
     };
-    session.ui.show(&answer, &text)
+    session.ui.show(&answer, &text)?;
+    // Scripts compare the line above, and cron mails whatever else is printed. They have the revision in JSON.
+    if answer.revision > 0 && session.ui.is_table() && io::stderr().is_terminal() {
+        print_status(&format!("revision {}", answer.revision))?;
+    }
+    Ok(())
 }
 
 /// Executes a step if the key was last changed at `revision`. It is a transaction, because servers up to 0.11
@@ -299,6 +312,7 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
 
 async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why: &str) -> Result<(), Error> {
     super::key_name::warn_of_escapes(prefix)?;
+    pauses::warn(&mut session, &[Write::DeleteUnder { prefix }]).await?;
     let mut message = DeleteKeysRequest {
         prefix: prefix.to_owned(),
         validate_only: true,
@@ -315,6 +329,12 @@ async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why:
     if !planning.warning.is_empty() {
         crate::output::print_status(&format!("warning: {}", planning.warning))?;
     }
+    if planning.count() > 0 && prefixes::lacks_separator(prefix) {
+        print_status(&format!("warning: {}", prefixes::NO_SEPARATOR))?;
+    }
+    if planning.count() > 0 && (only_plan || session.ui.asks() && can_ask()) {
+        print_sample(&mut session, prefix).await?;
+    }
     if only_plan || planning.count() == 0 {
         return session.show_plan(&planning, &what);
     }
@@ -328,6 +348,21 @@ async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why:
             return session.ui.show(&all, &format!("{} deleted", keys(all.count())));
         }
     }
+}
+
+/// Shows the first keys that a deletion affects, if the user may list them.
+async fn print_sample(session: &mut Session, prefix: &str) -> Result<(), Error> {
+    let page = Some(PageRequest { size: SAMPLE_KEYS_MAX, token: String::new() });
+    let request =
+        ListKeysRequest { prefix: prefix.to_owned(), page, binary_keys: true, ..Default::default() };
+    let sample = unless_denied(session.client.call(Kind::READ, request).await)?.unwrap_or_default();
+    for key in &sample.keys {
+        print_status(&format!("- {}", render::key(&key.key, key.escaped)))?;
+    }
+    if !sample.next_token.is_empty() {
+        print_status("...")?;
+    }
+    Ok(())
 }
 
 fn millis(seconds: u64) -> u64 {

@@ -10,6 +10,7 @@ use vaylix_proto::command::Condition;
 use vaylix_proto::text::{Joiner, TxnLine, parse_txn_line};
 use vaylix_proto::{Command, Compare, Operand, Relation, SetOptions, Text};
 
+use super::feature_flags::pauses::{self, Write};
 use super::keys::value_cell;
 use super::{STANDARD_STREAM, Session, open};
 use crate::connection::Kind;
@@ -21,6 +22,8 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Error> {
     let request = read(file)?;
+    let writes: Vec<_> = request.then.iter().chain(&request.otherwise).filter_map(write_of).collect();
+    pauses::warn(&mut session, &writes).await?;
     let steps = |branch: &[TxnStep]| branch.iter().map(describe).collect::<Vec<_>>();
     let (then, otherwise) = (steps(&request.then), steps(&request.otherwise));
     let answer = session.client.call(Kind::CHANGE, request).await?;
@@ -33,6 +36,15 @@ pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Err
     }
     session.ui.show(&answer, &text)?;
     if succeeded { Ok(()) } else { Err(Error::Negative) }
+}
+
+fn write_of(step: &TxnStep) -> Option<Write<'_>> {
+    match step.action.as_ref()? {
+        Action::Put(key) => Some(Write::Put { key, value: step.value() }),
+        Action::Delete(key) | Action::Rename(key) => Some(Write::Delete { key }),
+        Action::DeleteGlob(pattern) => Some(Write::DeleteUnder { prefix: pattern.strip_suffix('*')? }),
+        _ => None,
+    }
 }
 
 /// Checks a transaction before anything else is done for it.

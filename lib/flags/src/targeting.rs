@@ -2,7 +2,8 @@
 //!
 //! The rules are the conditions of the `if` that is the targeting, and of each `if` in its last branch. A pause
 //! is one more `if` around them, whose condition is `true`. So a paused flag is plain flagd: providers
-//! and nodes of release 0.12 all give its variant.
+//! and nodes of release 0.12 all give its variant. A file can have the same rule. It then belongs to the file, which
+//! a mark in the metadata records. A pause without that mark belongs to the operator.
 
 use serde_json::{Value, json};
 
@@ -13,6 +14,10 @@ use crate::{Invalid, operators, refuse};
 
 /// The metadata of a flag that is enabled only for its pause. A disabled flag gives the application's default.
 const DISABLED_WHEN_RESUMED: &str = "disabledWhenResumed";
+
+/// The metadata of a flag whose pause came from a file. Its value is the variant, because release 0.14 keeps the mark
+/// when an operator pauses the flag at another variant.
+const PAUSED_BY_FILE: &str = "pausedByFile";
 
 /// A comparison of one property of the context.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,12 +147,32 @@ impl Flag {
         variants.remove(variant)
     }
 
-    /// Gives all users this variant, and keeps the targeting and the default variant.
+    /// Whether it has a pause that came from a file, so that a later file may change it.
+    #[must_use]
+    pub fn is_paused_by_file(&self) -> bool {
+        let marked = self.definition.metadata.get(PAUSED_BY_FILE).and_then(Value::as_str);
+        marked.is_some() && marked == self.paused_variant()
+    }
+
+    /// Records that its pause came from a file. A flag without a pause stays as it is.
+    pub fn mark_paused_by_file(&mut self) {
+        if let Some(variant) = self.paused_variant().map(Value::from) {
+            self.definition.metadata.insert(PAUSED_BY_FILE.to_owned(), variant);
+        }
+    }
+
+    /// Removes the record that its pause came from a file.
+    pub fn unmark_paused_by_file(&mut self) {
+        self.definition.metadata.remove(PAUSED_BY_FILE);
+    }
+
+    /// Gives all users this variant, and keeps the targeting and the default variant. The pause is the operator's.
     ///
     /// # Errors
     /// When the flag has no such variant.
     pub fn pause(&mut self, variant: &str) -> Result<(), Invalid> {
         let variant = self.variant_for(variant)?;
+        self.unmark_paused_by_file();
         if self.is_disabled_when_resumed() {
             self.definition.metadata.insert(DISABLED_WHEN_RESUMED.to_owned(), true.into());
         } else {
@@ -160,6 +185,7 @@ impl Flag {
 
     /// Ends a pause. A flag without one stays as it is.
     pub fn resume(&mut self) {
+        self.unmark_paused_by_file();
         if self.is_disabled_when_resumed() {
             self.definition.state = State::Disabled;
         }

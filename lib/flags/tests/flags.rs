@@ -386,6 +386,10 @@ fn a_rule_changes_only_the_users_that_meet_it_and_reads_back_as_it_was_given() {
         assert!(original.add_rule(&wrong, "on", None).is_err(), "{wrong:?}");
     }
 
+    let mut flag = original.clone();
+    flag.add_rule(&condition("app.version", version(">=", "2.10")), "new", None).unwrap();
+    assert_eq!(flag.rules()[0].comparison(), Some(condition("app.version", version(">=", "2.10.0"))));
+
     let mut flag =
         Flag::parse("f", with_rule(&json!({ "if": [{ "var": "id" }, "off", "on"] })).as_bytes()).unwrap();
     flag.remove_rule(1).unwrap();

@@ -192,6 +192,14 @@ fn the_list_filters_and_switches(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_text(serving, "30 % on");
     assert_eq!(node.get("flags/shop/checkout").unwrap(), enabled.as_bytes());
+    // A flag with more variants is off while all users get `off`, and turning it on asks for a variant.
+    let variants = json!({ "off": 0, "short": 5, "long": 10 });
+    let delays = json!({ "state": "ENABLED", "variants": variants, "defaultVariant": "off", "description": "one page" });
+    node.set("flags/shop/checkout", delays.to_string().as_bytes());
+    browser.await_text(serving, "off for all users");
+    browser.click("main [role=switch][aria-checked=false]");
+    browser.await_text("dialog", "Serve one variant");
+    browser.click(SUBMIT);
 }
 
 /// Follows a flag as the providers for browsers do: OFREP with its `EventSource`, and Connect with `fetch`.

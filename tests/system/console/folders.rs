@@ -50,9 +50,17 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
         ["db/id", "db/x/y", "tags", "none", "on"].map(|name| node.get(&format!("shop/{name}")).unwrap());
     assert_eq!(values, ["12345678901234567890", "", r#"["é",{"a":1.10}]"#, "{}", "true"].map(Vec::from));
     browser.pick("#folder-menu", "Import");
-    browser.type_into("#import-text", r#"{"password": "${PW}"}"#);
+    browser.type_into("#import-text", r#"{"password": "changeme"}"#);
     browser.click(SUBMIT);
     browser.await_text("#toast", "These secrets are left unchanged: shop/password");
+    // Without the preselected option, the plan changes the secret.
+    browser.pick("#folder-menu", "Import");
+    browser.type_into("#import-text", r#"{"password": "db1.internal is new", "on": false}"#);
+    browser.click(SUBMIT);
+    browser.await_texts("#plan-counts", &["1 key to update"]);
+    browser.click("#ignore-secrets");
+    browser.await_texts("#plan-counts", &["2 keys to update"]);
+    browser.click("dialog .dialog-actions .button");
     browser.click("#folder-tab-all");
     browser.await_texts(".key-link", &["db/host", "db/id", "db/x/y", "none", "on", "password", "tags"]);
 }

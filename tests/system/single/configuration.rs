@@ -114,6 +114,16 @@ fn the_sample_files_give_their_keys_or_a_refusal() {
 }
 
 #[test]
+fn a_terminal_gets_the_revision_of_a_write_and_the_progress_of_a_backup() {
+    let desk = Desk::new();
+    let written = desk.at_terminal("key put a 1", &[]);
+    let revision = desk.run("key get a --json").json()["entry"]["modifiedRevision"].clone();
+    assert!(written.contains(&format!("revision {}", revision.as_str().unwrap())), "{written}");
+    let saved = desk.at_terminal("backup save all.json", &[]);
+    assert!(saved.contains("\rreceiving from "), "{saved}");
+}
+
+#[test]
 fn a_pipeline_executes_only_the_plan_that_was_reviewed() {
     let desk = Desk::managed();
     desk.apply("{host: db1, pool: 10, old: x}");

@@ -113,7 +113,7 @@ fn an_answer_says_what_has_happened() {
     says("key put app/a 1 --ttl 1h", "key app/a is written\n");
     says(
         "key delete --prefix app/ --plan",
-        &format!("dry run at {at}; nothing was changed:\n1 key begins with app/\n"),
+        &format!("- app/a\ndry run at {at}; nothing was changed:\n1 key begins with app/\n"),
     );
     says("key delete --prefix app/ --yes", &format!("at {at}:\n1 key begins with app/\n1 key deleted\n"));
     wait::until("the audit log has both plans and the deletion", || {
@@ -454,6 +454,8 @@ fn keys_are_listed_with_values_counted_and_deleted_by_prefix() {
 
     ctl(&at, &["key", "delete", "--prefix", "a:"]).failed(2, "--yes");
     assert_eq!(ctl(&at, &["key", "delete", "--prefix", "a:", "--plan"]).ok(), "2 keys begin with a:\n");
+    ctl(&at, &["key", "delete", "--prefix", "a", "--plan"])
+        .fails(0, &["lacks a separator", "- a:1\n- a:2\n"]);
     assert_eq!(ctl(&at, &["key", "delete", "--prefix", "a:", "--yes"]).ok(), "2 keys deleted\n");
     assert_eq!(ctl(&at, &["key", "list", "--count"]).ok(), "1\n");
 }

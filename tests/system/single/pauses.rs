@@ -1,4 +1,4 @@
-//! A pause belongs to the operator: plans keep it, and exports leave it out.
+//! A pause belongs to the operator: plans keep it, and exports leave it out. A rule from a file belongs to the file.
 
 use crate::configuration::Desk;
 
@@ -50,7 +50,7 @@ fn no_plan_ends_a_pause() {
     }
     for line in [format!("key undo {revision} --force"), format!("key rollback --to {revision} --prefix f/")]
     {
-        desk.run(&format!("{line} --yes")).failed(0, "flag resume");
+        desk.run(&format!("{line} --yes")).failed(0, "paused");
         assert_eq!(value(&desk, "wallet"), "false", "{line}");
     }
     assert!(desk.run("flag off wallet --yes").ok().contains("paused at off"));
@@ -124,31 +124,71 @@ fn a_plan_warns_when_it_replaces_a_masked_flag() {
 }
 
 #[test]
-fn a_file_that_switches_a_forced_flag_off_differs_until_the_resume() {
+fn a_file_owns_its_constant_rule_until_an_operator_pauses_the_flag() {
     let (desk, _) = paused();
     desk.run("flag resume wallet").ok();
-    let apply = || desk.run(&format!("key apply {SOURCE} --yes"));
-    desk.write("flags.yaml", &FILE.replace("{}", "{if: [true, 'on', 'off']}"));
-    apply().ok();
-    for file in [FILE.replace("ENABLED", "DISABLED"), FILE.replace("{}", "{if: [true, 'off', 'off']}")] {
-        desk.write("flags.yaml", &file);
-        apply().failed(0, r#""f/wallet" are skipped"#);
-        desk.run(&format!("key diff {SOURCE}")).different();
-    }
-    desk.run("flag resume wallet").ok();
-    apply().ok();
+    let apply = |targeting: &str| {
+        desk.write("flags.yaml", &FILE.replace("{}", targeting));
+        desk.run(&format!("key apply {SOURCE} --yes"))
+    };
+    apply("{if: [true, 'on', 'off']}").ok();
+    desk.run(&format!("key diff {SOURCE}")).ok();
+    let exported = desk.run("key export --prefix f/ --format flagd").ok();
+    assert!(exported.contains("if") && !exported.contains("metadata"), "{exported}");
+    apply("{if: [false, 'on', 'off']}").ok();
     assert_eq!(value(&desk, "wallet"), "false");
+
+    apply("{if: [true, 'on', 'off']}").ok();
+    desk.run("flag pause wallet --variant on").ok();
+    let warning = apply("{if: [true, 'off', 'off']}").failed(0, r#""f/wallet" are skipped"#);
+    assert!(!warning.contains("resume"), "{warning}");
+    desk.run(&format!("key diff {SOURCE}")).different();
+    assert_eq!(value(&desk, "wallet"), "true");
 }
 
 #[test]
-fn a_refusal_names_the_pause_of_a_flag_that_needs_a_deleted_rule() {
+fn the_advice_for_a_removed_flag_keeps_it_off() {
     let (desk, _) = paused();
     let apply = || desk.run(&format!("key apply {SOURCE} --yes"));
     let flags = FILE.replace("{}", "{if: [{$ref: staff}, 'on', 'off']}");
     desk.write("flags.yaml", &(flags + "$evaluators: {staff: {'==': [{var: team}, 1]}}\n"));
     apply().ok();
     desk.write("flags.yaml", &FILE.replace("wallet", "other"));
-    apply().fails(1, &["SRV-110", "flag resume"]);
-    desk.run("flag resume wallet").ok();
+    let refusal = apply().failed(1, "flag delete");
+    assert!(refusal.contains("SRV-110") && !refusal.contains("resume"), "{refusal}");
+    desk.run("flag delete wallet --yes").ok();
     apply().ok();
+}
+
+#[test]
+fn whatever_ends_a_pause_says_so() {
+    let (desk, _) = paused();
+    let says_so = |line: &str| {
+        let outcome = desk.run(&format!("{line} --yes"));
+        let said = outcome.stderr.contains("ends the pause of");
+        outcome.ok();
+        said
+    };
+    desk.write("paused.json", &desk.run("key get f/wallet --raw").ok());
+    desk.run("backup create paused.json").ok();
+    desk.run("flag resume wallet").ok();
+    desk.run("backup create running.json").ok();
+    let running = desk.run("key get f/wallet --raw").ok();
+    desk.write("steps", "del f/wallet");
+    assert!(!says_so(&format!("key put f/wallet {running}")), "there is no pause");
+    let pause = desk.run("key put f/wallet --file paused.json --json").json();
+    assert!(says_so(&format!("key undo {}", pause["revision"].as_str().unwrap())));
+    for (line, expected) in [
+        ("key put f/wallet --file paused.json", false),
+        (&format!("key put f/wallet {running}"), true),
+        ("key delete f/search", false),
+        ("key delete f/wallet", true),
+        ("key delete --prefix f/", true),
+        ("key txn steps", true),
+        ("backup restore paused.json", false),
+        ("backup restore running.json", true),
+    ] {
+        desk.run("key put f/wallet --file paused.json").ok();
+        assert_eq!(says_so(line), expected, "{line}");
+    }
 }

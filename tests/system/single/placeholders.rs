@@ -124,3 +124,49 @@ fn a_secret_item_can_give_way_to_a_template() {
         assert!(keys[key].to_string().contains("${DIR}/db"), "{keys:?}");
     }
 }
+
+#[test]
+fn no_plan_changes_an_existing_secret_if_it_ignores_secrets() {
+    let desk = Desk::managed();
+    let first = desk.apply("{pool: 1, password: revoked}");
+    let second = desk.apply("{pool: 2, password: leaked}");
+    desk.apply("{pool: 2, password: current, mail_password: added}");
+    desk.run("key forget shop/password --yes").ok();
+    desk.write("git.yaml", "{pool: 3, password: changeme}");
+    for (line, pool) in [
+        (format!("key undo {second}"), "1"),
+        ("key apply git.yaml --prefix shop/ --prune".to_owned(), "3"),
+        (format!("key rollback --prefix shop/ --to {first}"), "1"),
+    ] {
+        let plan = desk.run(&format!("{line} --ignore-secrets --yes")).ok();
+        assert!(plan.contains("_password: (secret, kept)") || line.contains("undo"), "{line}: {plan}");
+        let expected =
+            json!({ "shop/pool": pool, "shop/password": "current", "shop/mail_password": "added" });
+        assert_eq!(desk.keys(), expected, "{line}");
+    }
+    desk.write("git.yaml", "{pool: 1, password: changeme}");
+    let plan = desk.run("key diff git.yaml --prefix shop/ --prune --ignore-secrets").ok();
+    assert!(plan.contains("= shop/password: (secret, kept)"), "{plan}");
+
+    // A new secret is created, but not from a placeholder.
+    desk.write("git.yaml", "new_password: ${PW}");
+    desk.run("key apply git.yaml --prefix shop/ --ignore-secrets --yes").failed(1, "key put");
+    desk.write("git.yaml", "new_password: first");
+    desk.run("key apply git.yaml --prefix shop/ --ignore-secrets --yes").ok();
+    assert_eq!(desk.keys()["shop/new_password"], "first");
+}
+
+#[test]
+fn a_template_gains_a_placeholder_and_a_diff_shows_one_over_a_secret() {
+    let desk = Desk::managed();
+    desk.apply("{url_password: 'pg://app:${PW}@db1', password: real}");
+    desk.write("git.yaml", "url_password: pg://app:${PW}@${HOST}");
+    desk.run("key apply git.yaml --prefix shop/ --yes").failed(0, "gain a placeholder");
+    assert_eq!(desk.keys()["shop/url_password"], "pg://app:${PW}@${HOST}");
+
+    desk.write("git.yaml", "password: ${PW}");
+    let differences = desk.run("key diff git.yaml --prefix shop/ --prune").different();
+    let expected =
+        "~ shop/password: (secret)\n- shop/url_password: (secret)\n0 to create, 1 to change, 1 to delete\n";
+    assert_eq!(differences, expected);
+}

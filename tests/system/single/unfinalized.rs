@@ -159,4 +159,21 @@ fn an_older_leader_takes_a_new_password_and_shows_every_plan() {
     desk.run("key apply git.yaml --prefix shop/ --plan").failed(0, "the plan changes shop/password");
     desk.run("key apply git.yaml --prefix shop/ --yes").failed(1, "the plan changes shop/password");
     assert_eq!(desk.keys()["shop/password"], "new");
+    desk.write("git.yaml", "password: newer");
+    desk.run("key apply git.yaml --prefix shop/ --ignore-secrets --yes").failed(1, "does not support");
+    desk.run("key apply git.yaml --prefix shop/ --skip-secrets --yes").ok();
+    assert_eq!(desk.keys()["shop/password"], "newer");
+}
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn an_older_cluster_imports_leases() {
+    let source = Server::start(&[&FLAGS[..], &["--disable-auth"]].concat()).unwrap();
+    let etcd = Etcd::new(&source, "");
+    lock(&etcd, 0x77);
+    let server = Server::start(&[&FLAGS[..], &[&previous_release()]].concat()).unwrap();
+    run(&server, &format!("import etcd http://{} --yes", etcd.address)).ok();
+    assert!(get(&server, "job/77").is_some());
+    Etcd::of_admin(&server).call("lease/revoke", &json!({ "ID": 0x77 }));
+    assert!(get(&server, "job/77").is_none());
 }

@@ -87,7 +87,8 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
     caller.set_message(&message)?;
     let edit = |flag: &mut Flag| {
         // The pause keeps the files of a pipeline from turning the flag on again.
-        let stays_paused = flag.paused_variant() == Some(&variant);
+        let stays_paused =
+            flag.paused_variant() == Some(&variant) && (variant == "off" || !flag.is_paused_by_file());
         flag.switch(&variant)?;
         if stays_paused { flag.pause(&variant) } else { Ok(()) }
     };

@@ -5,6 +5,7 @@ use std::io;
 
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::options::{Diff, Shown};
 use super::snapshot::Snapshot;
@@ -23,9 +24,15 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
     let (reveal, keys_only) = (shown.reveal, shown.keys_only || request.keys_only);
     let (prefix, prune) = (request.prefix.clone(), request.prune);
     let request = ApplyRequest { validate_only: true, reveal, keys_only, details: true, ..request };
+    let plan = match session.client.call_large(Kind::READ, request.clone()).await {
+        Err(refusal) if refusal.is(Code::InvalidArguments) && !request.keep_secrets => {
+            with_placeholders(&mut session, request.clone(), refusal).await?
+        }
+        plan => plan?,
+    };
+    older_leader::check_ignored_secrets(&request, &plan)?;
     // A comparison changes nothing, so it has nothing to undo.
-    let mut plan =
-        ApplyResponse { unrecorded_count: 0, ..session.client.call_large(Kind::READ, request).await? };
+    let mut plan = ApplyResponse { unrecorded_count: 0, ..plan };
     older_leader::warn(&plan)?;
     passwords::hide_and_warn(&mut plan, shown)?;
     print_status(&format!("at {}:", session.cluster()))?;
@@ -46,6 +53,32 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
         }
     }
     Ok(plan::change_count(&plan) + plan.skipped_count > 0)
+}
+
+/// The differences of files that an apply refuses because they have a placeholder for a secret. Returns the
+/// `refusal` if it has another cause.
+async fn with_placeholders(
+    session: &mut Session,
+    request: ApplyRequest,
+    refusal: Error,
+) -> Result<ApplyResponse, Error> {
+    let in_files: BTreeSet<_> = request.entries.iter().map(|entry| entry.key.clone()).collect();
+    let request = ApplyRequest { ignore_secrets: true, ..request };
+    let Ok(mut plan) = session.client.call_large(Kind::READ, request).await else { return Err(refusal) };
+    print_status(&format!("warning: `key apply` would fail: {refusal}"))?;
+    for key in std::mem::take(&mut plan.kept_secrets) {
+        let after = in_files.contains(&key).then(ShownValue::default);
+        if after.is_some() {
+            plan.updated_count += 1;
+            plan.unchanged_count = plan.unchanged_count.saturating_sub(1);
+        } else {
+            plan.deleted_count += 1;
+        }
+        let before = Some(ShownValue::default());
+        plan.changes.push(PlannedChange { key, escaped: false, before, after, secret: true });
+    }
+    plan.changes.sort_by(|one, other| one.key.cmp(&other.key));
+    Ok(ApplyResponse { secrets_ignored: false, plan_id: String::new(), ..plan })
 }
 
 /// Compares with another prefix of the same cluster, or with a prefix of the `other` one.

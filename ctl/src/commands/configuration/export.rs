@@ -8,7 +8,7 @@ use vaylix_proto::Code;
 
 use super::older_leader;
 use super::options::{Export, Moment};
-use super::prefixes::{deciding, lacks_separator};
+use super::prefixes::{NO_SEPARATOR, deciding, lacks_separator};
 use super::snapshot::Snapshot;
 use super::source::APPLY_BYTES_MAX;
 use crate::commands::Session;
@@ -34,10 +34,7 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         None => Snapshot::now(&mut session, &choice.prefix, choice.reveal).await?,
     };
     if lacks_separator(&choice.prefix) {
-        print_status(
-            "warning: the prefix lacks a separator at the end, so it also matches other \
-                      prefixes that start with the same text",
-        )?;
+        print_status(&format!("warning: {NO_SEPARATOR}"))?;
     }
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
     let mut skipped = Vec::new();
@@ -51,7 +48,7 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         skipped.extend(entries.extract_if(.., |_, entry| entry.secret).map(|(name, _)| name));
         print_status(&format!(
             "warning: secrets are left out ({}); if you apply this export with --prune, add \
-             --skip-secrets to keep them",
+             --ignore-secrets to keep them",
             keys(secret_count)
         ))?;
     }
@@ -135,6 +132,18 @@ async fn misfits(session: &mut Session, prefix: &str, by_name: Values) -> Result
                     |name: &str| by_name.get(name).is_some_and(|text| text.starts_with(b"${"));
                 misfits.extend(changed.filter(|name| !(is_older && is_placeholder(name))).map(str::to_owned));
             }
+            (Err(error), _) if error.is_of_node() || error.is(Code::FollowerWriteRejected) => {
+                print_status(&format!(
+                    "warning: the file keeps its placeholders unchecked, and loses other text for secrets, \
+                     because no leader can compare them with the stored values: {error}"
+                ))?;
+                let is_kept = |text: &[u8]| str::from_utf8(text).is_ok_and(older_leader::may_be_placeholder);
+                return Ok(texts
+                    .iter()
+                    .filter(|(_, text)| !is_kept(text))
+                    .map(|(name, _)| name.clone())
+                    .collect());
+            }
             (Err(error), _) if !refusals.into_iter().any(|code| error.is(code)) => return Err(error),
             (Err(_), [(name, _)]) => drop(misfits.insert(name.clone())),
             // One misfit refuses the whole plan.
@@ -144,7 +153,7 @@ async fn misfits(session: &mut Session, prefix: &str, by_name: Values) -> Result
     Ok(misfits)
 }
 
-/// In a file, a pause would come back with each apply after the resume.
+/// In a file, an operator's pause would come back with each apply after the resume. A file's own rule stays.
 async fn leave_pauses_out(session: &mut Session, prefix: &str, values: &mut Values) -> Result<(), Error> {
     let flags =
         values.iter_mut().filter_map(|(name, value)| Some((name, Flag::parse("flag", value).ok()?, value)));
@@ -155,14 +164,19 @@ async fn leave_pauses_out(session: &mut Session, prefix: &str, values: &mut Valu
     let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
     for (name, mut flag, value) in paused {
         let key = format!("{prefix}{name}");
-        if deciding(&managed, &key).is_some_and(|set| !set.flags.is_empty()) {
+        if deciding(&managed, &key).is_none_or(|set| set.flags.is_empty()) {
+            continue;
+        }
+        if flag.is_paused_by_file() {
+            flag.unmark_paused_by_file();
+        } else {
             flag.resume();
-            *value = flag.to_json().into_bytes();
             print_status(&format!(
                 "warning: {} is paused, but the export contains its unpaused definition",
                 escaped(&key)
             ))?;
         }
+        *value = flag.to_json().into_bytes();
     }
     Ok(())
 }

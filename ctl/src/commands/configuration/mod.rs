@@ -54,6 +54,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 binary_keys: true,
                 prefix: undo.prefix.clone().unwrap_or_default(),
                 force: undo.force,
+                ignore_secrets: undo.ignore_secrets,
                 message: format!("undo of revision {}", undo.revision),
                 ..Default::default()
             };
@@ -65,6 +66,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 to_revision: rollback.to.revision(),
                 to_time_ms: rollback.to.time_ms(),
                 force: rollback.force,
+                ignore_secrets: rollback.ignore_secrets,
                 binary_keys: true,
                 message: format!("rollback to {}", rollback.to),
                 ..Default::default()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
 use vaylix_admin_proto::PLANNER_VERSION;
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest, ApplyResponse, PlannedChange, ShownValue};
@@ -13,6 +14,28 @@ use crate::output::print_status;
 use crate::render;
 
 const OLDER: &str = "the leader or the connected node runs an earlier release than vaylixctl";
+
+/// What the placeholders of `--skip-secrets` contain, or begin with. Both lists are closed.
+const OPENINGS: [&str; 5] = ["${", "{{", "$(", "%env(", "<%"];
+const REFERENCES: [&str; 5] = ["$", "op://", "vault:", "ref+", "secretref+"];
+
+/// Refuses a plan that does not confirm `--ignore-secrets`.
+pub(super) fn check_ignored_secrets(request: &ApplyRequest, plan: &ApplyResponse) -> Result<(), Error> {
+    if request.ignore_secrets && !plan.secrets_ignored {
+        return Err(Error::Local(format!(
+            "nothing was changed: {OLDER}, and does not support --ignore-secrets; upgrade the nodes first"
+        )));
+    }
+    Ok(())
+}
+
+/// Whether `--skip-secrets` may take this text for a placeholder. Only the leader can tell for certain.
+pub(super) fn may_be_placeholder(text: &str) -> bool {
+    let text = text.trim();
+    text.is_empty()
+        || OPENINGS.iter().any(|opening| text.contains(opening))
+        || REFERENCES.iter().any(|start| text.starts_with(start))
+}
 
 /// Warns of a plan by older rules, and returns whether it is one.
 pub(super) fn warn(plan: &ApplyResponse) -> Result<bool, Error> {
@@ -33,12 +56,7 @@ pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bo
     if request.undo_revision.is_some() && !request.force || !warn(plan)? {
         return Ok(());
     }
-    // With `keep_secrets`, missing parts and other spellings count too, which only a newer leader can judge.
-    // The plan hides whether a masked flag is paused.
-    let is_doubtful = |entry: &&ApplyEntry| {
-        let text = text_of(entry);
-        request.keep_secrets || text.contains("${") || Flag::parse("flag", text.as_bytes()).is_ok()
-    };
+    let is_doubtful = |entry: &&ApplyEntry| is_doubtful(entry, request.keep_secrets);
     let doubtful: BTreeSet<_> = request.entries.iter().filter(is_doubtful).map(|entry| &entry.key).collect();
     let is_cut_off = (plan.changes.len() as u64) < change_count(plan);
     let is_harmful = |PlannedChange { key, before, after, secret, .. }: &&PlannedChange| {
@@ -53,8 +71,8 @@ pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bo
     };
     let reason = format!(
         "the plan changes {keys}, and an earlier release may overwrite a secret with a placeholder or \
-         resume a paused flag. Upgrade the nodes, or first change that key with `key put` or `flag \
-         resume`"
+         resume a paused flag. Upgrade the nodes, or leave that key out of the plan and change it with \
+         `key put` or the `flag` commands"
     );
     if is_preview {
         return Ok(print_status(&format!("warning: vaylixctl would not execute this plan: {reason}"))?);
@@ -62,12 +80,49 @@ pub(super) fn check(request: &ApplyRequest, plan: &ApplyResponse, is_preview: bo
     Err(Error::Local(format!("nothing was changed: {reason}")))
 }
 
-/// Empty for a binary value, which is neither a placeholder nor a flag.
-fn text_of(entry: &ApplyEntry) -> &str {
-    entry.text.as_deref().or_else(|| str::from_utf8(entry.value.as_deref()?).ok()).unwrap_or_default()
+/// Whether an older leader may do harm if it writes this entry over a secret.
+fn is_doubtful(entry: &ApplyEntry, keeps_secrets: bool) -> bool {
+    let text = entry.text.as_deref().or_else(|| str::from_utf8(entry.value.as_deref()?).ok());
+    // A binary value is neither a placeholder nor a flag.
+    let Some(text) = text else { return false };
+    // A list or a map may lack its secret parts.
+    let is_nested = matches!(serde_json::from_str(text), Ok(Value::Array(_) | Value::Object(_)));
+    // The plan hides whether a masked flag is paused.
+    let is_flag = Flag::parse("flag", text.as_bytes()).is_ok();
+    text.contains("${") || is_flag || keeps_secrets && (is_nested || may_be_placeholder(text))
 }
 
-fn pause_of(value: Option<&ShownValue>) -> Option<serde_json::Value> {
+fn pause_of(value: Option<&ShownValue>) -> Option<Value> {
     let Some(Content::Text(text)) = &value?.content else { return None };
     Flag::parse("flag", text.as_bytes()).ok()?.paused_value()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_password_is_not_in_doubt() {
+        for (text, expected) in [
+            ("second-one", false),
+            ("pa$$word%", false),
+            ("${PW}", true),
+            ("{{ pw }}", true),
+            ("op://shop/db", true),
+            (" ", true),
+            (r#"[{"host":"a"}]"#, true),
+        ] {
+            let entry = ApplyEntry { value: Some(text.into()), ..ApplyEntry::default() };
+            assert_eq!(is_doubtful(&entry, true), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_plan_must_confirm_that_it_ignores_secrets() {
+        let request = ApplyRequest { ignore_secrets: true, ..ApplyRequest::default() };
+        let plan = |secrets_ignored| ApplyResponse { secrets_ignored, ..ApplyResponse::default() };
+        check_ignored_secrets(&request, &plan(true)).unwrap();
+        check_ignored_secrets(&request, &plan(false)).unwrap_err();
+        check_ignored_secrets(&ApplyRequest::default(), &plan(false)).unwrap();
+    }
 }

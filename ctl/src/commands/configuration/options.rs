@@ -176,6 +176,9 @@ pub(crate) struct Undo {
     /// the history
     #[arg(long)]
     pub(super) force: bool,
+    /// Never change or delete an existing secret, and list those that differ
+    #[arg(long)]
+    pub(super) ignore_secrets: bool,
     #[command(flatten)]
     pub(super) execution: Execution,
 }
@@ -191,17 +194,23 @@ pub(crate) struct Rollback {
     /// Skip keys whose old values are no longer in the history
     #[arg(long)]
     pub(super) force: bool,
+    /// Never change or delete an existing secret, and list those that differ
+    #[arg(long)]
+    pub(super) ignore_secrets: bool,
     #[command(flatten)]
     pub(super) execution: Execution,
 }
 
-/// What becomes of the keys that files lack.
+/// What becomes of secrets, and of the keys that files lack.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Pruning {
     /// Include deletions in the plan for keys under the prefix that are not in the files. Locks are never
     /// deleted
     #[arg(long)]
     pub(super) prune: bool,
+    /// Never change or delete an existing secret, and list those that differ
+    #[arg(long)]
+    pub(super) ignore_secrets: bool,
     /// Keep a stored secret if the files omit it, leave it empty or use a placeholder such as ${NAME}. Any
     /// other value overwrites the secret
     #[arg(long)]

@@ -50,7 +50,7 @@ pub(super) fn warn_of_rollback(plan: &ApplyResponse) -> Result<(), Error> {
             let key = render::key(&change.key, change.escaped);
             print_status(&format!(
                 "warning: the rollback restores an earlier value of the secret {key}, which may have \
-                 been revoked or leaked"
+                 been revoked or leaked; --ignore-secrets leaves it unchanged"
             ))?;
         }
     }

@@ -52,6 +52,7 @@ pub(super) async fn run(
     };
     let trial = ApplyRequest { validate_only: true, reveal: false, keys_only: false, ..request.clone() };
     let mut plan = session.client.call_large(Kind::READ, trial).await?;
+    older_leader::check_ignored_secrets(&request, &plan)?;
     older_leader::check(&request, &plan, execution.plan)?;
     if request.to_revision.is_some() || request.to_time_ms.is_some() {
         passwords::warn_of_rollback(&plan)?;
@@ -90,6 +91,10 @@ pub(super) async fn run(
         let mut answer = session.client.call_large(Kind::CHANGE, request).await?;
         passwords::hide(&mut answer, execution.shown);
         return session.ui.show(&answer, &summary(&answer));
+    }
+    // A node of an earlier release may have become the leader since, and would change the secrets.
+    if request.ignore_secrets && request.expected_plan.is_empty() {
+        request.expected_plan = plan.plan_id;
     }
     let mut answer = session.client.call_large(Kind::CHANGE, request.clone()).await?;
     passwords::hide_and_warn(&mut answer, execution.shown)?;

@@ -374,8 +374,11 @@ pub(super) fn deciding<'a>(managed: &'a [ManagedPrefix], text: &str) -> Option<&
         .max_by_key(|managed| managed.prefix.len())
 }
 
+/// The warning for a prefix that [lacks a separator](lacks_separator).
+pub(crate) const NO_SEPARATOR: &str = "the prefix lacks a separator at the end, so it also matches other prefixes that start with the same text";
+
 /// Whether a prefix ends within a word, so that it matches longer words too.
-pub(super) fn lacks_separator(prefix: &str) -> bool {
+pub(crate) fn lacks_separator(prefix: &str) -> bool {
     prefix.ends_with(char::is_alphanumeric)
 }
 

@@ -111,7 +111,9 @@ impl Source {
             prefix: prefix.to_owned(),
             entries: entries.collect(),
             prune: pruning.prune,
-            keep_secrets: pruning.skip_secrets,
+            // A secret that does not exist yet must not be created from its placeholder.
+            keep_secrets: pruning.skip_secrets || pruning.ignore_secrets,
+            ignore_secrets: pruning.ignore_secrets,
             exact_expiries: input.formats.iter().all(|format| *format == Some(Format::Backup)),
             ..Default::default()
         };

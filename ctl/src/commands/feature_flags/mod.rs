@@ -1,5 +1,6 @@
 //! Feature flags. The server edits and evaluates them.
 
+pub(super) mod pauses;
 mod rules;
 mod switch;
 
