@@ -21,6 +21,9 @@ pub const RECORD_PREFIX: &str = "quota/";
 /// count it, so feature level 5 fixes it.
 pub const KEY_OVERHEAD_BYTES: u64 = 88;
 
+/// The margin above a quota is this part of it. Feature level 7 fixes the number.
+const MARGIN_DIVISOR: u64 = 16;
+
 /// What a key takes of a quota.
 #[must_use]
 pub fn bytes_of(key: impl AsRef<[u8]>, value: &[u8]) -> u64 {
@@ -43,6 +46,13 @@ impl Quota {
     #[must_use]
     pub fn encode(bytes: u64) -> Vec<u8> {
         bytes.to_le_bytes().to_vec()
+    }
+
+    /// The usage up to which locks and small updates are accepted. Cleaning up often begins with one of them:
+    /// a job takes its lock, and Kubernetes marks a pod before it deletes it.
+    #[must_use]
+    pub fn with_margin_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.bytes / MARGIN_DIVISOR)
     }
 
     /// Checks a change of what the prefix takes. Only growth is refused, so a prefix above its quota can

@@ -17,7 +17,8 @@ use crate::key::Key;
 /// Memory of a contender in the index, besides its key.
 const CONTENDER_BYTES: usize = 160;
 
-/// `NAME/` of a key that contends for a lock if it has this lease.
+/// `NAME/` of a key that contends for a lock if it has this lease. Such a key may use the margin of a quota, so
+/// feature level 7 fixes the form.
 #[must_use]
 pub fn lock_of(key: &[u8], lease: u64) -> Option<&[u8]> {
     let (lock, id) = key.split_at(key.iter().rposition(|byte| *byte == b'/')? + 1);

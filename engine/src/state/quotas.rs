@@ -7,9 +7,11 @@
 //! The leader checks a restore before it begins: that replaces all keys, so no other write changes its
 //! result.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use super::OpContext;
+use super::contenders::lock_of;
 use super::keyspace::Keyspace;
 use super::outcome::{ApplyError, Outcome};
 use super::view::StateView;
@@ -25,6 +27,10 @@ const LONGEST_COUNTER: &[u8] = b"-9223372036854775808";
 /// switch is needed most when things break. The size of its set bounds what switches add. Feature level 5 fixes
 /// this number.
 pub const SWITCH_BYTES_MAX: usize = 256;
+
+/// The most that one write adds to a prefix within the [margin](Quota::with_margin_bytes) of its quota. Feature
+/// level 7 fixes this number.
+const MARGIN_WRITE_BYTES_MAX: u64 = 1024;
 
 /// What the keys with a prefix take. Expired keys count until the log has removed them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,13 +123,36 @@ fn at_risk(quotas: &Quotas, keys: &Keyspace, op: &Op<'_>) -> Vec<Quota> {
 }
 
 fn check(quotas: &[Quota], op: &Op<'_>, before: &Keyspace, after: &StateView) -> Result<(), OverQuota> {
+    // Both visit every written key, so they are not repeated for each quota.
+    let replaces_flags = LazyCell::new(|| replaces_flags(op, before, after));
+    let may_use_margin =
+        LazyCell::new(|| after.level >= FeatureLevel::QUOTA_MARGIN && creates_only_locks(op, before, after));
     quotas.iter().try_for_each(|quota| {
         let [old, new] = [before, &after.keys].map(|keys| usage_under(keys, &quota.prefix).bytes);
+        let fits_margin = new <= quota.with_margin_bytes() && new <= old + MARGIN_WRITE_BYTES_MAX;
         match quota.check(old, new) {
-            Err(_) if new <= old + SWITCH_BYTES_MAX as u64 && replaces_flags(op, before, after) => Ok(()),
+            Err(_) if new <= old + SWITCH_BYTES_MAX as u64 && *replaces_flags => Ok(()),
+            Err(_) if fits_margin && *may_use_margin => Ok(()),
             checked => checked,
         }
     })
+}
+
+/// Whether each key that an operation has created is a lock: a native one, or a contender of etcd's API. Other
+/// keys with a lease, such as the events of Kubernetes, would use up the margin.
+fn creates_only_locks(op: &Op<'_>, before: &Keyspace, after: &StateView) -> bool {
+    match op {
+        Op::Lock { .. } => return true,
+        Op::Attributed { op, .. } => return creates_only_locks(op, before, after),
+        _ => {}
+    }
+    let mut are_locks = true;
+    op.for_each_written_key(&mut |key| {
+        if let (None, Some(created)) = (before.get(key), after.keys.get(key)) {
+            are_locks &= created.lease().is_some_and(|lease| lock_of(key, lease.get()).is_some());
+        }
+    });
+    are_locks
 }
 
 /// Whether each key that an operation writes is in a flag set, and was there before.

@@ -76,6 +76,52 @@ fn a_record_of_a_quota_means_nothing_below_its_feature_level() {
     assert_eq!(fixture.fails(&set("a/3", "1")), over("a/", 1));
 }
 
+/// A state whose prefix `a/` has exactly its quota of 32,000 bytes, and a lease.
+fn full(level: FeatureLevel) -> (Fixture, u64) {
+    let mut fixture = Fixture::activated(level);
+    fixture.set_quota("a/", 32_000);
+    fixture.run(&set("a/pod", ""));
+    let left_bytes = 32_000 - bytes_of("a/pod", b"") - bytes_of("a/rest", b"");
+    fixture.run(&set("a/rest", &"v".repeat(usize::try_from(left_bytes).unwrap())));
+    let lease = fixture.grant("ann");
+    (fixture, lease)
+}
+
+#[test]
+fn a_full_quota_has_a_margin_for_locks_and_small_updates() {
+    let (mut fixture, lease) = full(FeatureLevel::QUOTA_MARGIN);
+    let pod = |len| set("a/pod", &"v".repeat(len));
+    for refused in [set("a/new", ""), set_leased("a/event", "", lease), rename("a/pod", "a/pods"), pod(1025)]
+    {
+        assert_eq!(fixture.fails(&refused), over("a/", 32_000), "{refused:?}");
+    }
+    let waiter = fixture.grant("bob");
+    let contender = set_leased(&format!("a/mutex/{lease:x}"), "", lease);
+    for accepted in [pod(1024), lock("a/lock", lease), lock("a/lock", waiter), contender] {
+        fixture.run(&accepted);
+    }
+    let left_bytes = 34_000 - fixture.state.root().usage_under("a/").bytes;
+    let longest = 1024 + usize::try_from(left_bytes).unwrap();
+    fixture.run(&pod(longest));
+    for refused in [pod(longest + 1), lock("a/other", lease)] {
+        assert_eq!(fixture.fails(&refused), over("a/", 32_000), "{refused:?}");
+    }
+}
+
+#[test]
+fn a_quota_has_no_margin_until_the_upgrade_is_finalized() {
+    let (mut fixture, lease) = full(FeatureLevel::new(6));
+    let writes = [set("a/pod", "v"), lock("a/lock", lease)];
+    for write in &writes {
+        assert_eq!(fixture.fails(write), over("a/", 32_000));
+    }
+    fixture.apply(vec![Op::Activate { level: 7 }]);
+    let mut fixture = fixture.reloaded();
+    for write in &writes {
+        fixture.run(write);
+    }
+}
+
 const PREFIXES: [&str; 4] = ["a", "a/", "a/b/", "b/"];
 
 #[derive(Clone, Debug)]
@@ -116,8 +162,8 @@ proptest! {
     #![proptest_config(crate::random::cases(48))]
 
     #[test]
-    fn exactly_the_writes_that_grow_beyond_a_quota_are_refused_and_change_nothing(steps in vec(step(), 1..80)) {
-        let mut fixture = Fixture::latest();
+    fn exactly_the_writes_that_grow_beyond_a_quota_are_refused_and_change_nothing(steps in vec(step(), 1..80), level in 5..=7_u8) {
+        let mut fixture = Fixture::activated(FeatureLevel::new(level));
         prop_assert_eq!(["ann", "bob", "eve"].map(|owner| fixture.grant(owner)), [2, 3, 4]);
         for step in &steps {
             let op = match step {
@@ -134,8 +180,12 @@ proptest! {
             };
             let before = fixture.state.root();
             let unlimited = before.after(&op, fixture.now_ms);
+            let creates_key = unlimited.iter().any(|entry| before.keys.get(entry.key_bytes()).is_none());
+            let has_margin = level == 7 && (matches!(op, Op::Lock { .. }) || !creates_key);
             let exceeds = before.quotas().iter().any(|quota| {
-                added_up(&unlimited, &quota.prefix).bytes > added_up(&before, &quota.prefix).bytes.max(quota.bytes)
+                let [old, new] = [&before, &unlimited].map(|state| added_up(state, &quota.prefix).bytes);
+                let margin_bytes = if has_margin && new <= old + 1024 { quota.bytes / 16 } else { 0 };
+                new > old.max(quota.bytes + margin_bytes)
             });
             prop_assert_eq!(before.check_quotas(&op, fixture.now_ms).is_err(), exceeds);
             let outcome = fixture.apply(vec![op]).remove(0);
