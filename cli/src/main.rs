@@ -143,11 +143,8 @@ fn context(options: &Options, environment: &Environment) -> Result<Option<Contex
     Ok(name.map(|name| context::read(name, |variable| std::env::var(variable).ok())).transpose()?)
 }
 
-/// The password from a file, standard input or the terminal, if the options ask for that.
+/// The password from standard input or the terminal, if the options ask for that.
 fn password(options: &Options, input: Option<&mut Input>) -> Result<Option<String>, Error> {
-    if let Some(path) = &options.password_file {
-        return Ok(Some(settings::password_of(path)?));
-    }
     if let Some(input) = input {
         return match input::next_line(input)? {
             Event::Line(line) => Ok(Some(vaylix_settings::Secret::new(&line).expose().to_owned())),

@@ -141,7 +141,7 @@ impl Invocation<'_> {
     /// Does what takes more than one command.
     fn work(mut self, task: Task, settings: Settings) -> Result<ExitCode, Error> {
         let (runtime, client) = if task.starts_without_server() {
-            (session::runtime()?, settings.cluster.into())
+            (session::runtime()?, settings.into_library())
         } else {
             match self.open(settings)? {
                 Ok(session) => session.into_library(),

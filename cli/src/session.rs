@@ -1,5 +1,6 @@
 //! A session with a server: parses a line, sends the command, prints the reply.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -11,12 +12,13 @@ use vaylix_proto::reply::QUEUED;
 use vaylix_proto::table::Class;
 use vaylix_proto::text::{self, Line, TextError, TxnLine, USAGES};
 use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
+use vaylix_settings::Secret;
 
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::output::{Log, print, print_error, warn};
 use crate::render::Renderer;
-use crate::settings::Settings;
+use crate::settings::{Settings, library_options};
 use crate::tasks::locking::settle;
 use crate::tasks::program::{end_like, status_after, status_of};
 use crate::tasks::watching::Subject;
@@ -39,6 +41,8 @@ pub(crate) struct Session {
     forwards: bool,
     /// Whether the password was given by the user.
     has_password: bool,
+    /// Where the password of `config` has come from. None once the user has logged in with `auth`.
+    password_file: Option<PathBuf>,
     /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
     /// sees the refusal first.
     skips_transaction: bool,
@@ -91,7 +95,7 @@ pub(crate) enum Outcome {
 impl Session {
     /// Connects and logs in; the reply to the login is printed. A refused login leaves the session unauthenticated.
     pub(crate) fn open(settings: Settings, renderer: Renderer, log: Log) -> Result<(Self, Outcome), Error> {
-        let Settings { cluster: config, has_password, forwards, .. } = settings;
+        let Settings { cluster: config, has_password, password_file, forwards, .. } = settings;
         let runtime = runtime()?;
         let cluster = connect(&runtime, &config, forwards, log)?;
         let mut session = Self {
@@ -102,6 +106,7 @@ impl Session {
             cluster,
             forwards,
             has_password,
+            password_file,
             skips_transaction: false,
             is_multi_aborted: false,
             last_refusal: None,
@@ -256,7 +261,7 @@ impl Session {
         if let Some(login) = self.cluster.login() {
             config.connection.credentials = Some(login.clone());
         }
-        config.into()
+        library_options(config, self.password_file.clone())
     }
 
     /// Closes the connection. What the client does next has connections of its own.
@@ -319,12 +324,13 @@ impl Session {
         self.cluster.at().to_string()
     }
 
-    /// Sends a command and waits for its answer.
+    /// Sends a command and waits for its answer. If the login has ended and the password file has a new password,
+    /// it logs in and sends the command again.
     ///
     /// # Errors
     /// When the connection failed.
     pub(crate) fn call(&mut self, command: &Command) -> Result<Answer, Error> {
-        let answer = self.send(command)?;
+        let answer = self.send_with_current_password(command)?;
         if command.rules().class == Class::Read && answer.outcome() == Outcome::Done {
             self.warn_unless_ready()?;
         }
@@ -351,6 +357,31 @@ impl Session {
             warn("client.session", &message)?;
         }
         Ok(())
+    }
+
+    /// Sends the command again if its login has ended, and the password file has a new password.
+    fn send_with_current_password(&mut self, command: &Command) -> Result<Answer, Error> {
+        // The rest of a transaction must not be executed on its own.
+        let may_repeat = !self.in_transaction() && !matches!(command, Command::Auth { .. });
+        let answer = self.send(command)?;
+        if matches!(command, Command::Auth { .. }) && answer.outcome() == Outcome::Done {
+            self.password_file = None;
+        }
+        let lacks_login =
+            matches!(answer.refusal(), Some(Code::AuthenticationRequired | Code::AuthenticationFailed));
+        if may_repeat && lacks_login && self.log_in_from_file()? { self.send(command) } else { Ok(answer) }
+    }
+
+    /// Returns whether the password file has a new password, and the server has accepted it.
+    fn log_in_from_file(&mut self) -> Result<bool, Error> {
+        let (Some(path), Some(credentials)) = (&self.password_file, &mut self.config.connection.credentials)
+        else {
+            return Ok(false);
+        };
+        let Some(password) = Secret::read_replacement(path, &credentials.password) else { return Ok(false) };
+        credentials.password = password.into();
+        let login = Command::Auth { user: credentials.user.clone(), password: credentials.password.clone() };
+        Ok(self.send(&login)?.outcome() == Outcome::Done)
     }
 
     fn send(&mut self, command: &Command) -> Result<Answer, Error> {
@@ -388,7 +419,7 @@ impl Session {
         let Some(credentials) = self.config.connection.credentials.clone() else { return Ok(Outcome::Done) };
         let command = Command::Auth { user: credentials.user, password: credentials.password };
         let prints_only_errors = self.renderer.json_replies || self.log == Log::Off;
-        let answer = self.call(&command)?;
+        let answer = self.send(&command)?;
         let mut text = Renderer { json_replies: false, ..self.renderer }.show(&command, &answer);
         if (self.renderer.gives_advice || prints_only_errors)
             && !self.has_password

@@ -29,6 +29,8 @@ pub(crate) struct Settings {
     pub output: Output,
     /// Whether the user has given a password, or the client sends the default one.
     pub has_password: bool,
+    /// The file that the password comes from. It is read again while the client runs.
+    pub password_file: Option<PathBuf>,
     /// Whether a single server that does not lead passes writes on to its leader.
     pub forwards: bool,
     /// Warnings about the given settings.
@@ -61,7 +63,8 @@ impl Settings {
             };
             file = file.without_tls();
         }
-        let url = url(options, &environment)?.map(|text| Url::parse(text)).transpose()?.unwrap_or_default();
+        let url = url(options, &environment)?.map(|text| Url::parse_with_password_file(text)).transpose()?;
+        let (url, file_in_url) = url.unwrap_or_default();
 
         let ssl = options.ssl.or(url.ssl).or(environment.ssl).or(file.ssl).unwrap_or(false);
         let file = if ssl { file } else { file.without_tls() };
@@ -71,9 +74,15 @@ impl Settings {
         let (ca_cert, cert, key) =
             (ca_cert.or(file.tls_ca_cert), cert.or(file.tls_client_cert), key.or(file.tls_client_key));
 
-        let password = match password.or(options.password.clone()).or(url.password).or(environment.password) {
-            None => environment.password_file.as_deref().map(password_of).transpose()?,
-            password => password,
+        let sources = [
+            (password.or(options.password.clone()), options.password_file.clone()),
+            (url.password, file_in_url),
+            (environment.password, environment.password_file),
+        ];
+        let source = sources.into_iter().find(|(password, file)| password.is_some() || file.is_some());
+        let (password, password_file) = match source {
+            Some((None, Some(file))) => (Some(password_of(&file)?), Some(file)),
+            source => (source.and_then(|(password, _)| password), None),
         };
         let has_password = password.is_some();
         let mut warnings = url.warnings;
@@ -136,9 +145,15 @@ impl Settings {
             cluster: ClusterConfig::new(seeds, config),
             output,
             has_password,
+            password_file: password_file.filter(|_| log_in),
             forwards: file.forward,
             warnings,
         })
+    }
+
+    /// The settings for the client library.
+    pub(crate) fn into_library(self) -> vaylix_client::Options {
+        library_options(self.cluster, self.password_file)
     }
 
     /// Without a password, logs in with that of the server that is installed on this machine, if the user may read it.
@@ -158,6 +173,18 @@ impl Settings {
             self.has_password = true;
         }
         Ok(())
+    }
+}
+
+/// The options of the client library. `password_file` is where the password of `config` has come from.
+pub(crate) fn library_options(
+    config: ClusterConfig,
+    password_file: Option<PathBuf>,
+) -> vaylix_client::Options {
+    let options = vaylix_client::Options::from(config);
+    match password_file {
+        Some(path) => options.password_file(path),
+        None => options,
     }
 }
 
@@ -187,7 +214,7 @@ fn address(name: &str, text: Option<&String>) -> Result<Option<Address>, Error> 
 }
 
 /// The password in a file.
-pub(crate) fn password_of(path: &std::path::Path) -> Result<String, Error> {
+fn password_of(path: &std::path::Path) -> Result<String, Error> {
     let secret = Secret::read_password(path)
         .map_err(|error| Error::Configuration(format!("the password file {error}")))?;
     let empty = || Error::Configuration(format!("the first line of {} has no password", path.display()));
@@ -402,6 +429,15 @@ mod tests {
         check(&["--password", "p"], environment(), "127.0.0.1:9173", "vaylix/p");
         check(&[], Environment { password: text("ep"), ..environment() }, "127.0.0.1:9173", "vaylix/ep");
         assert!(resolve(&[], environment()).unwrap().has_password);
+        let url = format!("vaylix://ops@db?password_file={}", path.display());
+        check(
+            &["--url", &url],
+            Environment { password: text("ep"), ..environment() },
+            "db:9173",
+            "ops/se cret",
+        );
+        let followed = |arguments: &[&str]| resolve(arguments, environment()).unwrap().password_file;
+        assert_eq!([followed(&[]), followed(&["--password", "p"])], [Some(path.clone()), None]);
         assert!(!resolve(&["--user", "ops"], Environment::default()).unwrap().has_password);
         std::fs::write(&path, "\n").unwrap();
         assert!(resolve(&[], environment()).unwrap_err().contains("no password"));

@@ -32,6 +32,7 @@ use vaylix_tls::ClientFiles;
 use crate::connect::{ConnectionErrors, HTTP_2, dial, next_address};
 use crate::error::{Effect, Error, ErrorKind, FailedEndpoint};
 use crate::output::{Waiting, print_status};
+use crate::password_file::PasswordFile;
 use crate::render::time;
 use crate::settings::{Login, Settings};
 
@@ -130,6 +131,8 @@ pub(crate) struct Client {
     authorization: Option<MetadataValue<Ascii>>,
     /// The user and password in `authorization`.
     login: Option<LoginRequest>,
+    /// Where the password or API token in `authorization` comes from.
+    pub(crate) password_file: Option<PasswordFile>,
     timeout: Option<Duration>,
     node: Option<ConnectedNode>,
     /// Shared by clones, so that a command warns once.
@@ -144,6 +147,7 @@ impl Client {
             tls: settings.tls.as_ref().map(tls).transpose()?,
             authorization: None,
             login: None,
+            password_file: None,
             timeout: settings.timeout,
             node: None,
             has_warned_of_stale_data: Arc::default(),
@@ -157,6 +161,24 @@ impl Client {
         self.login =
             Some(LoginRequest { user: login.user.clone(), password: login.password.clone(), cookie: false });
         Ok(())
+    }
+
+    /// Continues with the new content of the password file, if `error` is about the login. Returns whether it has.
+    pub(crate) fn renew_login_after(&mut self, error: &Error) -> Result<bool, Error> {
+        let Some(password) = self.password_file.as_mut().and_then(|file| file.replacement_after(error))
+        else {
+            return Ok(false);
+        };
+        match self.login.take() {
+            Some(LoginRequest { user, .. }) => self.log_in(&Login { user, password })?,
+            None => self.use_token(&password)?,
+        }
+        Ok(true)
+    }
+
+    /// The user whose password authenticates the requests.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.login.as_ref().map(|login| &*login.user)
     }
 
     /// A client for only one of the endpoints.
@@ -235,7 +257,7 @@ impl Client {
         let Some(login) = login else { return self.call(kind, message).await };
         let token = self.call(Kind::READ, login).await?.token;
         // Only the node that has issued the token knows it, and the clone stays with that node.
-        let mut client = self.clone();
+        let mut client = Self { password_file: None, ..self.clone() };
         client.use_token(&token)?;
         let answer = client.call(kind, message).await;
         if matches!(answer, Ok(_) | Err(Error::Refused(_))) {
@@ -333,7 +355,12 @@ impl Client {
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("request timed out"),
             };
-            let refusal = match node.interpret_error(&status, kind.effect) {
+            let error = node.interpret_error(&status, kind.effect);
+            if self.renew_login_after(&error)? {
+                candidates.push_front(address);
+                continue;
+            }
+            let refusal = match error {
                 Error::Refused(refusal) => refusal,
                 Error::Unreachable(more) => {
                     failures.extend(more);

@@ -12,6 +12,7 @@ mod interruption;
 mod options;
 mod output;
 mod password;
+mod password_file;
 mod render;
 mod settings;
 

@@ -19,7 +19,9 @@ use vaylix_tls::ClientFiles;
 use crate::contexts;
 use crate::error::Error;
 use crate::options::Global;
+use crate::output::print_status;
 use crate::password;
+use crate::password_file::PasswordFile;
 
 /// The default address of a server's control plane.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:9174";
@@ -48,6 +50,8 @@ pub(crate) struct Settings {
     password: Password,
     /// Whether a user or a password was configured.
     has_credentials: bool,
+    /// Says that the password of the current context goes to an endpoint that the context does not list.
+    password_warning: Option<String>,
 }
 
 /// The source of the password.
@@ -79,6 +83,7 @@ impl std::fmt::Debug for Password {
 }
 
 /// User name and password.
+#[derive(Clone)]
 pub(crate) struct Login {
     pub(crate) user: String,
     pub(crate) password: String,
@@ -117,19 +122,28 @@ impl Settings {
         }
         let endpoints: Vec<_> =
             given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
+        let file_in_url = url.take_password_file().map(PathBuf::from);
 
         let user =
             options.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
         let password = Password::of(options.password.clone(), options.password_file.clone())
             .or(options.password_stdin.then_some(Password::Input))
             .or(options.ask_password.then_some(Password::Asked))
-            .or(Password::of(url.password, selected.password_file));
+            .or(Password::of(url.password, file_in_url.or(selected.password_file)));
+        let mut password_warning = None;
         let mut password = match password {
             Some(password) => password,
             None => {
                 let given = variable("VAYLIX_PASSWORD").map(|value| Secret::new(&value).expose().to_owned());
-                let file = path("VAYLIX_PASSWORD_FILE")?.or(current.password_file);
-                Password::of(given.filter(|given| !given.is_empty()), file).unwrap_or(Password::Unset)
+                let given = given.filter(|given| !given.is_empty());
+                match (Password::of(given, path("VAYLIX_PASSWORD_FILE")?), current.password_file) {
+                    (Some(password), _) => password,
+                    (None, Some(file)) => {
+                        password_warning = warning_of_unlisted(&name, &current.endpoints, &endpoints);
+                        Password::File(file)
+                    }
+                    (None, None) => Password::Unset,
+                }
             }
         };
 
@@ -185,6 +199,7 @@ impl Settings {
             user: user.unwrap_or_else(|| DEFAULT_USER.to_owned()),
             password,
             has_credentials,
+            password_warning,
         })
     }
 
@@ -202,6 +217,9 @@ impl Settings {
         let has_certificate = self.tls.as_ref().is_some_and(|tls| tls.identity.is_some());
         if has_certificate && !self.has_credentials {
             return Ok(None);
+        }
+        if let Some(warning) = &self.password_warning {
+            print_status(warning)?;
         }
         let login = |password: &str| Login { user: self.user.clone(), password: password.to_owned() };
         let password = match &self.password {
@@ -229,6 +247,12 @@ impl Settings {
         Ok(Some(login(&password)))
     }
 
+    /// The file that the password of `login` was read from.
+    pub(crate) fn password_file(&self, login: &Login) -> Option<PasswordFile> {
+        let Password::File(path) = &self.password else { return None };
+        Some(PasswordFile::new(path.clone(), login.password.clone()))
+    }
+
     fn ask(&self) -> Result<String, Error> {
         if std::io::stdin().is_terminal() {
             return password::ask(&format!("Password for {}: ", self.user));
@@ -252,21 +276,12 @@ fn check_same_cluster(
         true => Some(port.unwrap_or(DEFAULT_PORT)),
         false => port.unwrap_or(usual_port).checked_add(1),
     };
-    let servers = url
+    let mut servers = url
         .servers
         .iter()
         .filter_map(|(host, port)| Some(Address { host: host.clone()?, port: control_port(*port) }));
-    let known: Vec<_> = endpoints
-        .iter()
-        .filter_map(|endpoint| Address::parse(&parse_endpoint(endpoint).ok()?).ok())
-        .collect();
-    for server in servers {
-        let is_same_host = |other: &Address| {
-            other.host.eq_ignore_ascii_case(&server.host) || other.is_loopback() && server.is_loopback()
-        };
-        if known.iter().any(|endpoint| is_same_host(endpoint) && endpoint.port == server.port) {
-            return Ok(());
-        }
+    if servers.any(|server| is_listed(&server, endpoints)) {
+        return Ok(());
     }
     Err(Error::Usage(format!(
         "{name} does not appear to match any server in the current context {context} ({}); choose a \
@@ -286,6 +301,30 @@ fn url_with_token(endpoints: &[String], variable: &impl Fn(&str) -> Option<Strin
             .is_ok_and(|address| hosts.any(|host| host.eq_ignore_ascii_case(&address.host)))
     };
     endpoints.iter().all(is_named).then_some(url)
+}
+
+/// The warning if one of `endpoints` is not `listed` in the context whose password it gets. Scripts name single nodes
+/// in this way, so it is no error. A context without endpoints is only a login.
+fn warning_of_unlisted(context: &str, listed: &[String], endpoints: &[String]) -> Option<String> {
+    if listed.is_empty() {
+        return None;
+    }
+    let is_unlisted =
+        |endpoint: &&String| !Address::parse(endpoint).is_ok_and(|server| is_listed(&server, listed));
+    let endpoint = endpoints.iter().find(is_unlisted)?;
+    Some(format!(
+        "warning: sending the password of the current context {context} to {endpoint}, which that context does \
+         not list; to choose the login, use --context or --password-file"
+    ))
+}
+
+fn is_listed(server: &Address, endpoints: &[String]) -> bool {
+    let mut listed =
+        endpoints.iter().filter_map(|endpoint| Address::parse(&parse_endpoint(endpoint).ok()?).ok());
+    let is_same_host = |other: &Address| {
+        other.host.eq_ignore_ascii_case(&server.host) || other.is_loopback() && server.is_loopback()
+    };
+    listed.any(|endpoint| is_same_host(&endpoint) && endpoint.port == server.port)
 }
 
 /// The variable of `vaylix-client` that names servers, and its value as a URL.
@@ -445,7 +484,7 @@ fn parse_url(name: &str, text: &str) -> Result<ConnectionUrl, Error> {
 fn warn_of_port(url: &ConnectionUrl) -> Result<(), Error> {
     let unusual = url.servers.iter().filter_map(|(_, port)| *port).find(|port| *port != DATA_PORT);
     let Some(port) = unusual.filter(|_| !url.scheme.starts_with("http")) else { return Ok(()) };
-    Ok(crate::output::print_status(&format!(
+    Ok(print_status(&format!(
         "warning: the URL has port {port}, but vaylixctl connects to port {DEFAULT_PORT}; use --endpoint \
          to choose another port"
     ))?)
@@ -628,6 +667,29 @@ mod tests {
         }
         options.context = Some("prod".to_owned());
         assert_eq!(resolve(&options, &[("VAYLIX_HOST", "staging")]).unwrap().endpoints[0], "p1:9174");
+    }
+
+    #[test]
+    fn the_current_context_is_named_when_its_password_goes_elsewhere() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let contexts =
+            "current = 'prod'\n[contexts.prod]\nendpoints = ['p1', '127.0.0.1']\npassword_file = '/p'\n";
+        std::fs::write(&file, contexts).unwrap();
+        let warning = |endpoint: &str, variables: &[(&str, &str)]| {
+            let config = Some(file.path().to_owned());
+            let options = Global { config, endpoint: vec![endpoint.to_owned()], ..Global::default() };
+            resolve(&options, variables).unwrap().password_warning
+        };
+        assert!(warning("test", &[]).unwrap().contains("context prod to test:9174"));
+        assert!(warning("127.0.0.1:9274", &[]).is_some());
+        assert_eq!([warning("P1:9174", &[]), warning("localhost", &[])], [None, None]);
+        assert_eq!(warning("test", &[("VAYLIX_PASSWORD", "own")]), None);
+    }
+
+    #[test]
+    fn a_url_can_name_the_password_file() {
+        let variables = [("VAYLIX_URL", "vaylix://ops@db?password_file=/p"), ("VAYLIX_PASSWORD", "x")];
+        assert_eq!(resolve(&Global::default(), &variables).unwrap().password, Password::File("/p".into()));
     }
 
     #[test]

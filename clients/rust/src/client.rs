@@ -19,6 +19,7 @@ use crate::lease::Lease;
 use crate::lock::Locking;
 use crate::members::Members;
 use crate::mirror::Mirror;
+use crate::password_file;
 use crate::protocol::Credentials;
 use crate::range::{DELETED_AT_ONCE, Range, prefix_pattern};
 use crate::set::Set;
@@ -61,6 +62,9 @@ impl Client {
     /// Starts the tasks of the connections. Each connects with its first request.
     pub(crate) fn start(servers: Servers, has_stale_reads: bool, timeout: Duration) -> Self {
         let servers = Arc::new(servers);
+        if servers.password_file.is_some() {
+            tokio::spawn(password_file::follow(Arc::downgrade(&servers)));
+        }
         Self(Arc::new(Shared {
             reads: Lane::start(&servers, !has_stale_reads),
             writes: Lane::start(&servers, true),

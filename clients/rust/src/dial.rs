@@ -20,6 +20,7 @@ use crate::error::{Error, ErrorKind};
 use crate::generation::Generation;
 use crate::login::Login;
 use crate::members::{Failure, Members, NO_CLUSTER, Whereabouts};
+use crate::password_file::PasswordFile;
 use crate::protocol::cluster::{RetryBackoff, is_final};
 use crate::protocol::{self, Answer, Config, Connection, Credentials, Endpoint, late, resolver};
 
@@ -38,6 +39,7 @@ pub(crate) struct Servers {
     config: Config,
     pub(crate) members: Members,
     pub(crate) login: Login,
+    pub(crate) password_file: Option<PasswordFile>,
     /// How long a server may be silent.
     pub(crate) silence_max: Duration,
     /// Whether the settings have worked once. From then on no error of a connection is final: files for TLS,
@@ -70,6 +72,7 @@ impl Servers {
     pub(crate) fn new(seeds: &[Endpoint], mut config: Config, timeout: Duration) -> Self {
         Self {
             login: Login::new(config.credentials.take()),
+            password_file: None,
             config,
             members: Members::new(seeds),
             silence_max: SILENCE_MAX.min(timeout / 2),
@@ -178,7 +181,13 @@ impl Servers {
             }
         };
         if refusal.known_code() == Some(Code::AuthenticationFailed) {
-            self.login.take_proposal();
+            if let Some(file) = &self.password_file {
+                file.on_refusal(&self.login).await;
+            }
+            // Another connection may have moved on to credentials that no server has refused.
+            if self.login.is(link.credentials.as_ref()) {
+                self.login.take_proposal();
+            }
         }
         let is_outdated = !self.login.is(link.credentials.as_ref());
         if refusal.known_code() != Some(Code::EngineWorkerClosed) {

@@ -62,6 +62,7 @@ mod login;
 mod members;
 mod mirror;
 mod options;
+mod password_file;
 pub mod protocol;
 mod range;
 mod set;

@@ -62,6 +62,12 @@ impl Login {
         *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some((credentials, Instant::now()));
     }
 
+    /// Whether the present credentials are those that were refused last.
+    pub(crate) fn is_refused(&self) -> bool {
+        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        refused.as_ref().is_some_and(|(credentials, _)| self.is(credentials.as_ref()))
+    }
+
     /// Waits for the end of the pause after a refusal, or for other credentials.
     pub(crate) async fn pause(&self) {
         let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -1,5 +1,6 @@
 //! How to connect.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use vaylix_proto::Command;
@@ -7,6 +8,7 @@ use vaylix_proto::Command;
 use crate::client::Client;
 use crate::dial::Servers;
 use crate::error::Error;
+use crate::password_file::PasswordFile;
 use crate::protocol::{
     ClientIdentity, ClusterConfig, Config, Credentials, DEFAULT_HOST, DEFAULT_PORT, Endpoint, TlsOptions, Url,
 };
@@ -31,6 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Options {
     seeds: Vec<Endpoint>,
     config: Config,
+    password_file: Option<PathBuf>,
     timeout: Duration,
 }
 
@@ -43,12 +46,13 @@ impl Options {
     /// | `ca_cert=FILE` | the authorities to trust instead of those of the system |
     /// | `ca=CERTIFICATE` | the same without a file, as `vaylixctl app create` prints it |
     /// | `client_cert=FILE`, `client_key=FILE` | the certificate of this client |
+    /// | `password_file=FILE` | see [`password_file`](Self::password_file) |
     /// | `compression=none` | do not compress |
     ///
     /// # Errors
     /// When it is no such URL, or has a parameter that does not exist.
     pub fn new(url: &str) -> Result<Self, Error> {
-        let url = Url::parse(url).map_err(Error::connection)?;
+        let (url, password_file) = Url::parse_with_password_file(url).map_err(Error::connection)?;
         if let Some(warning) = url.warnings.first() {
             return Err(Error::invalid(warning.as_str()));
         }
@@ -62,7 +66,8 @@ impl Options {
             }
         };
         let tls = tls.map(|identity| TlsOptions { ca_cert: url.ca_cert, identity, trusts_anybody: false });
-        let credentials = url.user.filter(|_| url.auth.unwrap_or(true));
+        let logs_in = url.auth.unwrap_or(true);
+        let credentials = url.user.filter(|_| logs_in);
         let credentials = credentials.map(|user| Credentials::new(user, url.password.unwrap_or_default()));
         let first = (url.host.unwrap_or_else(|| DEFAULT_HOST.to_owned()), url.port);
         let seeds = std::iter::once(first).chain(url.further);
@@ -75,6 +80,7 @@ impl Options {
                 linearizable_reads: true,
                 ..Config::default()
             },
+            password_file: password_file.filter(|_| logs_in),
             timeout: TIMEOUT,
         })
     }
@@ -83,6 +89,17 @@ impl Options {
     #[must_use]
     pub fn login(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         self.config.credentials = Some(Credentials::new(user.into(), password.into()));
+        self
+    }
+
+    /// The file whose first line is the user's password or API token. A password that is given otherwise is used
+    /// until the file has another one.
+    ///
+    /// The client reads the file again when its login is refused, and takes a new API token within 30 seconds. So
+    /// locks and watches continue if the file is replaced before the old token is revoked.
+    #[must_use]
+    pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.password_file = Some(path.into());
         self
     }
 
@@ -114,13 +131,18 @@ impl Options {
     /// Waits for servers that are there but not ready, at most as long as the [timeout](Self::timeout).
     ///
     /// # Errors
-    /// At once when no server is at any of the addresses, or the login is refused.
+    /// At once when no server is at any of the addresses, the password file is unreadable, or the login is refused.
     ///
     /// # Panics
     /// Outside of a runtime of tokio.
-    pub async fn connect(self) -> Result<Client, Error> {
+    pub async fn connect(mut self) -> Result<Client, Error> {
         let has_stale_reads = !self.config.linearizable_reads;
-        let servers = Servers::new(&self.seeds, self.config, self.timeout);
+        let password_file = match self.password_file {
+            Some(path) => Some(PasswordFile::open(path, self.config.credentials.as_mut()).await?),
+            None => None,
+        };
+        let mut servers = Servers::new(&self.seeds, self.config, self.timeout);
+        servers.password_file = password_file;
         let client = Client::start(servers, has_stale_reads, self.timeout);
         client.call(Command::Ping { message: None }).await?;
         Ok(client)
@@ -130,7 +152,7 @@ impl Options {
 impl From<ClusterConfig> for Options {
     /// The options of programs that have read them elsewhere.
     fn from(config: ClusterConfig) -> Self {
-        Self { seeds: config.seeds, config: config.connection, timeout: config.deadline }
+        Self { seeds: config.seeds, config: config.connection, password_file: None, timeout: config.deadline }
     }
 }
 

@@ -15,6 +15,7 @@ use super::cluster::{get_status, leader, role};
 use crate::connection::{Client, Kind};
 use crate::error::{Error, FailedEndpoint};
 use crate::output::{Ui, write};
+use crate::password_file::PasswordFile;
 use crate::render::table::table;
 use crate::render::{bytes, time, yes_or_no};
 use crate::settings::Login;
@@ -37,6 +38,10 @@ const HEADS: [&str; 11] =
 struct MonitoredEndpoint {
     address: String,
     client: Client,
+    /// What is exchanged for the token of a login; none with a client certificate or a bearer token.
+    login: Option<Login>,
+    /// Where the password of `login` comes from.
+    password_file: Option<PasswordFile>,
     has_token: bool,
 }
 
@@ -75,10 +80,13 @@ struct SharedDashboard {
     changed: Notify,
 }
 
-pub(super) async fn run(session: Session, login: Option<&Login>, once: bool) -> Result<(), Error> {
+pub(super) async fn run(mut session: Session, login: Option<&Login>, once: bool) -> Result<(), Error> {
+    let password_file = session.client.password_file.take_if(|_| login.is_some());
     let monitor = |address: &String| MonitoredEndpoint {
         address: address.clone(),
         client: session.client.for_endpoint(address),
+        login: login.cloned(),
+        password_file: password_file.clone(),
         has_token: false,
     };
     let mut monitored: Vec<_> = session.client.endpoints().iter().map(monitor).collect();
@@ -88,7 +96,7 @@ pub(super) async fn run(session: Session, login: Option<&Login>, once: bool) -> 
     let result = tokio::select! {
         // If all endpoints refuse the login, that is a failure, even if all results have been shown.
         biased;
-        refusal = poll_all(&mut monitored, login, &shared) => Err(refusal),
+        refusal = poll_all(&mut monitored, &shared) => Err(refusal),
         result = show(&shared, session.ui, once) => result,
         stopped = tokio::signal::ctrl_c() => match stopped {
             // On the line after the `^C` of the terminal.
@@ -147,15 +155,9 @@ async fn show(shared: &SharedDashboard, ui: Ui, once: bool) -> Result<(), Error>
 }
 
 /// Polls all endpoints concurrently. Ends when all of them refuse the login, with the last error.
-async fn poll_all(
-    monitored: &mut [MonitoredEndpoint],
-    login: Option<&Login>,
-    shared: &SharedDashboard,
-) -> Error {
-    let polls = monitored
-        .iter_mut()
-        .enumerate()
-        .map(|(index, endpoint)| Box::pin(endpoint.watch(login, index, shared)));
+async fn poll_all(monitored: &mut [MonitoredEndpoint], shared: &SharedDashboard) -> Error {
+    let polls =
+        monitored.iter_mut().enumerate().map(|(index, endpoint)| Box::pin(endpoint.watch(index, shared)));
     let mut polls: Vec<_> = polls.collect();
     let mut last = None;
     std::future::poll_fn(|context| {
@@ -176,9 +178,9 @@ async fn poll_all(
 
 impl MonitoredEndpoint {
     /// Polls until the login is refused: more attempts would cause a lockout.
-    async fn watch(&mut self, login: Option<&Login>, index: usize, shared: &SharedDashboard) -> Error {
+    async fn watch(&mut self, index: usize, shared: &SharedDashboard) -> Error {
         loop {
-            let result = tokio::time::timeout(ANSWER_TIME_MAX, self.status(login)).await;
+            let result = tokio::time::timeout(ANSWER_TIME_MAX, self.status()).await;
             let (mut status, mut refusal) = (EndpointStatus::pending(self.address.clone()), None);
             match result {
                 Ok(Ok(answer)) => status.answer = Some(answer),
@@ -187,6 +189,7 @@ impl MonitoredEndpoint {
                     status.failure = failures.pop();
                     status.problem = status.failure.as_ref().map(failure_text);
                 }
+                Ok(Err(error)) if self.renew_login_after(&error) => continue,
                 Ok(Err(error)) => {
                     status.problem = Some(error.to_string());
                     refusal = Some(error).filter(|error| error.is(Code::AuthenticationFailed));
@@ -209,6 +212,14 @@ impl MonitoredEndpoint {
         }
     }
 
+    /// Returns whether `error` has refused the login, and the password file has a new password.
+    fn renew_login_after(&mut self, error: &Error) -> bool {
+        let replacement = self.password_file.as_mut().and_then(|file| file.replacement_after(error));
+        let (Some(login), Some(password)) = (&mut self.login, replacement) else { return false };
+        login.password = password;
+        true
+    }
+
     /// Ends the token. It would also expire, but the number of tokens per user is limited.
     async fn log_out(&mut self) {
         if self.has_token {
@@ -219,8 +230,8 @@ impl MonitoredEndpoint {
     }
 
     /// Gets the status with a token, so that not every poll needs a login. A client certificate needs no token.
-    async fn status(&mut self, login: Option<&Login>) -> Result<GetStatusResponse, Error> {
-        let Some(login) = login else { return get_status(&mut self.client).await };
+    async fn status(&mut self) -> Result<GetStatusResponse, Error> {
+        let Some(login) = &self.login else { return get_status(&mut self.client).await };
         if self.has_token {
             match get_status(&mut self.client).await {
                 // The token has expired, or the server has been restarted.

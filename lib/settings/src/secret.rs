@@ -62,6 +62,18 @@ impl Secret {
         Ok(Self::exact(text))
     }
 
+    /// The password in a client's password file, if it is no longer the `known` one. Blocks.
+    ///
+    /// None also if the file is unreadable or empty, as it can be while it is replaced, and for a pipe, which can
+    /// be read only once.
+    #[must_use]
+    pub fn read_replacement(path: &Path, known: &str) -> Option<String> {
+        if !path.is_file() {
+            return None;
+        }
+        Self::read_password(path).ok()?.first_line().filter(|password| password != known)
+    }
+
     /// The secret itself. Do not store, print or log it.
     #[must_use]
     pub fn expose(&self) -> &str {
@@ -146,6 +158,18 @@ mod tests {
         assert!(
             Secret::read(Path::new("/tmp/gone-file")).unwrap_err().to_string().contains("/tmp/gone-file")
         );
+    }
+
+    #[test]
+    fn only_another_password_in_a_regular_file_is_a_replacement() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (content, expected) in [("old\n", None), ("", None), ("new\r\na remark", Some("new"))] {
+            std::fs::write(&file, content).unwrap();
+            assert_eq!(Secret::read_replacement(file.path(), "old").as_deref(), expected, "{content:?}");
+        }
+        for path in ["/dev/zero", "/tmp/gone-file"] {
+            assert_eq!(Secret::read_replacement(Path::new(path), "old"), None);
+        }
     }
 
     #[test]

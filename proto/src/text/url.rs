@@ -192,6 +192,12 @@ impl ConnectionUrl {
         Ok(())
     }
 
+    /// Removes the parameter `password_file` from [`others`](Self::others), and returns its value.
+    pub fn take_password_file(&mut self) -> Option<String> {
+        let at = self.others.iter().position(|(name, value)| name == "password_file" && !value.is_empty())?;
+        Some(self.others.remove(at).1)
+    }
+
     fn set_tls(&mut self, tls: bool) -> Result<(), UrlError> {
         if self.tls.replace(tls).is_some_and(|before| before != tls) {
             Err(UrlError::TlsAndNone)

@@ -439,6 +439,35 @@ async fn a_login_that_was_ended_is_repeated() {
 }
 
 #[tokio::test]
+async fn a_call_continues_with_the_password_that_has_replaced_a_refused_one_in_the_file() {
+    let is_revoked = Arc::new(Mutex::new(false));
+    let revoked = Arc::clone(&is_revoked);
+    let has_new_login = Mutex::new(false);
+    let server = Server::start(move |command, _| match command {
+        Command::Auth { password, .. } if *password == "new" => {
+            *has_new_login.lock().unwrap() = true;
+            usual(command)
+        }
+        Command::Auth { password, .. } if *password != "old" || *revoked.lock().unwrap() => {
+            refuse(Code::AuthenticationFailed, "wrong")
+        }
+        Command::Get { .. } if !*has_new_login.lock().unwrap() => {
+            refuse(Code::AuthenticationRequired, "log in")
+        }
+        _ => usual(command),
+    });
+    let server = server.await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "old\n").unwrap();
+    let url = format!("vaylix://ann@{}?password_file={}", server.address, file.path().display());
+    let db = within(Options::new(&url).unwrap().timeout(PATIENCE).connect()).await.unwrap();
+    *is_revoked.lock().unwrap() = true;
+    assert_eq!(within(db.get("a")).await.unwrap_err().kind(), ErrorKind::Denied);
+    std::fs::write(&file, "new\n").unwrap();
+    assert_eq!(within(db.get("a")).await.unwrap().unwrap(), "a");
+}
+
+#[tokio::test]
 async fn too_many_requests_are_sent_again_later() {
     let refused = AtomicUsize::new(3);
     let server = Server::start(move |command, _| match command {

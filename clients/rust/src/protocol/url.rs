@@ -70,10 +70,21 @@ impl Url {
     /// [`Error::Configuration`] for another scheme than `vaylix` and `vaylixs`, and for parameters about TLS that are not
     /// understood; [`Error::MalformedUrl`] for text that is no URL. Neither contains anything of a login.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let parts = ConnectionUrl::parse(text).map_err(|error| match error {
-            UrlError::Tls | UrlError::TlsAndNone => Error::Configuration(error.to_string()),
-            _ => Error::MalformedUrl(error.message()),
-        })?;
+        Self::of(parts_of(text)?)
+    }
+
+    /// The same for a program that supports the parameter `password_file`, which is returned too. It is no field,
+    /// because programs construct a [`Url`].
+    ///
+    /// # Errors
+    /// As [`parse`](Self::parse).
+    pub fn parse_with_password_file(text: &str) -> Result<(Self, Option<PathBuf>), Error> {
+        let mut parts = parts_of(text)?;
+        let password_file = parts.take_password_file().map(PathBuf::from);
+        Ok((Self::of(parts)?, password_file))
+    }
+
+    fn of(parts: ConnectionUrl) -> Result<Self, Error> {
         if !matches!(parts.scheme.as_str(), "vaylix" | "vaylixs") {
             let message = "unsupported URL scheme: use vaylix://, or vaylixs:// for TLS";
             return Err(Error::Configuration(message.to_owned()));
@@ -122,6 +133,13 @@ impl Url {
         }
         Ok(())
     }
+}
+
+fn parts_of(text: &str) -> Result<ConnectionUrl, Error> {
+    ConnectionUrl::parse(text).map_err(|error| match error {
+        UrlError::Tls | UrlError::TlsAndNone => Error::Configuration(error.to_string()),
+        _ => Error::MalformedUrl(error.message()),
+    })
 }
 
 #[cfg(test)]

@@ -1,0 +1,102 @@
+"""A client follows its password file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from support import Caller, bytes32, str16
+from test_feed import Watcher
+from test_members import refuse_login
+
+from vaylix import DeniedError, InvalidError, commands
+from vaylix._options import Options
+from vaylix._password_file import READ_INTERVAL_SECONDS, PasswordFile
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    path = tmp_path / "token"
+    path.write_bytes(b"old\r\na remark")
+    return path
+
+
+def options(url: str, *, uses_environment: bool = False) -> Options:
+    return Options(
+        url,
+        user=None,
+        password=None,
+        timeout=1,
+        stale_reads=False,
+        name="test",
+        tls=None,
+        uses_environment=uses_environment,
+    )
+
+
+def connected(file: Path) -> Caller:
+    client = Caller(members=options(f"vaylix://ann@db?password_file={file}").members)
+    client.call(commands.get("k"))
+    assert next_login(client) == "old"
+    client.answer(client.requests()[0], bytes32(b"v"))
+    return client
+
+
+def next_login(client: Caller) -> str:
+    client.connecting()
+    client.greet()
+    return client.log_in(role="leader").removeprefix(str16("ann"))[4:].decode()
+
+
+def test_a_call_continues_with_the_password_that_has_replaced_a_refused_one(file: Path) -> None:
+    client = connected(file)
+    file.write_text("new")
+    client.now += READ_INTERVAL_SECONDS
+    call = client.call(commands.get("k"))
+    (request,) = client.requests()
+    client.refuse(request, "SRV-007")
+    refuse_login(client)
+    assert next_login(client) == "new"
+    assert not call.is_done
+
+
+def test_a_token_is_taken_before_a_refusal_and_given_up_if_it_is_wrong(file: Path) -> None:
+    client = connected(file)
+    file.write_text("vxt_new")
+    client.now += READ_INTERVAL_SECONDS
+    call = client.call(commands.get("k"))
+    client.step()
+    assert client.members.login.credentials == ("ann", "vxt_new")
+    refuse_login(client)
+    assert next_login(client) == "old"
+    assert not call.is_done
+
+
+def test_a_stopped_watch_resumes_when_the_file_is_replaced_late(file: Path) -> None:
+    watcher = Watcher()
+    watcher.feeds.members.login.use_file("ann", PasswordFile(str(file)))
+    watcher.begin()
+    watcher.lose()
+    file.unlink()
+    watcher.connecting()
+    watcher.greet()
+    watcher.refuse(watcher.requests()[0], "SRV-008")
+    assert watcher.step() <= watcher.now + READ_INTERVAL_SECONDS
+    errors = [watcher.feed.error]
+    file.write_text("new")
+    watcher.now += READ_INTERVAL_SECONDS
+    watcher.begin()
+    assert [type(error) for error in (*errors, watcher.feed.error)] == [DeniedError, type(None)]
+    assert watcher.feeds.members.login.credentials == ("ann", "new")
+
+
+def test_the_variable_names_the_file_if_a_user_has_no_password(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("VAYLIX_USER", "VAYLIX_PASSWORD"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("VAYLIX_PASSWORD_FILE", str(file))
+    for url, credentials in [("ann@db", ("ann", "old")), ("ann:own@db", ("ann", "own")), ("db", None)]:
+        assert options(f"vaylix://{url}", uses_environment=True).members.login.credentials == credentials
+    for url, reason in [(f"db?password_file={file}", "requires a user"), ("ann@db?password_file=mark", "cannot read")]:
+        with pytest.raises(InvalidError, match=reason) as raised:
+            options(f"vaylix://{url}")
+        assert "mark" not in str(raised.value)

@@ -1,0 +1,160 @@
+//! Keeps a client's login in step with its password file.
+//!
+//! After a refused login, the client continues with whatever new content the file has. It also reads the file at
+//! intervals, but then takes only an API token, which is valid before it is distributed. A password may reach the
+//! file before the server has it, and each attempt with it would count towards a lockout.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use vaylix_proto::{Text, api_token};
+use vaylix_settings::Secret;
+
+use crate::dial::Servers;
+use crate::error::Error;
+use crate::login::Login;
+use crate::protocol::Credentials;
+
+/// How often the file is read without a refusal.
+const READ_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A slower file system counts as one without a new password.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) struct PasswordFile {
+    path: PathBuf,
+    user: Text,
+    /// The last password that the client has taken from the file. It is not taken twice, so a stale file does not
+    /// undo a change of the password.
+    taken: Mutex<Text>,
+    /// Held by the one thread that reads, so that a file system that hangs blocks no more of them.
+    reading: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl PasswordFile {
+    /// Gives `credentials` the password in the file, unless they have one.
+    pub(crate) async fn open(path: PathBuf, credentials: Option<&mut Credentials>) -> Result<Self, Error> {
+        let credentials = credentials.ok_or_else(|| Error::invalid("a password file requires a user"))?;
+        let invalid = |problem: String| Error::invalid(format!("the password file {problem}"));
+        // The program may change its working directory.
+        let path =
+            std::path::absolute(&path).map_err(|error| invalid(format!("has no valid path: {error}")))?;
+        if credentials.password.is_empty() {
+            let file = path.clone();
+            let read = spawn_blocking(move || Secret::read_password(&file)).await;
+            let secret =
+                read.map_err(|_| Error::stopped(false))?.map_err(|error| invalid(error.to_string()))?;
+            let password = secret.first_line();
+            credentials.password =
+                password.ok_or_else(|| invalid(format!("{} is empty", path.display())))?.into();
+        }
+        let taken = Mutex::new(credentials.password.clone());
+        Ok(Self { path, user: credentials.user.clone(), taken, reading: Arc::default() })
+    }
+
+    /// A server has refused the login. Continues with the file's password, if that is new.
+    pub(crate) async fn on_refusal(&self, login: &Login) {
+        self.take_if(login, |_| true).await;
+    }
+
+    /// Returns the credentials that were replaced.
+    async fn take_if(&self, login: &Login, is_wanted: impl FnOnce(&str) -> bool) -> Option<Credentials> {
+        let password = timeout(READ_TIME_MAX, self.read()).await.ok()??;
+        let present = login.credentials().filter(|present| present.user == self.user)?;
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        if *taken == password || !is_wanted(&password) {
+            return None;
+        }
+        tracing::info!(path = %self.path.display(), "the password file has changed");
+        *taken = password.into();
+        login.set(Credentials::new(self.user.clone(), taken.clone()));
+        Some(present)
+    }
+
+    async fn read(&self) -> Option<String> {
+        let reading = Arc::clone(&self.reading).lock_owned().await;
+        let path = self.path.clone();
+        let taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let read = move || {
+            let _reading = reading;
+            Secret::read_replacement(&path, &taken)
+        };
+        spawn_blocking(read).await.ok()?
+    }
+
+    async fn on_interval(&self, login: &Login) {
+        let is_wanted = |password: &str| api_token::id_of(password).is_some() || login.is_refused();
+        if let Some(previous) = self.take_if(login, is_wanted).await {
+            // A wrong file must not end a login that works.
+            login.propose(previous);
+        }
+    }
+}
+
+/// Reads the file at intervals. Ends with the client.
+pub(crate) async fn follow(servers: Weak<Servers>) {
+    let Some(mut logins) = servers.upgrade().map(|servers| servers.login.changes()) else { return };
+    while !matches!(timeout(READ_INTERVAL, logins.changed()).await, Ok(Err(_))) {
+        let Some(servers) = servers.upgrade() else { return };
+        if let Some(file) = &servers.password_file {
+            file.on_interval(&servers.login).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    async fn open(content: &str) -> (tempfile::NamedTempFile, PasswordFile, Login) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, content).unwrap();
+        let mut credentials = Credentials::new("ann", "");
+        let opened = PasswordFile::open(file.path().to_owned(), Some(&mut credentials)).await.unwrap();
+        (file, opened, Login::new(Some(credentials)))
+    }
+
+    fn password(login: &Login) -> Text {
+        login.credentials().unwrap().password
+    }
+
+    #[tokio::test]
+    async fn a_token_is_taken_before_a_refusal_and_given_up_if_it_is_wrong() {
+        let (path, file, login) = open("old\n").await;
+        let token = api_token::compose(&"1".repeat(16), &"2".repeat(64));
+        fs::write(&path, &token).unwrap();
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), token);
+        login.take_proposal();
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), "old");
+    }
+
+    #[tokio::test]
+    async fn a_password_is_taken_only_after_a_refusal() {
+        let (path, file, login) = open("old").await;
+        fs::write(&path, "new").unwrap();
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), "old");
+        login.record_refusal(login.credentials());
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), "new");
+    }
+
+    #[tokio::test]
+    async fn the_file_does_not_undo_what_the_program_has_set() {
+        let (path, file, login) = open("old").await;
+        login.set(Credentials::new("ann", "changed"));
+        file.on_refusal(&login).await;
+        assert_eq!(password(&login), "changed");
+        login.set(Credentials::new("bob", "of bob"));
+        fs::write(&path, "new").unwrap();
+        file.on_refusal(&login).await;
+        assert_eq!(password(&login), "of bob");
+    }
+}
