@@ -23,6 +23,11 @@ pub(crate) const MONITOR_STREAMS_MAX: usize = 64;
 /// word.
 pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 
+/// What a client of HTTP/2 may send before it is read, on a stream and on a connection. Backups and plans are large,
+/// and a stream uploads at most its window in each round trip.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
+
 /// Concurrent requests over all connections. The limit holds separately for each user, for requests that have
 /// to log in, and for those that need no login. Probes are not counted, nor are the streams that have limits
 /// of their own.
@@ -45,6 +50,10 @@ pub(crate) const SAMPLE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long a change of the membership may take: a new member has to catch up.
 pub(crate) const LONG_REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// How long the upload of a backup may make no progress, and how long it may take altogether.
+pub(crate) const UPLOAD_STALL_MAX: Duration = Duration::from_secs(600);
+pub(crate) const UPLOAD_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Timeout of the body of an HTTP request, except for an uploaded backup.
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(10);

@@ -17,7 +17,8 @@ use crate::conn_info::ConnInfo;
 use crate::console::ClusterLabel;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
-    CONNECTIONS_MAX, FILES_PER_STREAM, STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN, STREAMS_PER_CONNECTION_MAX,
+    CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, FILES_PER_STREAM, STREAM_WINDOW_BYTES, STREAMS_DEFAULT_MAX,
+    STREAMS_DEFAULT_MIN, STREAMS_PER_CONNECTION_MAX,
 };
 use crate::metrics_history;
 use crate::middleware::Middleware;
@@ -70,6 +71,8 @@ pub fn serve(
             limits: Limits {
                 connections_max: connections_max(settings.streams_max),
                 streams_per_connection_max: STREAMS_PER_CONNECTION_MAX,
+                connection_window_bytes: CONNECTION_WINDOW_BYTES,
+                stream_window_bytes: STREAM_WINDOW_BYTES,
                 ..Limits::DEFAULT
             },
             connection_id_base: vaylix_access::Listener::ControlPlane.connection_id_base(),

@@ -10,7 +10,9 @@ use vaylix_proto::api_token;
 
 use super::operation::{Mark, Operation};
 use super::{AUDIT_EVENTS, BACKUP_CONTENT, EVENTS, MEMBER_EVENTS, WATCH, grpc, table};
-use crate::limits::{BODY_BYTES_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX, WAITING_REQUEST_TIME_MAX};
+use crate::limits::{
+    BODY_BYTES_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX, UPLOAD_TIME_MAX, WAITING_REQUEST_TIME_MAX,
+};
 use crate::{console, probes, query};
 
 /// The clients of a route.
@@ -67,7 +69,8 @@ const PUBLIC: Route = Route { audience: Audience::Public, ..READ };
 const EVENT_STREAM: Route = Route { is_event_stream: true, ..READ };
 const PROBE: Route = Route { audience: Audience::Probes, is_traced: false, ..READ };
 const DOWNLOAD: Route = Route { time_max: LONG_REQUEST_TIME_MAX, ..READ };
-const UPLOAD: Route = Route { method: Method::PUT, body_bytes_max: None, may_change: true, ..DOWNLOAD };
+const UPLOAD: Route =
+    Route { method: Method::PUT, time_max: UPLOAD_TIME_MAX, body_bytes_max: None, may_change: true, ..READ };
 const UNKNOWN: Route = Route { may_change: true, ..READ };
 
 /// The routes over HTTP that are no [operations](table), with their handlers.
@@ -206,6 +209,8 @@ mod tests {
         assert_eq!(find(&Method::PUT, "/v1/backups/b/content").body_bytes_max, None);
         assert_eq!(find(&Method::GET, "/v1/backups/b/content").body_bytes_max, Some(BODY_BYTES_MAX));
         assert_eq!(find(&Method::POST, "/v1/cluster/members").time_max, LONG_REQUEST_TIME_MAX);
+        assert_eq!(find(&Method::PUT, "/v1/backups/b/content").time_max, UPLOAD_TIME_MAX);
+        assert_eq!(find(&Method::POST, grpc::UPLOAD_BACKUP).time_max, UPLOAD_TIME_MAX);
         assert_eq!(find(&Method::GET, "/v1/cluster/members").time_max, REQUEST_TIME_MAX);
         let key = |method, query| find(&method, "/v1/keys/k").for_query(query).time_max;
         assert_eq!(key(Method::GET, Some("wait=60s&after=x-1")), WAITING_REQUEST_TIME_MAX);

@@ -15,7 +15,7 @@ use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::{BODY_TIME_MAX, RESTORED_NAMES_LISTED_MAX};
+use crate::limits::{BODY_TIME_MAX, RESTORED_NAMES_LISTED_MAX, UPLOAD_STALL_MAX};
 use crate::pagination::page;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Result<ListBackupsResponse> {
@@ -229,7 +229,9 @@ pub(crate) async fn receive_upload<E: From<ApiError>>(
 ) -> Result<UploadBackupResponse, E> {
     let pass_on = async {
         let mut chunks = pin!(chunks);
-        while let Some(chunk) = chunks.try_next().await? {
+        loop {
+            let next = timeout(UPLOAD_STALL_MAX, chunks.try_next()).await;
+            let Some(chunk) = next.map_err(|_elapsed| ApiError::body_timed_out())?? else { break };
             // The receiver ends after an error, which `finish` returns.
             if !chunk.is_empty() && upload.chunks.send(chunk).await.is_err() {
                 break;

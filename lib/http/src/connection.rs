@@ -31,7 +31,7 @@ use crate::gathered::Gathered;
 use crate::grpc_gate;
 use crate::limits::{
     HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits, PIECE_BYTES, PING_INTERVAL,
-    PING_TIME_MAX, SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES, WHOLE_BYTES_MAX,
+    PING_TIME_MAX, SEND_BUFFER_BYTES, WHOLE_BYTES_MAX,
 };
 use crate::places::Place;
 use crate::request_body::Rests;
@@ -192,7 +192,7 @@ fn protocols(limits: &Limits) -> auto::Builder<Executor> {
         // A client may cancel all its calls while the connection waits for its turn.
         .max_pending_accept_reset_streams(limits.streams_per_connection_max as usize)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(limits.stream_window_bytes)
         .initial_connection_window_size(limits.connection_window_bytes)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)

@@ -12,6 +12,9 @@ pub struct Limits {
     /// What a client of HTTP/2 may send on a connection before the service reads it. The library closes a
     /// connection with more unread small frames than one for every 512 bytes of this.
     pub connection_window_bytes: u32,
+    /// The same for one stream, and so the most that a request uploads in a round trip. It is smaller than the
+    /// window of the connection, so that a request that is not read does not stop the others.
+    pub stream_window_bytes: u32,
     /// Size of the head of a request; for HTTP/2 after decompression.
     pub head_bytes_max: u32,
     /// Timeout of the TLS handshake, and then of the head of the first request.
@@ -37,6 +40,7 @@ impl Limits {
         connections_max: 256,
         streams_per_connection_max: 32,
         connection_window_bytes: 256 * 1024,
+        stream_window_bytes: 64 * 1024,
         head_bytes_max: 16 * 1024,
         handshake_time_max: Duration::from_secs(10),
         head_time_max: Duration::from_secs(60),
@@ -85,9 +89,6 @@ pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_secs(3);
 
 /// How often the wall clock is read for that. It can jump.
 pub(crate) const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Flow control window of a stream: what a client may send before the service reads it.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 
 /// Bytes of responses that are buffered for a stream.
 pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;

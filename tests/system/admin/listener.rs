@@ -1,5 +1,6 @@
 //! The listener of the control plane: addresses, TLS, and its end.
 
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Instant;
 
@@ -50,6 +51,23 @@ fn a_port_in_use_prevents_the_start_and_the_error_names_the_option() {
     let (output, status) = output_of(&["--metrics-bind", "9175"]);
     assert_eq!(status, Some(2), "{output}");
     assert!(output.contains("[SRV-030]"), "{output}");
+}
+
+/// The window is the most that a stream uploads in a round trip.
+#[test]
+fn a_stream_of_http2_has_a_window_for_distant_uploads() {
+    const SETTINGS: u8 = 4;
+    const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+    let server = Server::start(&[]).unwrap();
+    let mut connection = TcpStream::connect(admin_address(&server)).unwrap();
+    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+    let mut head = [0; 9];
+    connection.read_exact(&mut head).unwrap();
+    assert_eq!(head[3], SETTINGS);
+    let mut settings = vec![0; head[2].into()];
+    connection.read_exact(&mut settings).unwrap();
+    let window = settings.chunks(6).find_map(|setting| setting.strip_prefix(&INITIAL_WINDOW_SIZE));
+    assert_eq!(window, Some(&(1_u32 << 20).to_be_bytes()[..]));
 }
 
 #[test]
