@@ -16,6 +16,11 @@ pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// A stream of events sends something after this time, so that no proxy closes it.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 
+/// A stream of OFREP repeats its last event after each of so many silences: for five minutes.
+pub(crate) const EVENT_REPEATS: u64 = 15;
+/// After that, it repeats the event every five minutes. Each repetition costs an evaluation.
+pub(crate) const SILENCES_PER_LATE_REPEAT: u64 = 15;
+
 /// Requests whose bodies have not arrived.
 pub(crate) const PENDING_BODIES_MAX: usize = 4096;
 

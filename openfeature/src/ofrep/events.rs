@@ -1,6 +1,9 @@
 //! OFREP's stream of events, as Server-Sent Events. After each, a page evaluates its flags again.
 //!
 //! A stream begins with an event: the flags may have changed since the page's evaluation, or while it was not connected.
+//!
+//! A provider evaluates once for each event, and neither retries nor polls while its stream is open. That evaluation
+//! may fail, or reach a node that lags. So the stream repeats its last event. A page that is current gets 304.
 
 use std::convert::Infallible;
 
@@ -14,6 +17,7 @@ use uuid::Uuid;
 use vaylix_http::query;
 use vaylix_proto::ErrorReply;
 
+use crate::limits::{EVENT_REPEATS, SILENCES_PER_LATE_REPEAT};
 use crate::listener::{Answer, Connection, Listener};
 use crate::streams::forbid_buffering;
 
@@ -51,15 +55,11 @@ pub(super) async fn answer(
     let events = listener.flags.events_by_ticket(connection.shared.client, request_id, &ticket, &set).await?;
     connection.claim(events.client())?;
     let permit = listener.stream_permit(events.client())?;
-    let lines = listener.events(events).map(|event| {
+    let mut announcer = Announcer::default();
+    let lines = listener.events(events).map(move |event| {
         Ok::<_, Infallible>(match event {
-            Ok(Some(event)) => {
-                format!(
-                    "event: message\ndata: {}\n\n",
-                    json!({ "type": "refetchEvaluation", "etag": event.revision().to_string() })
-                )
-            }
-            Ok(None) => ":\n\n".to_owned(),
+            Ok(Some(event)) => announcer.on_change(event.revision()),
+            Ok(None) => announcer.on_silence(),
             // The browser opens the stream again by itself.
             Err(reason) => format!(": {}\n\n", reason.code),
         })
@@ -69,4 +69,50 @@ pub(super) async fn answer(
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     forbid_buffering(response.headers_mut());
     Ok((response, Some(permit)))
+}
+
+/// Decides what a stream sends.
+#[derive(Default)]
+struct Announcer {
+    /// The revision of the last event.
+    revision: Option<u64>,
+    /// The periods of silence since that event.
+    silences: u64,
+}
+
+impl Announcer {
+    fn on_change(&mut self, revision: u64) -> String {
+        *self = Self { revision: Some(revision), silences: 0 };
+        message(revision)
+    }
+
+    fn on_silence(&mut self) -> String {
+        self.silences += 1;
+        let is_due = self.silences <= EVENT_REPEATS || self.silences.is_multiple_of(SILENCES_PER_LATE_REPEAT);
+        match self.revision {
+            Some(revision) if is_due => message(revision),
+            _ => ":\n\n".to_owned(),
+        }
+    }
+}
+
+fn message(revision: u64) -> String {
+    let data = json!({ "type": "refetchEvaluation", "etag": revision.to_string() });
+    format!("event: message\ndata: {data}\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_event_is_repeated_often_after_a_change_and_then_rarely() {
+        let mut announcer = Announcer::default();
+        for revision in [7, 9] {
+            let event = announcer.on_change(revision);
+            assert!(event.contains(&format!(r#""etag":"{revision}""#)), "{event}");
+            let repeated: Vec<_> = (1..=50).filter(|_| announcer.on_silence() == event).collect();
+            assert_eq!(repeated, (1..=15).chain([30, 45]).collect::<Vec<_>>());
+        }
+    }
 }
