@@ -219,6 +219,10 @@ impl Refusal {
         let code = element(document, "Code").unwrap_or_default();
         let kind = Kind::of(call, head, &code);
         let reason = code_and_message(document).unwrap_or_else(|| format!("status {}", status(head)));
+        if let Some(region) = other_region(head, &code) {
+            let advice = format!("the bucket is in the region {region}: set --archive-region {region}");
+            return Self { kind, reason: format!("{advice}. The object store returned {reason}") };
+        }
         let is_unimplemented = head.status == StatusCode::NOT_IMPLEMENTED || code == "NotImplemented";
         if call != Call::Create || !is_unimplemented {
             return Self { kind, reason };
@@ -228,6 +232,15 @@ impl Refusal {
         let encryption = "and the method in --archive-server-encryption, if that option is set";
         Self { kind, reason: format!("{need}, {encryption}. The object store returned {reason}") }
     }
+}
+
+/// The region of the bucket, if the request was refused for another one. S3 also sends the header with refusals
+/// that have other causes.
+fn other_region(head: &Parts, code: &str) -> Option<String> {
+    let is_about_region = head.status.is_redirection()
+        || matches!(code, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException");
+    let region = head.headers.get("x-amz-bucket-region")?.to_str().ok()?;
+    is_about_region.then(|| one_line(region))
 }
 
 impl fmt::Display for Refusal {

@@ -80,6 +80,20 @@ fn a_lasting_refusal_is_denied_and_not_repeated() {
 }
 
 #[test]
+fn a_bucket_in_another_region_names_the_setting() {
+    for (status, code, is_named) in [
+        (301, "PermanentRedirect", true),
+        (400, "AuthorizationHeaderMalformed", true),
+        (403, "AccessDenied", false),
+    ] {
+        let body = format!("<Error><Code>{code}</Code></Error>");
+        let mock = Mock::always(answer(status, "x-amz-bucket-region: eu-central-1\r\n", &body));
+        let message = read(&open(&mock)).unwrap_err().to_string();
+        assert_eq!(message.contains("--archive-region eu-central-1"), is_named, "{message}");
+    }
+}
+
+#[test]
 fn a_passing_refusal_is_repeated_twice() {
     for text in [
         refusal(503, "SlowDown"),
