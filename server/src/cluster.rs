@@ -19,6 +19,8 @@ const SECRET_VARIABLE: &str = "VAYLIX_CLUSTER_SECRET";
 
 /// The certificate of automatic TLS is public, so a client can test guesses of the secret offline.
 const TLS_SECRET_BYTES_MIN: usize = 32;
+/// A random secret of that length has more distinct bytes, even in hexadecimal digits.
+const TLS_SECRET_DISTINCT_BYTES_MIN: usize = 8;
 
 /// Checked settings of a cluster.
 pub(crate) struct Cluster {
@@ -217,8 +219,22 @@ pub(crate) fn configured_secret(
             ));
         }
         secrets.push(secret_from(&source, &bytes, options.tls_auto)?);
+        // Only a warning: the CA of a running cluster follows from this secret.
+        if options.tls_auto && is_guessable(bytes.trim_ascii_end()) {
+            warnings.push(format!(
+                "the cluster secret in {source} does not look random, and with --tls-auto any client can test \
+                 guesses of it offline: rotate it to a random one (head -c 32 /dev/urandom | base64)"
+            ));
+        }
     }
     Ok(secrets.into_iter().reduce(ClusterSecret::also_accepting))
+}
+
+/// Whether a secret repeats a few characters, or is a phrase in lower case.
+fn is_guessable(secret: &[u8]) -> bool {
+    let distinct_count = (0..=u8::MAX).filter(|byte| secret.contains(byte)).count();
+    distinct_count < TLS_SECRET_DISTINCT_BYTES_MIN
+        || secret.iter().all(|byte| byte.is_ascii_lowercase() || b" -_.".contains(byte))
 }
 
 /// Warns daily on a node with several secrets: a rotation that is never finished leaves the old one valid.
@@ -285,6 +301,21 @@ mod tests {
         let cluster =
             Cluster::check(&options, false, |_| None, &mut Vec::new()).map_err(|error| error.to_string())?;
         Ok(cluster.unwrap().seeds.iter().map(|seed| format!("{}@{}", seed.name, seed.address)).collect())
+    }
+
+    #[test]
+    fn a_guessable_secret_of_automatic_tls_is_accepted_with_a_warning() {
+        let options = parse(&["--tls-auto"]).unwrap().options;
+        for (secret, warning_count) in [
+            ("a".repeat(32), 1),
+            ("Secret1!".repeat(4), 1),
+            ("vaylix-cluster-secret-for-production\n".to_owned(), 1),
+            ("3f9a61c07be2d845a0c1e7b2946d58f3".to_owned(), 0),
+        ] {
+            let mut warnings = Vec::new();
+            configured_secret(&options, |_| Some(secret.clone().into()), &mut warnings).unwrap().unwrap();
+            assert_eq!(warnings.len(), warning_count, "{secret}");
+        }
     }
 
     #[test]
