@@ -37,10 +37,11 @@ impl SessionCookie {
         Self { name: format!("{prefix}{NAME_PREFIX}_{digits}"), is_encrypted }
     }
 
-    /// The token in the cookie of a request.
+    /// The token in the cookie of a request. Other sites of the domain can set cookies with any bytes.
     pub(crate) fn token(&self, headers: &HeaderMap) -> Option<String> {
-        let lines = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+        let cookies =
+            headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let mut pairs = cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
         pairs.find(|(name, value)| *name == self.name && !value.is_empty()).map(|(_, value)| value.to_owned())
     }
 
@@ -106,6 +107,9 @@ mod tests {
             assert_eq!(found(&[("cookie", other)]), None, "{other:?}");
         }
         assert_eq!(found(&[]), None);
+        let line = HeaderValue::from_bytes(b"city=Z\xc3\xbcrich; old=Z\xfcrich; vaylix_session_01234567=t1")
+            .unwrap();
+        assert_eq!(cookie.token(&HeaderMap::from_iter([(COOKIE, line)])).as_deref(), Some("t1"));
     }
 
     #[test]
