@@ -348,12 +348,17 @@ export function audit(root, parameters) {
     fill(chain, loading("Verifying the hash chain"));
     try {
       const found = await post("/v1/audit/verify");
+      const gaps = (found.gaps ?? []).map(
+        (gap) => `${whole(gap.firstSequence)} to ${whole(gap.lastSequence)}`,
+      );
       fill(
         chain,
         h(
           "p",
-          { class: "outcome good", id: "audit-verdict", role: "status" },
-          "The audit log's hash chain is intact from the first event to the last.",
+          { class: gaps.length ? "outcome bad" : "outcome good", id: "audit-verdict", role: "status" },
+          gaps.length
+            ? `Another program has removed the events ${gaps.join(", ")}. The other events are intact.`
+            : "The audit log's hash chain is intact from the first event to the last.",
         ),
         facts([
           [

@@ -44,7 +44,7 @@ mod status;
 mod tests;
 mod users;
 
-pub use self::core::audit::token_uses::token_uses_known_since_ms;
+pub use self::core::audit::token_uses::{ExpiringToken, token_uses_known_since_ms};
 pub use self::core::auth::identity::Identity;
 pub use self::core::auth::lockout::{Lockout, network};
 pub use self::core::auth::secret::Secret;

@@ -391,13 +391,20 @@ async fn metrics_page(
     let fullest_quota = async { lifecycle.access()?.reports.fullest_quota().await.ok() };
     let usage = async { lifecycle.access()?.reports.usage_metrics(caller?).await.ok() };
     let of_etcd = async { lifecycle.access()?.etcd.metrics().await.ok() };
-    let (usage, fullest_quota, sample, of_etcd) =
-        tokio::join!(in_time(usage), in_time(fullest_quota), in_time(sample), in_time(of_etcd));
+    let of_process = async { lifecycle.access()?.reports.process_metrics().await.ok() };
+    let (usage, fullest_quota, sample, of_etcd, of_process) = tokio::join!(
+        in_time(usage),
+        in_time(fullest_quota),
+        in_time(sample),
+        in_time(of_etcd),
+        in_time(of_process)
+    );
     let archive = lifecycle.access().and_then(|access| access.archive.report());
     let mut page =
         metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
     page.push_str(&metrics::usage::text(fullest_quota, &usage.unwrap_or_default()));
     page.push_str(&of_etcd.unwrap_or_default());
+    page.push_str(&of_process.unwrap_or_default());
     ([(header::CONTENT_TYPE, vaylix_access::MetricsPage::MEDIA_TYPE)], page).into_response()
 }
 

@@ -107,6 +107,12 @@ fn node(page: &mut Page, report: &MetricsReport) {
             "1 if disk syncs are slow enough to put leader elections at risk.",
             u64::from(status.cluster.as_ref().is_some_and(|cluster| cluster.slow_disk.is_some())),
         ),
+        (
+            "vaylix_api_token_expiry_timestamp_seconds",
+            "Unix time at which the next API token expires, among those used on this node in the last seven \
+             days; 0 if there is none.",
+            overview.expiring_token.as_ref().map_or(0, |token| token.expires_at_ms / 1000),
+        ),
         ("vaylix_raft_term", "Current Raft term.", status.term),
         ("vaylix_raft_last_index", "Index of the last log entry.", status.last_index),
         (

@@ -856,6 +856,9 @@ pub(crate) enum UserVerb {
         name: Option<String>,
         #[command(flatten)]
         new_password: NewPassword,
+        /// Also revoke all of the user's API tokens
+        #[arg(long)]
+        revoke_tokens: bool,
     },
     /// Delete a user
     #[command(aliases = ["delete", "remove", "rm"])]
@@ -954,6 +957,9 @@ pub(crate) enum SessionVerb {
         /// Terminate all sessions that belong to this user
         #[arg(long, value_name = "NAME", conflicts_with = "id", visible_alias = "for-user")]
         of_user: Option<String>,
+        /// Also revoke all of the user's API tokens
+        #[arg(long, conflicts_with = "id")]
+        revoke_tokens: bool,
         /// Limit the command to the connected node, for example while another node is down
         #[arg(long)]
         local: bool,

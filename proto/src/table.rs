@@ -482,7 +482,8 @@ commands! {
         => Count;
 
     AlterUserPassword 0x30 "ALTER_USER_PASSWORD" "alter user <username> password <password>"
-        (C::AlterUserPassword { user, password }) { user: str16, password: str32 } changes(Permission::UserAdmin)
+        (C::AlterUserPassword { user, password }) { user: str16, password: str32 }
+        changes(Permission::UserAdmin).in_maintenance()
         => Empty;
     CreateUser 0x21 "CREATE_USER" "create user <username> password <password>"
         (C::CreateUser { user, password }) { user: str16, password: str32 } changes(Permission::UserAdmin)
@@ -491,7 +492,7 @@ commands! {
         changes(Permission::RoleAdmin)
         => Empty;
     DropUser 0x22 "DROP_USER" "drop user <username>" (C::DropUser { user }) { user: str16 }
-        changes(Permission::UserAdmin)
+        changes(Permission::UserAdmin).in_maintenance()
         => Empty;
     DropRole 0x24 "DROP_ROLE" "drop role <role>" (C::DropRole { role }) { role: str16 } changes(Permission::RoleAdmin)
         => Empty;
@@ -852,6 +853,7 @@ operations! {
     ShowSettings "SHOW_SETTINGS" shows(Everywhere(Permission::Admin));
     ListSessions "LIST_SESSIONS" shows(Everywhere(Permission::UserAdmin));
     EndSessions "END_SESSIONS" acts(Permission::UserAdmin).in_maintenance();
+    Logout "LOGOUT" shows(Login);
     // The commands of these names need a password.
     CreateUser "CREATE_USER" Opcode::CreateUser.rules();
     RemovePassword "ALTER_USER_PASSWORD" Opcode::AlterUserPassword.rules();

@@ -6,6 +6,7 @@ use vaylix_proto::{Command, ErrorReply};
 use super::Reports;
 use super::node_health::NodeHealth;
 use super::tls::Certificate;
+use crate::core::audit::token_uses::ExpiringToken;
 use crate::core::latency::RequestTimes;
 use crate::core::server_info::ServerInfo;
 use crate::core::{CallFuture, Caller, errors};
@@ -32,6 +33,8 @@ pub struct NodeReport {
     pub last_verification: Option<ScrubSummary>,
     /// The certificate of its listeners, if they have one.
     pub certificate: Option<Certificate>,
+    /// The API token in use that expires first.
+    pub expiring_token: Option<ExpiringToken>,
     /// How the server was configured.
     pub report: ServerInfo,
     /// The node's time, in milliseconds since 1970.
@@ -134,6 +137,7 @@ impl Reports {
     pub fn node_report(&self) -> Result<NodeReport, ErrorReply> {
         let status = self.gateway.node.status();
         let last_verification = *self.maintenance.last_verified.lock();
+        let token_uses = &self.gateway.recorder.token_uses;
         Ok(NodeReport {
             health: self.health_of(&status),
             members: self.members(&status),
@@ -143,6 +147,7 @@ impl Reports {
             fill: self.gateway.memory.fills.of_cluster(&status),
             last_verification,
             certificate: self.tls.certificate(),
+            expiring_token: token_uses.next_to_expire(&self.gateway.policy()?.tokens, self.gateway.now_ms()),
             report: self.gateway.server_info.clone(),
             now_ms: self.gateway.now_ms(),
             status,

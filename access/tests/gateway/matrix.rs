@@ -105,9 +105,9 @@ restore from f                           | restore    | *  | refused     | no
 restore check {}                         | restore    | *  | refused     | yes
 restore check from f                     | restore    | *  | refused     | yes
 create user u password abcdefghijk1      | user_admin | *  | refused     | no
-alter user u password abcdefghijk1       | -          | -  | refused     | no
-alter user v password abcdefghijk1       | user_admin | *  | refused     | no
-drop user u                              | user_admin | *  | refused     | no
+alter user u password abcdefghijk1       | -          | -  | refused     | yes
+alter user v password abcdefghijk1       | user_admin | *  | refused     | yes
+drop user u                              | user_admin | *  | refused     | yes
 show users                               | user_admin | *  | refused     | yes
 show grants for user absent              | user_admin | *  | refused     | yes
 create role r                            | role_admin | *  | refused     | no

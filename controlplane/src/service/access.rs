@@ -91,7 +91,7 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
                 "an API token cannot be logged out; revoke it instead",
             ));
         }
-        Some(token) => caller.gateway().end_token(token),
+        Some(token) => caller.log_out(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),
     }
     Ok(LogoutResponse { header: header(&caller) })

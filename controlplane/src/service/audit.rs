@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use vaylix_access::Pattern;
-use vaylix_access::audit::{AuditEvent as LoggedEvent, may_have_executed};
+use vaylix_access::audit::{AuditEvent as LoggedEvent, Gap, may_have_executed};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::OperationKind;
 use vaylix_settings::unescape;
@@ -70,12 +70,13 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
     while cursor.sequence() < last {
         let (moved, page) = access.maintenance.read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
         cursor = moved;
-        for event in page.events.into_iter().filter(|event| event.sequence <= last) {
-            if before_first > 0 && event.sequence == before_first + 1 && event.timestamp_ms >= filter.since_ms
-            {
-                next = Some((event.sequence, event.timestamp_ms));
+        for event in page.events {
+            // An event that reports a gap stands for the missing events too.
+            let first = Gap::of(&event).map_or(event.sequence, |gap| gap.first);
+            if before_first > 0 && first <= before_first + 1 && event.timestamp_ms >= filter.since_ms {
+                next = Some((first, event.timestamp_ms));
             }
-            if matches_filter(&filter, &event) {
+            if event.sequence <= last && matches_filter(&filter, &event) {
                 events.push_front(event);
             }
             if events.len() > size {
@@ -108,6 +109,11 @@ pub(crate) async fn verify(auth: RequestAuth, _: VerifyAuditRequest) -> Result<V
         first_sequence: chain.first_sequence.unwrap_or(0),
         last_sequence: chain.last_sequence,
         last_hash: chain.last_hash,
+        gaps: chain
+            .gaps
+            .iter()
+            .map(|gap| AuditGap { first_sequence: gap.first, last_sequence: gap.last })
+            .collect(),
     })
 }
 

@@ -288,6 +288,11 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
             authority: certificate.automatic_authority.as_deref().map(vaylix_settings::pem::to_url),
             authority_name: None,
         }),
+        expiring_token: overview.expiring_token.as_ref().map(|token| ExpiringToken {
+            id: token.id.clone(),
+            user: token.user.clone(),
+            expires_at_ms: token.expires_at_ms,
+        }),
         recovery: Some(RecoveryStatus {
             duration_ms: millis(status.recovery.duration),
             snapshot_index: status.recovery.snapshot_index,

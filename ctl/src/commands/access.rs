@@ -6,7 +6,7 @@ use vaylix_proto::text::grant_warning;
 
 use super::cluster::get_status;
 use super::missing::{add_missing, describe_missing};
-use super::{Session, lost_keys};
+use super::{Session, lost_keys, remaining_tokens};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
@@ -14,9 +14,14 @@ use crate::output::print_status;
 use crate::password;
 use crate::render::table::{fields, table};
 use crate::render::{or_none, time, yes_or_no};
+use crate::settings::Login;
 
 /// Servers that support this feature level ask all members for their sessions.
 const CLUSTER_SESSIONS_LEVEL: u32 = 6;
+
+/// These tokens are stateless, so a node neither counts them nor remembers their end after a restart.
+const ETCD_TOKENS_NOTE: &str = "note: any password logins to the etcd API were ended too, but are not counted. They \
+     can resume on a node that restarts, unless you change the password";
 
 pub(super) async fn whoami(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::READ, GetSessionRequest {}).await?;
@@ -46,12 +51,22 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
                 CreateUserRequest { name: name.clone(), password, no_password: new_password.no_password };
             session.change(message, &format!("user {name} created")).await
         }
-        UserVerb::Password { name, new_password } => {
+        UserVerb::Password { name, new_password, revoke_tokens } => {
             let name = name.as_deref().unwrap_or(caller);
             let password = password::new_password(new_password, name)?;
             let no_password = new_password.no_password;
             let done = format!("password of user {name} {}", if no_password { "removed" } else { "changed" });
-            session.change(SetPasswordRequest { name: name.to_owned(), password, no_password }, &done).await
+            let message =
+                SetPasswordRequest { name: name.to_owned(), password: password.clone(), no_password };
+            session.change(message, &done).await?;
+            if session.client.user() == Some(name) {
+                session.client.log_in(&Login { user: name.to_owned(), password })?;
+            }
+            // A user without a password is meant to log in with tokens.
+            if no_password && !revoke_tokens {
+                return Ok(());
+            }
+            remaining_tokens::revoke_or_list(&mut session, name, *revoke_tokens).await
         }
         UserVerb::Drop { name } => {
             let leases = match unless_denied(session.earlier_release().await)?.flatten() {
@@ -216,7 +231,9 @@ fn repeat_for_programs(session: &Session, is_unchanged: bool, text: &str) -> Res
 
 pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<(), Error> {
     let (SessionVerb::List { local } | SessionVerb::End { local, .. }) = *verb;
-    let SessionVerb::End { id, of_user, .. } = verb else { return sessions(session, local).await };
+    let SessionVerb::End { id, of_user, revoke_tokens, .. } = verb else {
+        return sessions(session, local).await;
+    };
     let (id, user) = (id.clone().unwrap_or_default(), of_user.clone().unwrap_or_default());
     let is_one = user.is_empty();
     let what = if is_one { format!("session {id}") } else { format!("all sessions of {user}") };
@@ -242,7 +259,10 @@ pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<
     {
         warn_of_unknown_user(&mut session, name).await?;
     }
-    session.ui.show(&answer, &format!("{} ended", answer.ended_count))
+    session.ui.show(&answer, &format!("{} ended", answer.ended_count))?;
+    let Some(name) = of_user else { return Ok(()) };
+    print_status(ETCD_TOKENS_NOTE)?;
+    remaining_tokens::revoke_or_list(&mut session, name, *revoke_tokens).await
 }
 
 /// An unknown user is no error, because a script may have dropped it before. A failed lookup is none either:

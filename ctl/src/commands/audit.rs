@@ -131,15 +131,23 @@ async fn follow(mut session: Session, last: u32, filter: AuditFilter) -> Result<
     }
     check_key_filter(&mut session, &filter).await?;
     remark_on_other_nodes(&mut session).await?;
-    let message = TailEventsRequest { last, filter: Some(filter), after_sequence: 0 };
-    let mut stream = session.client.open(message).await?;
+    let mut message = TailEventsRequest { last, filter: Some(filter), after_sequence: 0 };
+    let mut stream = session.client.open(message.clone()).await?;
     Layout::Node.show_heads(&session)?;
-    while let Some(response) = stream.next().await? {
-        if let Some(event) = &response.event {
-            Layout::Node.show(&session, event)?;
+    loop {
+        match stream.next().await {
+            Ok(Some(TailEventsResponse { event: Some(event), .. })) => {
+                Layout::Node.show(&session, &event)?;
+                message.after_sequence = event.sequence;
+            }
+            Ok(Some(_)) => {}
+            Ok(None) => return Ok(()),
+            Err(error) if session.client.renew_login_after(&error)? => {
+                stream = session.client.open(message.clone()).await?;
+            }
+            Err(error) => return Err(error),
         }
     }
-    Ok(())
 }
 
 /// Prints the last events. The server has only an endless stream for them, so this function gets the newest event from
@@ -357,14 +365,17 @@ async fn check_key_filter(session: &mut Session, filter: &AuditFilter) -> Result
 
 async fn verify(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::LONG_READ, VerifyAuditRequest {}).await?;
-    let text = fields(&[
+    let mut rows = vec![
         ("Files", answer.file_count.to_string()),
         ("Events", answer.event_count.to_string()),
         ("First", answer.first_sequence.to_string()),
         ("Last", answer.last_sequence.to_string()),
         ("Last hash", answer.last_hash.clone()),
-    ]);
-    session.ui.show(&answer, &text)
+    ];
+    for AuditGap { first_sequence, last_sequence } in &answer.gaps {
+        rows.push(("Gap", format!("another program has removed events {first_sequence} to {last_sequence}")));
+    }
+    session.ui.show(&answer, &fields(&rows))
 }
 
 #[cfg(test)]

@@ -10,11 +10,15 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("archive_drill", "A user requested a restore drill."),
     ("archive_flush", "A user flushed the archive."),
     ("archive_read", "A user read a prefix from the archive to plan or execute a restore."),
+    (
+        "audit_gap",
+        "Another program, such as logrotate, removed events from the audit log. `missing` lists their sequence numbers.",
+    ),
     ("audit_read", "A user read the audit log."),
     ("audit_repaired", "The node removed an incomplete last line from the audit log after a crash."),
     (
         "auth",
-        "A client logged in or failed to authenticate. For a rejected API token, `reason` is `unknown` (which includes revoked tokens), `expired`, `wrong_secret`, `wrong_user` or `malformed`.",
+        "A client logged in or failed to authenticate. Requests with a bearer API token get one event per token, address and hour, with the `method` `bearer`. For a rejected API token, `reason` is `unknown` (which includes revoked tokens), `expired`, `wrong_secret`, `wrong_user` or `malformed`.",
     ),
     ("backup", "A user created a backup."),
     ("backup_delete", "A user deleted a backup on the node."),
@@ -38,6 +42,7 @@ pub(super) const TYPES: &[(&str, &str)] = &[
         "An operator revoked a lease, or the leader revoked it because its owner lost a permission.",
     ),
     ("lock_break", "An operator forcibly released a lock."),
+    ("logout", "A user logged out."),
     ("maintenance_mode", "A user turned maintenance mode on or off."),
     (
         "membership",

@@ -96,6 +96,10 @@ fn details(header: &ResponseHeader, status: &NodeStatus) -> String {
         rows.push(("Certificate", validity));
         rows.extend(certificate.authority_name.clone().map(|name| ("CA", name)));
     }
+    if let Some(ExpiringToken { id, user, expires_at_ms }) = &status.expiring_token {
+        let at = time::timestamp(*expires_at_ms);
+        rows.push(("Token expiry", format!("{at}, API token {id} of user {user}")));
+    }
     rows.extend(accepted_secrets(&status.members).map(|text| ("Secrets", text)));
     fields(&rows)
 }
@@ -184,7 +188,15 @@ fn state(member: &Member) -> &'static str {
 pub(super) async fn watch(mut session: Session) -> Result<(), Error> {
     let mut stream = session.client.open(WatchStatusRequest {}).await?;
     session.ui.show_heads(&WATCH_WIDTHS, &WATCH_HEADS)?;
-    while let Some(response) = stream.next().await? {
+    loop {
+        let response = match stream.next().await {
+            Err(error) if session.client.renew_login_after(&error)? => {
+                stream = session.client.open(WatchStatusRequest {}).await?;
+                continue;
+            }
+            next => next?,
+        };
+        let Some(response) = response else { return Ok(()) };
         let header = response.header.clone().unwrap_or_default();
         let status = response.status.clone().unwrap_or_default();
         let cells = [
@@ -199,7 +211,6 @@ pub(super) async fn watch(mut session: Session) -> Result<(), Error> {
         ];
         session.ui.show_next(&response, &line(&WATCH_WIDTHS, &cells))?;
     }
-    Ok(())
 }
 
 /// The state of each health service, for the JSON output.

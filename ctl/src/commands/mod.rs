@@ -17,6 +17,7 @@ mod locks;
 mod lost_keys;
 mod maintenance;
 mod missing;
+mod remaining_tokens;
 mod shell;
 mod storage;
 mod tokens;
@@ -134,6 +135,7 @@ fn open_session(
         true => None,
         false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
     };
+    client.password_file = login.as_ref().and_then(|login| settings.password_file(login));
     // An API token needs no user name.
     if let Some(token) =
         login.take_if(|login| !settings.has_user && api_token::id_of(&login.password).is_some())

@@ -138,7 +138,7 @@ fn show_new(session: &Session, response: &CreateTokenResponse, as_url: bool) -> 
     session.ui.show(&WithUrl { response, url }, if as_url { url } else { &response.token })
 }
 
-fn describe(token: &ApiToken) -> String {
+pub(super) fn describe(token: &ApiToken) -> String {
     let name = if token.name.is_empty() { String::new() } else { format!(" ({})", token.name) };
     format!("token {}{name} of user {}", token.id, token.user)
 }
@@ -165,7 +165,10 @@ pub(super) fn percent_encoded(name: &str) -> String {
     name.bytes().map(encoded).collect()
 }
 
-async fn tokens(session: &mut Session, request: ListTokensRequest) -> Result<ListTokensResponse, Error> {
+pub(super) async fn tokens(
+    session: &mut Session,
+    request: ListTokensRequest,
+) -> Result<ListTokensResponse, Error> {
     session.client.list(|page| ListTokensRequest { page, ..request.clone() }, |all| &mut all.next_token).await
 }
 

@@ -22,6 +22,10 @@ pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
             "line {line} is incomplete ({bytes} bytes): the server will truncate it on the next start"
         );
     }
+    for gap in &summary.gaps {
+        tracing::warn!("events {gap} are missing: another program, such as logrotate, has removed them");
+    }
+    let gaps: Vec<_> = summary.gaps.iter().map(ToString::to_string).collect();
     let mut out = String::new();
     line(&mut out, "status", "ok");
     line(&mut out, "files", summary.files);
@@ -30,5 +34,6 @@ pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
     line(&mut out, "last_sequence", summary.last_sequence);
     line(&mut out, "last_hash", summary.last_hash);
     line(&mut out, "unfinished_line", or_none(summary.torn.map(|torn| torn.line)));
+    line(&mut out, "gaps", if gaps.is_empty() { "none".to_owned() } else { gaps.join(",") });
     Ok(out)
 }

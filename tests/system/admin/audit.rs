@@ -265,3 +265,25 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
         "{table} {message}"
     );
 }
+
+#[test]
+fn a_gap_is_reported_and_pages_lead_across_it() {
+    let mut server = Server::start(&[]).unwrap();
+    server.stop("TERM").unwrap();
+    // The log has had more events than one request reads, and has lost its end.
+    let head = json!({ "sequence": 50_000, "hash": "7".repeat(64) });
+    std::fs::write(server.data_dir().join("audit.log.head"), head.to_string()).unwrap();
+    server.restart().unwrap();
+    let verified = ctl::run(&server, "audit verify").ok();
+    assert!(verified.contains("has removed events 2 to 50000"), "{verified}");
+
+    let newest_first = |after: &Value| {
+        let body = json!({ "afterSequence": after, "newestFirst": true });
+        call(&server, "POST", "/v1/audit/events", &body.to_string()).1
+    };
+    let newer = newest_first(&json!(0));
+    assert_eq!(newer["events"].as_array().unwrap().last().unwrap()["eventType"], "audit_gap");
+    assert_eq!(newer["more"], true);
+    let older = newest_first(&newer["nextSequence"]);
+    assert_eq!((&older["events"][0]["sequence"], &older["more"]), (&json!("1"), &Value::Null));
+}

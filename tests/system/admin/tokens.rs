@@ -237,6 +237,38 @@ fn users_manage_their_own_tokens_and_no_one_gains_rights_by_them() {
 }
 
 #[test]
+fn the_use_of_a_bearer_token_its_expiry_and_a_logout_are_reported() {
+    let server = Server::start(&["--metrics-bind", "127.0.0.1:0"]).unwrap();
+    let created = change(&server, "POST", "/v1/tokens", json!({ "user": "vaylix", "ttlMs": 7_200_000 }));
+    let (id, token) = id_and_text(&created);
+    let has_expiry = |seconds: u64| {
+        let page = http::get(server.metrics_address().unwrap(), "/metrics").unwrap().text();
+        page.contains(&format!("\nvaylix_api_token_expiry_timestamp_seconds {seconds}\n"))
+    };
+    assert!(has_expiry(0), "the token is not in use");
+    for _ in 0..3 {
+        assert_eq!(by_token(&server, &token, "GET", "/v1/whoami", "").0, 200);
+    }
+    assert!(has_expiry(created["info"]["expiresAtMs"].as_str().unwrap().parse::<u64>().unwrap() / 1000));
+    let login = log_in(&server, ("vaylix", "vaylix"));
+    assert_eq!(call_with(&server, Some(&login), "POST", "/v1/logout", "").0, 200);
+
+    let events = wait::until("the event of the logout", || {
+        let log = std::fs::read_to_string(server.data_dir().join("audit.log")).unwrap();
+        let events: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        events
+            .iter()
+            .any(|event| event["event_type"] == "logout" && event["username"] == "vaylix")
+            .then_some(events)
+    });
+    let is_use = |event: &&Value| event["event_type"] == "auth" && event["details"]["token"] == *id;
+    let uses: Vec<_> = events.iter().filter(is_use).collect();
+    assert_eq!(uses.len(), 1, "{uses:?}");
+    assert_eq!(uses[0]["details"]["method"], "bearer");
+    assert!(uses[0]["peer"].as_str().unwrap().starts_with("127.0.0.1:"));
+}
+
+#[test]
 fn a_token_revokes_only_itself_and_maintenance_mode_prevents_no_revocation() {
     let server = Server::start(&[]).unwrap();
     let (stolen_id, stolen) = create_application(&server, "shop", &[("read", "*")]);

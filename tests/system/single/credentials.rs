@@ -5,7 +5,9 @@ use std::fs;
 use tempfile::TempDir;
 use vaylix_testkit::ctl::{admin_address, ctl, program, run};
 use vaylix_testkit::outcome::{Outcome, outcome};
-use vaylix_testkit::{Server, binary};
+use vaylix_testkit::process::Process;
+use vaylix_testkit::session::{Answer, Session};
+use vaylix_testkit::{Server, binary, wait};
 
 use crate::support::refusing_address;
 
@@ -57,6 +59,79 @@ fn one_command_gives_an_application_its_url() {
     // A server in the environment of the application must not make it an administrator.
     let refused = Server::start(&["--user", "shop", "--password", token]).map(drop).unwrap_err();
     assert!(format!("{refused:?}").contains("an API token cannot be set"), "{refused:?}");
+}
+
+fn await_line(process: &Process, text: &str) {
+    let mut lines = Vec::new();
+    while !lines.last().is_some_and(|line: &String| line.contains(text)) {
+        lines.push(process.next_line().unwrap().unwrap_or_else(|| panic!("no {text:?} in {lines:?}")));
+    }
+}
+
+#[test]
+fn both_tools_continue_with_the_token_that_has_replaced_a_revoked_one() {
+    let server = Server::start(&[]).unwrap();
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("token").display().to_string();
+    let old = create_token(&server, "vaylix");
+    fs::write(&file, &old).unwrap();
+    run(&server, "key put city Rome").ok();
+    let url = format!("vaylix://vaylix@{}?password_file={file}", server.address());
+    let mut watch = binary::CLIENT.command().unwrap();
+    watch.args(["--url", &url, "watch", "city"]);
+    let tool = |line: &str| {
+        let words: Vec<_> = ["--password-file", &file].into_iter().chain(line.split(' ')).collect();
+        program(&admin_address(&server), &words)
+    };
+    let followers = [
+        (watch, "Rome", "Oslo"),
+        (tool("watch city"), "Rome", "Oslo"),
+        (tool("watch city --user vaylix"), "Rome", "Oslo"),
+        (tool("audit tail --follow"), "token_create", "rbac_create_role"),
+    ];
+    let followers = followers.map(|(command, first, later)| (Process::spawn(command).unwrap(), first, later));
+    followers.iter().for_each(|(process, first, _)| await_line(process, first));
+    let (mut script, _) = Session::open(server.address(), &["--password-file", &file]).unwrap();
+
+    fs::write(&file, create_token(&server, "vaylix")).unwrap();
+    run(&server, &format!("token revoke {old} --yes")).ok();
+    // Each stream notices the end of its login by itself.
+    let old_id = old.split('_').nth(1).unwrap();
+    wait::until("all have logged in again", || {
+        let sessions = run(&server, "session list").ok();
+        let streams = sessions.lines().filter(|line| line.starts_with("admin-") && line.contains(" vaylix "));
+        (streams.filter(|line| !line.contains(old_id)).count() == 3).then_some(())
+    });
+    for line in ["key put city Oslo", "role create later"] {
+        run(&server, line).ok();
+    }
+    followers.iter().for_each(|(process, _, later)| await_line(process, later));
+    assert!(
+        matches!(script.type_line("get city"), Ok(Answer::Lines(lines)) if lines.concat().contains("Oslo"))
+    );
+}
+
+#[test]
+fn securing_an_account_names_or_revokes_its_tokens_even_in_maintenance_mode() {
+    let server = Server::start(&[]).unwrap();
+    run(&server, &format!("user create ann --new-password {PASSWORD}")).ok();
+    let token = create_token(&server, "ann");
+    let id = token.split('_').nth(1).unwrap();
+    let own = format!("vaylix://ann:{token}@{}", server.address());
+    let refusal = client(&own, "alter user ann password another-horse-8").failed(1, "log in with a password");
+    assert!(!refusal.contains("user_admin"), "{refusal}");
+
+    run(&server, "maintenance on --yes").ok();
+    for line in ["user password ann --new-password another-horse-8", "session end --of-user ann --yes"] {
+        run(&server, line).fails(0, &[id, "--revoke-tokens"]);
+    }
+    run_by(&token, &server, "whoami").ok();
+    assert!(run(&server, "status").ok().contains(&format!("API token {id} of user ann")));
+    let by_herself = format!("user password --user ann --new-password {PASSWORD} --revoke-tokens");
+    run_by("another-horse-8", &server, &by_herself).fails(0, &[id, "revoked"]);
+    run_by(&token, &server, "whoami").failed(1, "SRV-007");
+    run(&server, "user drop ann --yes").ok();
+    run(&server, "key put city Rome").failed(1, "SRV-033");
 }
 
 #[test]

@@ -364,7 +364,7 @@ fn any_point_in_time_is_restored_and_served() {
     let keys: Vec<_> = verified.pairs().into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys[..12], INSPECTION);
     // The lock holds nothing, and the audit log has a command of its own. A start checks the uses of tokens.
-    let others = ["LOCK", "audit.log", "audit.log.tokens"].map(|name| data_dir.join(name));
+    let others = ["LOCK", "audit.log", "audit.log.head", "audit.log.tokens"].map(|name| data_dir.join(name));
     let bytes: usize =
         before.iter().filter(|(path, _)| !others.contains(path)).map(|(_, content)| content.len()).sum();
     assert_eq!(verified.get("verified_bytes"), bytes.to_string());
@@ -654,8 +654,10 @@ fn invalid_operations_are_refused_with_a_code_and_change_nothing() {
 fn verify_names_the_damaged_file_and_does_not_change_it() {
     let (_parent, data_dir, _) = data_with_history();
     for (path, good) in files(&data_dir) {
-        // The lock, and the mark of the newest segment, which is a name. No data depends on the uses of tokens.
-        if path.ends_with("LOCK") || path.ends_with("audit.log.tokens") || good.is_empty() {
+        // The lock, and the mark of the newest segment, which is a name. No data depends on the other two.
+        let is_unchecked =
+            ["LOCK", "audit.log.head", "audit.log.tokens"].iter().any(|name| path.ends_with(name));
+        if is_unchecked || good.is_empty() {
             continue;
         }
         let mut bad = good.clone();

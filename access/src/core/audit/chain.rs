@@ -8,6 +8,7 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::gap::{self, Gap};
 use crate::core::convert::hex;
 
 /// The version of the format that is written and read.
@@ -51,11 +52,12 @@ impl ChainHead {
         *self = Self { sequence, hash };
     }
 
-    /// Checks that `line` (without its line feed) is the next event, and moves on to it.
+    /// Checks that `line` (without its line feed) is the next event, and moves on to it. Returns the gap that the
+    /// event reports.
     ///
     /// # Errors
     /// The reason why the line is invalid. The head of the chain does not change.
-    pub(crate) fn verify_next(&mut self, line: &[u8]) -> Result<(), String> {
+    pub(crate) fn verify_next(&mut self, line: &[u8]) -> Result<Option<Gap>, String> {
         if line.is_empty() {
             return Err("empty audit log line".to_owned());
         }
@@ -66,19 +68,24 @@ impl ChainHead {
         if line.hash_algorithm != ALGORITHM {
             return Err(format!("unsupported hash algorithm {}", line.hash_algorithm));
         }
-        let expected = self.sequence.saturating_add(1);
+        let previous = if gap::begins_after(&line, self) {
+            &Self { sequence: line.sequence - 1, hash: line.previous_hash.to_string() }
+        } else {
+            &*self
+        };
+        let expected = previous.sequence.saturating_add(1);
         if line.sequence != expected {
             return Err(format!("expected sequence {expected}, found {}", line.sequence));
         }
-        if line.previous_hash != self.hash {
+        if line.previous_hash != previous.hash {
             return Err("previous hash mismatch".to_owned());
         }
-        let hash = hash(&[self.next_line_start().as_bytes(), &line.body().as_bytes()[1..]]);
+        let hash = hash(&[previous.next_line_start().as_bytes(), &line.body().as_bytes()[1..]]);
         if line.event_hash != hash {
             return Err("event hash mismatch".to_owned());
         }
         *self = Self { sequence: expected, hash };
-        Ok(())
+        Ok(Gap::of_line(&line))
     }
 }
 

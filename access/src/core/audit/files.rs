@@ -1,4 +1,4 @@
-//! The files of one audit log: their names, their order, and the anchor that records the last deleted event.
+//! The files of one audit log: their names, their order, and the records of the chain's two ends.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -10,8 +10,8 @@ use super::chain::ChainHead;
 
 /// Digits of the sequence number in the name of a closed file.
 const DIGITS: usize = 20;
-/// Longest anchor that is read, in bytes.
-const ANCHOR_BYTES_MAX: u64 = 1024;
+/// Longest record of an event that is read, in bytes.
+const RECORD_BYTES_MAX: u64 = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClosedFile {
@@ -54,13 +54,29 @@ pub(super) fn closed(path: &Path) -> io::Result<Vec<ClosedFile>> {
 /// # Errors
 /// The system's reason, or `InvalidData` or `UnexpectedEof` for a malformed anchor.
 pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
-    let file = match File::open(anchor_path(path)) {
+    read_record(&anchor_path(path))
+}
+
+/// An event that the log has had; none if there is no readable record of one. It may not be the newest.
+pub(super) fn read_head(path: &Path) -> Option<ChainHead> {
+    let path = head_path(path);
+    read_record(&path).unwrap_or_else(|error| {
+        tracing::warn!(
+            target: "server.audit", %error, path = %path.display(),
+            "cannot check whether events are missing at the end of the audit log"
+        );
+        None
+    })
+}
+
+fn read_record(path: &Path) -> io::Result<Option<ChainHead>> {
+    let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
     let mut text = Vec::new();
-    file.take(ANCHOR_BYTES_MAX).read_to_end(&mut text)?;
+    file.take(RECORD_BYTES_MAX).read_to_end(&mut text)?;
     Ok(Some(serde_json::from_slice(&text)?))
 }
 
@@ -70,6 +86,11 @@ pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
 /// The previous anchor stays, unless only the sync of the directory has failed.
 pub(super) fn write_anchor(path: &Path, head: &ChainHead) -> io::Result<()> {
     replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(head)?))
+}
+
+/// Durably records an event that is on disk.
+pub(super) fn write_head(path: &Path, head: &ChainHead) -> io::Result<()> {
+    replace(&head_path(path), |file| file.write_all(&serde_json::to_vec(head)?))
 }
 
 /// Durably replaces a file by what `write` writes.
@@ -89,6 +110,15 @@ pub(super) fn token_uses_path(path: &Path) -> PathBuf {
 
 pub(super) fn anchor_path(path: &Path) -> PathBuf {
     with_suffix(path, "anchor")
+}
+
+fn head_path(path: &Path) -> PathBuf {
+    with_suffix(path, "head")
+}
+
+/// The name for what another program has left at `path`, when the last event was `sequence`.
+pub(super) fn changed_path(path: &Path, sequence: u64) -> PathBuf {
+    with_suffix(path, &format!("changed-{sequence}"))
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

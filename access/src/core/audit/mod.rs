@@ -8,7 +8,7 @@
 //! | Field | Type | Meaning |
 //! |---|---|---|
 //! | `audit_version` | number | 1 |
-//! | `sequence` | number | 1, 2, 3 … without gaps |
+//! | `sequence` | number | 1, 2, 3 …; only the event that reports a [gap] skips numbers |
 //! | `previous_hash` | string | `event_hash` of the event before; 64 zeros before event 1 |
 //! | `event_hash` | string | SHA-256 of the canonical form, hexadecimal in lower case |
 //! | `hash_algorithm` | string | `sha256` |
@@ -34,6 +34,11 @@
 //! must continue it. `<name>.kept` has [some of the deleted events](kept), and `<name>.tokens` the
 //! [last uses of tokens](token_uses).
 //!
+//! # Rotation by other programs
+//! Before each batch, the writer checks that its file is still at the path, and has not become shorter. Otherwise it
+//! continues in an empty file, with an event that reports the [gap]. `<name>.head` has the form of the anchor. It
+//! records the last event at the first sync of each file and at the end, so a start notices a rotation too.
+//!
 //! # Torn and tampered
 //! A crash can leave an incomplete last line in the last file: no line feed, and no valid JSON. It is truncated, and an
 //! `audit_repaired` event records that. Any other verification failure prevents the start.
@@ -54,6 +59,7 @@ pub(crate) mod audit_details;
 mod chain;
 mod event;
 mod files;
+mod gap;
 mod kept;
 mod log;
 pub(crate) mod membership;
@@ -61,10 +67,12 @@ pub(crate) mod named_keys;
 pub(crate) mod prefixes;
 mod rate_limit;
 mod read;
+pub(crate) mod token_addresses;
 pub(crate) mod token_uses;
 mod verify;
 mod writer;
 
+pub use gap::Gap;
 pub use log::Settings;
 pub use read::{AuditCursor, AuditEvent, AuditPage, may_have_executed};
 pub use verify::{IncompleteLine, Summary, VerifyError, verify};

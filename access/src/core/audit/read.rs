@@ -23,7 +23,7 @@ const BISECTED_BYTES_MIN: u64 = 4096;
 /// An event as written in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct AuditEvent {
-    /// 1, 2, 3 … without gaps.
+    /// 1, 2, 3 … Only an event that reports a [`Gap`](super::Gap) skips numbers.
     pub sequence: u64,
     /// Unix milliseconds.
     pub timestamp_ms: u64,
@@ -129,7 +129,8 @@ impl AuditCursor {
     /// The system's reason, or `InvalidData` for a malformed line. The position stays before that line.
     pub fn next(&mut self, count_max: usize, wanted: impl Fn(&AuditEvent) -> bool) -> io::Result<AuditPage> {
         let mut page = AuditPage::default();
-        while let Some((first, file)) = self.file()? {
+        let mut next = self.sequence.saturating_add(1);
+        while let Some(OpenFile { first, file, successor }) = self.file(next)? {
             let has_gap = self.sequence.saturating_add(1) < first;
             if has_gap {
                 self.complete_since_ms = first_event(&file)?.map_or(0, |event| event.timestamp_ms);
@@ -141,8 +142,9 @@ impl AuditCursor {
                 self.read(kept, first, &mut page, count_max, &wanted)?;
             }
             self.read(file, u64::MAX, &mut page, count_max, &wanted)?;
-            // Continue with the next file if this one has been closed and was read to its end.
-            if page.more || self.file()?.is_none_or(|(next, _)| next == first) {
+            // Continue with the next file if this one has been closed and was read to its end. A gap may lie between.
+            next = self.sequence.saturating_add(1).max(successor.unwrap_or(first));
+            if page.more || self.file(next)?.is_none_or(|following| following.first == first) {
                 break;
             }
         }
@@ -197,20 +199,19 @@ impl AuditCursor {
         }
     }
 
-    /// The file that contains the next event, with its first event; none if there is no later event.
-    fn file(&self) -> io::Result<Option<(u64, File)>> {
+    /// The file in which to look for the event `next`; none if the log has no event.
+    fn file(&self, next: u64) -> io::Result<Option<OpenFile>> {
         for _ in 1..OPEN_ATTEMPTS_MAX {
-            match self.find_file() {
+            match self.find_file(next) {
                 // The writer has deleted the oldest file since it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 found => return found,
             }
         }
-        self.find_file()
+        self.find_file(next)
     }
 
-    fn find_file(&self) -> io::Result<Option<(u64, File)>> {
-        let next = self.sequence.saturating_add(1);
+    fn find_file(&self, next: u64) -> io::Result<Option<OpenFile>> {
         let active = match File::open(&self.path) {
             Ok(file) => first_event(&file)?.map(|first| (first.sequence, file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -218,15 +219,27 @@ impl AuditCursor {
         };
         // The list comes second, so that it has every file before the active one, also during a rotation.
         let closed = files::closed(&self.path)?;
+        let active_first = active.as_ref().map(|(first, _)| *first);
         if let Some((first, file)) = active
             && (first <= next || closed.is_empty())
         {
-            return Ok(Some((first, file)));
+            return Ok(Some(OpenFile { first, file, successor: None }));
         }
         // The last file that begins at or before `next`, or else the oldest file that is not deleted.
         let holder = closed.iter().rev().find(|file| file.first <= next).or(closed.first());
-        holder.map(|file| Ok((file.first, File::open(&file.path)?))).transpose()
+        let Some(holder) = holder else { return Ok(None) };
+        let mut firsts = closed.iter().map(|file| file.first).chain(active_first);
+        let successor = firsts.find(|first| *first > holder.first);
+        Ok(Some(OpenFile { first: holder.first, file: File::open(&holder.path)?, successor }))
     }
+}
+
+struct OpenFile {
+    /// The sequence number of its first event.
+    first: u64,
+    file: File,
+    /// The first event of the next file, if that existed before this one was opened.
+    successor: Option<u64>,
 }
 
 /// The first event of a file; none while it has no complete line.

@@ -1,5 +1,7 @@
 //! The chain, its files, and what is refused.
 
+mod logrotate;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -141,7 +143,7 @@ fn the_worked_examples_hash_and_are_written_alike() {
             hash: value["previous_hash"].as_str().unwrap().to_owned(),
         };
         let mut head = before.clone();
-        assert_eq!(head.verify_next(line.as_bytes()), Ok(()));
+        assert_eq!(head.verify_next(line.as_bytes()), Ok(None));
         assert_eq!(head.hash, example["sha256"].as_str().unwrap());
         // The body follows the fields of the chain.
         let hashed = example["hashed_bytes_utf8"].as_str().unwrap();

@@ -16,10 +16,12 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use vaylix_consensus::host;
 use vaylix_engine::FeatureLevel;
+use vaylix_proto::Text;
 
 use super::files;
 use crate::core::Gateway;
-use crate::core::convert::now_ms;
+use crate::core::convert::{millis, now_ms};
+use crate::core::rbac::record::Token;
 
 /// A crash loses the uses of up to one interval. The first use of a token triggers a save of its own.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -28,6 +30,20 @@ const SAVE_PAUSE: Duration = Duration::from_millis(250);
 
 /// The most revoked tokens whose uses are kept. A restore can bring a token back.
 const REVOKED_MAX: usize = 4096;
+
+/// For so long after its last use, the expiry of a token is announced. This covers weekly jobs.
+const IN_USE_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// An API token that is in use and will expire.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiringToken {
+    /// The public part of the token.
+    pub id: String,
+    /// The user whose permissions it has.
+    pub user: String,
+    /// In unix milliseconds.
+    pub expires_at_ms: u64,
+}
 
 #[derive(Default)]
 pub(crate) struct TokenUses {
@@ -100,6 +116,22 @@ impl TokenUses {
     /// In unix milliseconds; none if this node knows of no use.
     pub(crate) fn last_ms(&self, id: &str) -> Option<u64> {
         self.uses.lock().tokens.get(id).map(|known| if known.clients > 0 { now_ms() } else { known.at_ms })
+    }
+
+    /// Of the valid tokens that were recently used on this node, the one that expires first.
+    pub(crate) fn next_to_expire<'t>(
+        &self,
+        tokens: impl IntoIterator<Item = (&'t Text, &'t Token)>,
+        now_ms: u64,
+    ) -> Option<ExpiringToken> {
+        let oldest_use_ms = now_ms.saturating_sub(millis(IN_USE_FOR));
+        let (expires_at_ms, id, token) = tokens
+            .into_iter()
+            .filter(|(_, token)| !token.has_expired(now_ms))
+            .filter_map(|(id, token)| Some((token.expires_at_ms?, id, token)))
+            .filter(|(_, id, _)| self.last_ms(id).is_some_and(|at_ms| at_ms >= oldest_use_ms))
+            .min_by_key(|(expires_at_ms, ..)| *expires_at_ms)?;
+        Some(ExpiringToken { id: id.to_string(), user: token.user.clone(), expires_at_ms })
     }
 
     fn set_members(&self, members: BTreeSet<String>) {
@@ -189,6 +221,37 @@ fn update(gateway: &Gateway) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_valid_token_that_is_in_use_announces_its_expiry() {
+        let now_ms = 2 * millis(IN_USE_FOR);
+        let uses = TokenUses::default();
+        let mut tokens = BTreeMap::new();
+        for (id, expires_at_ms, used_at_ms) in [
+            ("expired", Some(now_ms), Some(now_ms)),
+            ("unused", Some(now_ms + 1), None),
+            ("replaced", Some(now_ms + 2), Some(now_ms / 2 - 1)),
+            ("weekly", Some(now_ms + 3), Some(now_ms / 2)),
+            ("later", Some(now_ms + 4), Some(now_ms)),
+            ("lasting", None, Some(now_ms)),
+        ] {
+            let token = Token {
+                user: "shop".to_owned(),
+                name: String::new(),
+                sha256: String::new(),
+                created_at_ms: 0,
+                expires_at_ms,
+            };
+            tokens.insert(Text::from(id), token);
+            uses.uses
+                .lock()
+                .tokens
+                .extend(used_at_ms.map(|at_ms| (id.to_owned(), Use { at_ms, clients: 0 })));
+        }
+        let expected = ExpiringToken { id: "weekly".into(), user: "shop".into(), expires_at_ms: now_ms + 3 };
+        assert_eq!(uses.next_to_expire(&tokens, now_ms), Some(expected));
+        assert_eq!(uses.next_to_expire(&tokens, now_ms + 4), None);
+    }
 
     #[test]
     fn uses_are_unknown_before_a_damaged_file_and_before_a_member_has_left() {

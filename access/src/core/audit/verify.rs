@@ -9,6 +9,7 @@ use vaylix_proto::Code;
 
 use super::chain::ChainHead;
 use super::files::{self, ClosedFile};
+use super::gap::Gap;
 
 /// Longest line to read, in bytes; written lines are far shorter.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -33,6 +34,8 @@ pub struct Summary {
     pub last_hash: String,
     /// An unfinished last line.
     pub torn: Option<IncompleteLine>,
+    /// Events that another program has removed, in order.
+    pub gaps: Vec<Gap>,
 }
 
 /// An incomplete last line, as a crash leaves it behind.
@@ -98,6 +101,10 @@ fn file_prefix(file: Option<&Path>) -> String {
 pub(super) struct Chain {
     /// The last event.
     pub(super) head: ChainHead,
+    /// The last event before the active file.
+    pub(super) before_active: ChainHead,
+    /// A later event than `head` that the log has had.
+    pub(super) lost_head: Option<ChainHead>,
     /// The closed files to keep, each with its last event.
     pub(super) closed: Vec<(ClosedFile, ChainHead)>,
     /// Closed files whose deletion was interrupted.
@@ -106,6 +113,7 @@ pub(super) struct Chain {
     pub(super) active: Part,
     events: u64,
     first: Option<u64>,
+    gaps: Vec<Gap>,
 }
 
 /// Verifies the audit log whose newest file is `path`, with its closed files, without changing anything.
@@ -126,7 +134,10 @@ pub fn verify(path: &Path) -> Result<Summary, VerifyError> {
     if !has_active && chain.closed.is_empty() {
         return Err(missing());
     }
+    let mut gaps = chain.gaps;
+    gaps.extend(chain.lost_head.and_then(|lost| Gap::between(chain.head.sequence, lost.sequence)));
     Ok(Summary {
+        gaps,
         files: chain.closed.len() + usize::from(has_active),
         events: chain.events,
         first_sequence: chain.first,
@@ -158,6 +169,8 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
         let path = path.to_owned();
         move |source| VerifyError::Io { path, source }
     };
+    // Read first, so that a running server has written this event before its file is read.
+    let recorded_head = files::read_head(path);
     let anchor_path = files::anchor_path(path);
     let anchor = files::read_anchor(path).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
@@ -169,8 +182,17 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
     let head = anchor.unwrap_or_else(ChainHead::genesis);
     let (obsolete, closed): (Vec<ClosedFile>, Vec<ClosedFile>) =
         files::closed(path).map_err(io(path))?.into_iter().partition(|file| file.first <= head.sequence);
-    let active = Part::default();
-    let mut chain = Chain { head, closed: Vec::new(), obsolete, active, events: 0, first: None };
+    let mut chain = Chain {
+        before_active: head.clone(),
+        head,
+        lost_head: None,
+        closed: Vec::new(),
+        obsolete,
+        active: Part::default(),
+        events: 0,
+        first: None,
+        gaps: Vec::new(),
+    };
     for file in closed {
         let part = read_file(&file.path, &mut chain.head, Some(&file.path))?;
         if let Some(torn) = part.torn {
@@ -181,12 +203,14 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
         chain.count(&part);
         chain.closed.push((file, chain.head.clone()));
     }
+    chain.before_active = chain.head.clone();
     let part = match read_file(path, &mut chain.head, None) {
         Err(VerifyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Part::default(),
         part => part?,
     };
     chain.count(&part);
     chain.active = part;
+    chain.lost_head = recorded_head.filter(|recorded| recorded.sequence > chain.head.sequence);
     Ok(chain)
 }
 
@@ -205,6 +229,7 @@ impl Chain {
     fn count(&mut self, part: &Part) {
         self.events += part.events;
         self.first = self.first.or(part.first);
+        self.gaps.extend(&part.gaps);
     }
 }
 
@@ -212,6 +237,7 @@ impl Chain {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Part {
     events: u64,
+    gaps: Vec<Gap>,
     /// Sequence number of its first event; none when it is empty or missing.
     pub(super) first: Option<u64>,
     /// Bytes of its complete lines.
@@ -240,7 +266,7 @@ fn read_file(path: &Path, head: &mut ChainHead, name: Option<&Path>) -> Result<P
             part.torn = Some(IncompleteLine { line: number, offset: part.len, bytes: line.len() as u64 });
             break;
         }
-        head.verify_next(&line).map_err(broken)?;
+        part.gaps.extend(head.verify_next(&line).map_err(broken)?);
         part.first.get_or_insert(head.sequence);
         part.events += 1;
         part.len += line.len() as u64 + u64::from(is_complete);

@@ -1,8 +1,8 @@
 //! The thread that numbers, chains, writes and syncs events.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +15,7 @@ use vaylix_proto::Code;
 use super::chain::ChainHead;
 use super::event::Event;
 use super::files::{self, ClosedFile};
+use super::gap::{self, Gap};
 use super::kept;
 use super::log::{Message, Settings, State};
 use super::verify::{self, VerifyError};
@@ -34,6 +35,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// File operations of the writer; any of them may fail.
 pub(crate) trait AuditFile: Send {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Never makes the file longer: another program may have emptied it.
     fn truncate(&mut self, len: u64) -> io::Result<()>;
     /// Returns when all data is on disk.
     fn sync(&mut self) -> io::Result<()>;
@@ -45,7 +47,7 @@ impl AuditFile for File {
     }
 
     fn truncate(&mut self, len: u64) -> io::Result<()> {
-        self.set_len(len)
+        self.set_len(len.min(self.metadata()?.len()))
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -58,6 +60,8 @@ pub(crate) struct Writer {
     state: Arc<State>,
     receiver: Receiver<Message>,
     file: Box<dyn AuditFile>,
+    /// The identity, mode and group of `file`, when it was last seen at the path.
+    metadata: Metadata,
     /// The directory of the log. It stays open, so that its sync needs no free file descriptor.
     directory: File,
     /// Whether a file was created or renamed since the last sync of the directory.
@@ -66,7 +70,11 @@ pub(crate) struct Writer {
     first: Option<u64>,
     /// Closed files with their last events, oldest first.
     closed: Vec<(ClosedFile, ChainHead)>,
+    /// The last event before the active file.
+    before_active: ChainHead,
     head: ChainHead,
+    /// Whether `<name>.head` has been written since this process began the active file.
+    is_head_recorded: bool,
     /// Lines that have not been written yet.
     lines: Vec<u8>,
     /// Bytes of the file that are on disk.
@@ -108,12 +116,15 @@ impl Writer {
         let mut writer = Self {
             state,
             receiver,
+            metadata: file.metadata().map_err(io)?,
             file: Box::new(file),
             directory,
             has_new_names: false,
             first: chain.active.first,
             closed: chain.closed,
+            before_active: chain.before_active,
             head: chain.head,
+            is_head_recorded: false,
             lines: Vec::new(),
             synced_len: chain.active.len,
             unsynced: Vec::new(),
@@ -124,6 +135,10 @@ impl Writer {
         };
         if chain.active.lacks_feed {
             writer.lines.push(b'\n');
+        }
+        if let Some(lost_head) = &chain.lost_head {
+            let last_remaining = std::mem::replace(&mut writer.head, lost_head.clone());
+            writer.report_gap(&last_remaining);
         }
         if let Some(torn) = chain.active.torn {
             tracing::warn!(
@@ -143,6 +158,9 @@ impl Writer {
         writer.synced_len += writer.lines.len() as u64;
         writer.lines.clear();
         writer.publish();
+        if let Some(last_missing) = chain.lost_head {
+            writer.anchor_gap(last_missing);
+        }
         Ok(writer)
     }
 
@@ -170,7 +188,7 @@ impl Writer {
                 self.rotate();
             }
             if !is_open {
-                return;
+                return self.record_head();
             }
         }
     }
@@ -182,6 +200,7 @@ impl Writer {
             None => self.receiver.recv().map_err(|_| RecvTimeoutError::Disconnected),
             Some(due) => self.receiver.recv_timeout(due.saturating_duration_since(Instant::now())),
         };
+        self.follow_path();
         let mut message = match message {
             Ok(message) => Some(message),
             Err(RecvTimeoutError::Timeout) => None,
@@ -199,6 +218,93 @@ impl Writer {
             message = if is_last { None } else { self.receiver.try_recv().ok() };
         }
         true
+    }
+
+    /// Continues in a new file if another program has moved, deleted or truncated the active one. If that fails,
+    /// events go to the open file, and the next batch tries again.
+    fn follow_path(&mut self) {
+        if let Err(error) = self.try_follow_path() {
+            self.report_failure(&error);
+        }
+    }
+
+    fn try_follow_path(&mut self) -> io::Result<()> {
+        let path = self.settings.path.clone();
+        let found = match fs::metadata(&path) {
+            Ok(found) if self.is_active(&found) => {
+                self.metadata = found;
+                return Ok(());
+            }
+            _ if !self.has_directory() => return Ok(()),
+            Ok(found) => Some(found),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        self.sync();
+        match found {
+            Some(found) if found.len() == 0 && is_same_file(&found, &self.metadata) => {}
+            Some(found) if found.len() == 0 => self.use_file(open_active(&path)?)?,
+            Some(_) => {
+                // These lines may not continue the chain: a batch can have followed a truncation.
+                fs::rename(&path, files::changed_path(&path, self.head.sequence))?;
+                self.create_file()?;
+            }
+            None => self.create_file()?,
+        }
+        self.first = None;
+        self.synced_len = 0;
+        self.is_head_recorded = false;
+        let last_missing = self.head.clone();
+        self.report_gap(&self.before_active.clone());
+        self.write();
+        self.sync();
+        self.anchor_gap(last_missing);
+        Ok(())
+    }
+
+    /// Whether this is the open file, with all that was written to it.
+    fn is_active(&self, found: &Metadata) -> bool {
+        is_same_file(found, &self.metadata) && found.len() >= self.len()
+    }
+
+    /// Whether the path still leads to the log's directory. Nothing must be created below a lost mount.
+    fn has_directory(&self) -> bool {
+        let found = fs::metadata(vaylix_files::directory_of(&self.settings.path));
+        matches!((found, self.directory.metadata()), (Ok(found), Ok(open)) if is_same_file(&found, &open))
+    }
+
+    /// Reports that the events behind `last_remaining` are gone, if there were any.
+    fn report_gap(&mut self, last_remaining: &ChainHead) {
+        let Some(missing) = Gap::between(last_remaining.sequence, self.head.sequence) else { return };
+        tracing::warn!(
+            target: "server.audit", path = %self.settings.path.display(), %missing,
+            "another program has removed events from the audit log; the server rotates this log itself, so exclude \
+             it from logrotate"
+        );
+        self.append(&gap::event(last_remaining, missing));
+    }
+
+    /// Makes the chain begin behind `last_missing`, if no earlier event is left. Release 0.14 knows no gaps, but can
+    /// continue such a log. The event that reports the gap must be on disk.
+    fn anchor_gap(&mut self, last_missing: ChainHead) {
+        if !self.closed.is_empty() || self.first != Some(last_missing.sequence + 1) {
+            return;
+        }
+        match files::write_anchor(&self.settings.path, &last_missing) {
+            Ok(()) => self.before_active = last_missing,
+            Err(error) => self.report_failure(&error),
+        }
+    }
+
+    /// Records the last event, so that the next start notices if it is gone. It must be on disk.
+    fn record_head(&mut self) {
+        self.is_head_recorded = true;
+        if self.state.is_failing.load(Ordering::Relaxed) || !self.has_directory() {
+            return;
+        }
+        if let Err(error) = files::write_head(&self.settings.path, &self.head) {
+            tracing::warn!(target: "server.audit", %error, "cannot record the last event of the audit log");
+        }
     }
 
     fn append(&mut self, event: &Event) {
@@ -246,6 +352,9 @@ impl Writer {
         match self.file.sync().and_then(|()| self.sync_names()) {
             Ok(()) => self.mark_synced(),
             Err(error) => self.retry(&error),
+        }
+        if !self.is_head_recorded && self.first.is_some() {
+            self.record_head();
         }
     }
 
@@ -315,6 +424,10 @@ impl Writer {
     fn rotate(&mut self) {
         self.sync();
         let Some(first) = self.first else { return };
+        if !fs::metadata(&self.settings.path).is_ok_and(|found| self.is_active(&found)) {
+            // Another file must not get the name of a closed one.
+            return;
+        }
         let started = self.start_next_file(first);
         self.sync();
         if let Err(error) = started.and_then(|()| self.delete_old_files()) {
@@ -323,22 +436,39 @@ impl Writer {
     }
 
     fn start_next_file(&mut self, first: u64) -> io::Result<()> {
-        let path = &self.settings.path;
-        let closed = files::closed_path(path, first);
+        let closed = files::closed_path(&self.settings.path, first);
         self.has_new_names = true;
-        fs::rename(path, &closed)?;
-        let file = match open_active(path) {
-            Ok(file) => file,
-            Err(error) => {
-                // Continue under the old name.
-                fs::rename(&closed, path)?;
-                return Err(error);
-            }
-        };
-        self.file = Box::new(file);
+        fs::rename(&self.settings.path, &closed)?;
+        if let Err(error) = self.create_file() {
+            // Continue under the old name.
+            fs::rename(&closed, &self.settings.path)?;
+            return Err(error);
+        }
         self.first = None;
         self.synced_len = 0;
+        self.is_head_recorded = false;
+        self.before_active = self.head.clone();
         self.closed.push((ClosedFile { first, path: closed }, self.head.clone()));
+        Ok(())
+    }
+
+    /// Creates the active file with the group and the mode of the previous one, which a log shipper may depend on.
+    fn create_file(&mut self) -> io::Result<()> {
+        let file = open_active(&self.settings.path)?;
+        if let Err(error) = copy_access(&self.metadata, &file) {
+            tracing::warn!(
+                target: "server.audit", %error,
+                "cannot give the new audit file the group and mode of the previous one; set the group and the setgid \
+                 bit on its directory"
+            );
+        }
+        self.use_file(file)
+    }
+
+    fn use_file(&mut self, file: File) -> io::Result<()> {
+        self.metadata = file.metadata()?;
+        self.file = Box::new(file);
+        self.has_new_names = true;
         Ok(())
     }
 
@@ -386,6 +516,18 @@ fn make_durable(path: &Path) -> io::Result<()> {
         vaylix_engine::disk::rewrite(path, len.saturating_sub(REWRITTEN_BYTES_MAX)..len)?;
     }
     Ok(())
+}
+
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// The mode comes last, so that no other group gets the permissions.
+fn copy_access(from: &Metadata, to: &File) -> io::Result<()> {
+    if to.metadata()?.gid() != from.gid() {
+        fchown(to, None, Some(from.gid()))?;
+    }
+    to.set_permissions(from.permissions())
 }
 
 fn open_active(path: &Path) -> io::Result<File> {

@@ -59,8 +59,29 @@ impl Gateway {
             client.set_identity(Some(
                 identity.map_err(|refusal| self.refuse_token(connection, request, token, refusal))?,
             ));
+            if id_of(token).is_some() {
+                self.audit_bearer(&client, request);
+            }
             Ok(client)
         })
+    }
+
+    /// Writes an event if the client's API token has none for its address in this hour. The request does not wait
+    /// for the audit log, so reads go on while that cannot be written.
+    fn audit_bearer(&self, client: &ClientContext, request: RequestId) {
+        let Some(identity) = client.identity() else { return };
+        let Some(id) = identity.token_id() else { return };
+        let now = Instant::now();
+        self.recorder.token_addresses.note(identity.user(), id, client.peer().ip(), now, |first| {
+            let Some(mut context) = client.context(request, Some(Opcode::Auth), now) else { return false };
+            let mut details = vec![("method", "bearer"), ("username", &**identity.user())];
+            if first.reaches_limit {
+                details.push(("limit_reached", "true"));
+            }
+            context.set_audit_details(Some(AuditDetails::new("auth", &details)));
+            drop(context.answer_without_timing(Ok(Reply::Ok)));
+            true
+        });
     }
 
     /// Counts and audits that a request with this token is refused, and returns the refusal.

@@ -342,9 +342,8 @@ fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command
     let Some(identity) = identity else {
         return if needs == Needs::Nothing { Ok(()) } else { Err(errors::login_required()) };
     };
-    let is_own_password =
-        matches!(command, Command::AlterUserPassword { user, .. } if identity.user() == user);
-    if !is_own_password && !is_covered(needs, identity, command.keys(), command.pattern()) {
+    if !is_own_password(identity, command) && !is_covered(needs, identity, command.keys(), command.pattern())
+    {
         return Err(errors::denied());
     }
     if matches!(command, Command::AlterUserPassword { .. }) {
@@ -367,6 +366,11 @@ fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command
         command.steps().try_for_each(|step| check_permission(step.rules().needs, Some(identity), step))?;
     }
     Ok(())
+}
+
+/// Whether the command changes the user's own password, which needs no permission.
+pub(super) fn is_own_password(identity: &Identity, command: &Command) -> bool {
+    matches!(command, Command::AlterUserPassword { user, .. } if identity.user() == user)
 }
 
 /// Whether the user's rights cover what a request needs, for these keys or this pattern. Without a pattern it is about

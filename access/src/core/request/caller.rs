@@ -196,6 +196,12 @@ impl Caller {
         })
     }
 
+    /// Ends the token of this caller's login. An audit log that cannot be written does not prevent that.
+    pub fn log_out(&self, token: &str) {
+        self.gateway.end_token(token);
+        self.client.info().record_logout(self.request_id);
+    }
+
     /// Executes a command.
     pub fn run(&mut self, command: Command) -> CallFuture<'_, Reply> {
         Box::pin(async { Ok(self.execute(command, Execution::default()).await?.0) })

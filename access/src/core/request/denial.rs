@@ -5,6 +5,7 @@ use std::fmt;
 use vaylix_proto::table::Needs;
 use vaylix_proto::{Code, Command, ErrorReply, Permission, Permissions, Text};
 
+use super::authorization::is_own_password;
 use crate::core::rbac::grant::EVERYWHERE;
 use crate::core::{ClientContext, Identity, Keys, RequestContext, errors};
 
@@ -101,6 +102,9 @@ fn missing<'a>(identity: &Identity, command: &'a Command) -> Option<Missing<'a>>
         let permission = needed.iter().find(|permission| !rights.allow_key((*permission).into(), key))?;
         Some(Missing::OnKey(permission, key))
     };
+    if is_own_password(identity, command) {
+        return None;
+    }
     let own = match command.rules().needs {
         Needs::Nothing | Needs::Login => None,
         Needs::Everywhere(permission) => {

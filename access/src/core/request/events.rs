@@ -241,6 +241,15 @@ impl ClientInfo {
         }
     }
 
+    /// Audits a logout. It can follow a login that costs no password hash, so its rate is limited.
+    pub(crate) fn record_logout(&self, id: RequestId) {
+        let (user, _) = self.names();
+        let header = EventHeader { username: user.as_deref(), ..EventHeader::default() };
+        if self.recorder.audit.admit_event(SuppressionKind::TokenLogin, &header) {
+            self.record_of_stream(id, AuditOperation::Admin(OperationKind::Logout), "logout", &[]);
+        }
+    }
+
     /// Writes a further event of a request that has been answered.
     fn record_of_stream(
         &self,

@@ -1,6 +1,7 @@
 //! The last step of a request: what is recorded of it.
 
 use crate::core::audit;
+use crate::core::audit::token_addresses::TokenAddresses;
 use crate::core::audit::token_uses::TokenUses;
 use crate::core::counters::Counters;
 use crate::core::latency::Latencies;
@@ -11,6 +12,7 @@ pub(crate) struct Recorder {
     pub(crate) is_clustered: bool,
     pub(crate) audit: audit::Log,
     pub(crate) token_uses: TokenUses,
+    pub(crate) token_addresses: TokenAddresses,
     pub(crate) counters: Counters,
     pub(crate) latencies: Latencies,
 }
@@ -21,6 +23,7 @@ impl Recorder {
             is_clustered: false,
             audit,
             token_uses: TokenUses::default(),
+            token_addresses: TokenAddresses::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
         }

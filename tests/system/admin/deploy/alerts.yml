@@ -554,6 +554,20 @@ tests:
       - { series: 'vaylix_server_tls_certificate_not_after{job="vaylix",instance="c"}', values: "1800000000x8" }
     alert_rule_test:
       - { eval_time: 1m, alertname: VaylixCertificateEnds, exp_alerts: [] }
+  # The token at a has 14 days and a minute left, and b has none that expires.
+  - interval: 15s
+    input_series:
+      - { series: 'vaylix_api_token_expiry_timestamp_seconds{job="vaylix",instance="a"}', values: "1209660x12" }
+      - { series: 'vaylix_api_token_expiry_timestamp_seconds{job="vaylix",instance="b"}', values: "0x12" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: VaylixTokenExpires, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: VaylixTokenExpires
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "an API token in use on a expires in less than two weeks"
+              description: "vaylixctl status names the token. See docs/access.md, API tokens."
   # A client tries passwords at a, and at b a user has mistyped one; b was restarted with a high count.
   - interval: 15s
     input_series:

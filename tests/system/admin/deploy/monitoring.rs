@@ -103,6 +103,7 @@ backup, snapshot or verification. The archive metrics require `--archive`, and t
             "vaylix_disk_free",
             "etcd_server_has_leader",
             "vaylix_archive_lag",
+            "process_open_fds",
         ];
         parts.iter().all(|part| page.contains(part)).then_some(page)
     });
