@@ -1,19 +1,29 @@
-"""The nodes of one round, and what an operator does differently for Vaylix and for etcd."""
+"""The nodes of one cluster, and what an operator does differently for Vaylix and for etcd."""
 
+import base64
+import contextlib
 import json
+import os
+import random
 import shutil
 import signal
 import subprocess
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+import names
 import network
+import vaylix
 from disk import Disk
 
 from harness.processes import HarnessError, attempt, wait_for
 from harness.servers import LOOPBACK, Etcd, Group, Server, Vaylix, free_port, metric_sum, request
+
+ROLES = "leader", "follower"
+PADDING_BYTES = 64 << 10
 
 
 class Cluster(ABC):
@@ -26,6 +36,16 @@ class Cluster(ABC):
         for node in self.nodes:
             node.options["data_dir"] = node.data_dir = node.data_dir / "data"
         network.tell_apart(self.nodes)
+        # Tries one large write through a node. A round replaces it, because its history needs every write.
+        self.write_padding: Callable[[Server], bool] = self._put_padding
+
+    def _put_padding(self, node: Server) -> bool:
+        key = base64.b64encode(b"padding").decode()
+        value = base64.b64encode(os.urandom(PADDING_BYTES)).decode()
+        return self.call(node, "kv/put", key=key, value=value) is not None
+
+    def etcd_port(self, node: Server) -> int:
+        return int(self.endpoints[node].rpartition(":")[2])
 
     def close(self) -> None:
         for node in self.nodes:
@@ -69,6 +89,10 @@ class Cluster(ABC):
     def others(self, *nodes: Server) -> list[Server]:
         return [node for node in self.nodes if node not in nodes]
 
+    def node_in_role(self, role: str) -> Server:
+        leader = self.group.leader()
+        return leader if role == "leader" else random.choice(self.others(leader))
+
     def leader_without(self, *nodes: Server) -> Server:
         """Waits until another node leads."""
         others = self.others(*nodes)
@@ -103,6 +127,10 @@ class Cluster(ABC):
         shutil.rmtree(node.data_dir)
 
     @abstractmethod
+    def snapshot_often(self) -> None:
+        """Makes the nodes take many snapshots although little is written. Call it before they start."""
+
+    @abstractmethod
     def ask_to_remove(self, node: Server, member: str) -> None: ...
 
     @abstractmethod
@@ -122,23 +150,38 @@ class Cluster(ABC):
         """Since its last start."""
 
     @abstractmethod
-    def has_met_full_disk(self, node: Server) -> bool: ...
+    def is_out_of_space(self, node: Server) -> bool:
+        """Writes padding. Returns whether the node has used up the space that it allocated in advance."""
+
+    @abstractmethod
+    def use_names(self) -> None:
+        """Makes the nodes address each other by host name. Call it before they start."""
+
+    @abstractmethod
+    def provoke_log_line(self, node: Server) -> None:
+        """Does something harmless that the node logs. The node need not respond."""
 
 
 class VaylixCluster(Cluster):
     # Just within the keys that one operation may examine.
     CHECKER_OPTIONS = ("-scans=110",)
+    # A node that stores none of this many acknowledged writes has stopped storing.
+    MISSED_WRITES = 4
 
-    def __init__(self, programs: Path, size: int, logs: Path) -> None:
-        self._ctl = str(programs / "vaylixctl")
-        group = Vaylix(str(programs / "vaylix"), [LOOPBACK] * size, admin=True)
+    def __init__(self, program: Path, size: int, logs: Path, *, tuned_for_tests: bool = True) -> None:
+        self._ctl = str(program.with_name("vaylixctl"))
+        group = Vaylix(str(program), [LOOPBACK] * size, admin=True, tuned_for_tests=tuned_for_tests)
         for node in group.nodes:
             # etcd's recording client cannot log in.
             node.options.update(etcd_port=free_port(), disable_auth=True)
-            # A round writes little. With these sizes it has many segments and snapshots all the same.
+            # A node notices a full disk only after it has used up its preallocated segments.
+            node.options.update(wal_segment_size_bytes=1 << 20)
+        super().__init__(group, [f"{LOOPBACK}:{node.options['etcd_port']}" for node in group.nodes], logs)
+
+    def snapshot_often(self) -> None:
+        for node in self.nodes:
             node.options.update(wal_segment_size_bytes=16 << 10, snapshot_log_bytes=32 << 10)
             node.options.update(wal_retain_segments=1, pitr_retain_seconds=0)
-        super().__init__(group, [f"{LOOPBACK}:{node.options['etcd_port']}" for node in group.nodes], logs)
 
     def _administer(self, *words: str) -> bool:
         command = [self._ctl, "--disable-auth", "--yes", "--endpoint", self.group.leader().http, *words]
@@ -166,8 +209,23 @@ class VaylixCluster(Cluster):
     def snapshots_received(self, node: Server) -> int:
         return node.log().count("installing a snapshot from the leader")
 
-    def has_met_full_disk(self, node: Server) -> bool:
-        return "disk_full" in request(node.http, "GET", "/readyz").text
+    def is_out_of_space(self, node: Server) -> bool:
+        """The node reports a full disk earlier, while it still stores entries in its reserve."""
+        stored = metric_sum(node, "vaylix_raft_durable_index")
+        if not all(self.write_padding(self.others(node)[0]) for _ in range(self.MISSED_WRITES)):
+            return False
+        has_stopped = metric_sum(node, "vaylix_raft_durable_index") == stored
+        return has_stopped and metric_sum(node, "vaylix_disk_full") == 1
+
+    def use_names(self) -> None:
+        peers = ",".join(f"{node.name}@{names.address(node, node.port)}" for node in self.nodes)
+        for node in self.nodes:
+            node.options.update(cluster_peers=peers)
+
+    def provoke_log_line(self, node: Server) -> None:
+        """The node logs each new session."""
+        with contextlib.suppress(vaylix.UnavailableError):
+            vaylix.connect(f"vaylix://{node.address}", stale_reads=True, timeout=1).close()
 
 
 class EtcdCluster(Cluster):
@@ -177,9 +235,11 @@ class EtcdCluster(Cluster):
 
     def __init__(self, program: Path, size: int, logs: Path) -> None:
         group = Etcd(str(program), [LOOPBACK] * size)
-        for node in group.nodes:
-            node.options["snapshot_count"] = node.options["snapshot_catchup_entries"] = self.SNAPSHOT_ENTRIES
         super().__init__(group, [node.http for node in group.nodes], logs)
+
+    def snapshot_often(self) -> None:
+        for node in self.nodes:
+            node.options["snapshot_count"] = node.options["snapshot_catchup_entries"] = self.SNAPSHOT_ENTRIES
 
     def ask_to_remove(self, node: Server, member: str) -> None:
         self.call(self.others(node)[0], "cluster/member/remove", ID=member)
@@ -209,9 +269,20 @@ class EtcdCluster(Cluster):
     def snapshots_received(self, node: Server) -> int:
         return int(metric_sum(node, "etcd_snap_db_save_total_duration_seconds_count"))
 
-    def has_met_full_disk(self, node: Server) -> bool:
+    def is_out_of_space(self, node: Server) -> bool:
         """etcd exits then."""
+        self.write_padding(self.others(node)[0])
         if node.process.poll() is None or "no space left on device" not in node.log():
             return False
         self.collect(node)
         return True
+
+    def use_names(self) -> None:
+        urls = {node: f"http://{names.address(node, node.port)}" for node in self.nodes}
+        members = ",".join(f"{node.name}={url}" for node, url in urls.items())
+        for node, url in urls.items():
+            node.options.update(initial_cluster=members, initial_advertise_peer_urls=url)
+
+    def provoke_log_line(self, node: Server) -> None:
+        """The node logs a warning for each health check with an invalid method."""
+        request(node.http, "POST", "/health", timeout=1)

@@ -1,4 +1,4 @@
-"""The disk of one node: ext4 on a loop device. It can be full or slow, and lose power."""
+"""The disk of one node: ext4 on a loop device. It can be full or slow, hang, and lose power."""
 
 import contextlib
 import errno
@@ -14,6 +14,8 @@ from harness.processes import HarnessError, end, run, running, wait_for
 # etcd allocates two log files of 64 MB ahead.
 SIZE_BYTES = 384 << 20
 BLOCK_BYTES = 4096
+# Longer than any test.
+HANG_MS = 3_600_000
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
@@ -62,14 +64,21 @@ class Disk:
     def free(self) -> None:
         (self.folder / "ballast").unlink()
 
-    @contextlib.contextmanager
-    def slow(self, pid: int, delay_ms: int) -> Iterator[None]:
+    def slow(self, pid: int, delay_ms: int) -> contextlib.AbstractContextManager[None]:
         """Delays each sync of a process. The block begins when one sync has been delayed."""
+        return self._delay_syncs(pid, delay_ms, evidence="DELAYED")
+
+    def hanging(self, pid: int) -> contextlib.AbstractContextManager[None]:
+        """No sync of a process returns. The block begins when one sync has started."""
+        return self._delay_syncs(pid, HANG_MS, evidence="sync(")
+
+    @contextlib.contextmanager
+    def _delay_syncs(self, pid: int, delay_ms: int, evidence: str) -> Iterator[None]:
         trace = self.folder.with_suffix(".syncs")
         inject = f"inject=fsync,fdatasync:delay_enter={delay_ms}ms"
         strace = ["strace", "-fqq", "-e", "trace=fsync,fdatasync", "-e", inject, f"-p{pid}"]
         with trace.open("w") as output, running(strace, stderr=output) as tracer:
-            wait_for("a sync is delayed", lambda: "DELAYED" in trace.read_text() or tracer.poll() is not None)
+            wait_for("a sync is delayed", lambda: evidence in trace.read_text() or tracer.poll() is not None)
             if tracer.poll() is not None:
                 raise HarnessError(f"strace has ended: {trace.read_text()[-500:]}")
             yield

@@ -1,4 +1,4 @@
-"""Partitions on loopback, by the packet filter of this network namespace. Clients still reach all nodes."""
+"""Partitions and firewalls on loopback, by the packet filter of this network namespace."""
 
 import contextlib
 from collections.abc import Iterable, Iterator
@@ -27,14 +27,26 @@ def dropped_packets() -> int:
 
 
 @contextlib.contextmanager
-def cut(links: Iterable[tuple[Server, Server]]) -> Iterator[None]:
-    """Silences the connections that the first node of a link opens, or has opened, to the second."""
-    for caller, called in links:
-        for side in "--dport", "--sport":
-            iptables(f"-A INPUT -p tcp {side} {called.port} -m connmark --mark {caller.port} -j DROP")
+def dropping(matches: Iterable[str]) -> Iterator[None]:
+    for match in matches:
+        iptables(f"-A INPUT -p tcp {match} -j DROP")
     yield
-    wait_for("the partition drops a packet", dropped_packets)
+    wait_for("the filter drops a packet", dropped_packets)
     iptables("--flush INPUT")
+
+
+def close(ports: Iterable[int]) -> contextlib.AbstractContextManager[None]:
+    """Drops all packets to these ports, from nodes and from clients."""
+    return dropping(f"--dport {port}" for port in ports)
+
+
+def cut(links: Iterable[tuple[Server, Server]]) -> contextlib.AbstractContextManager[None]:
+    """Silences the connections that the first node of a link opens, or has opened, to the second."""
+    return dropping(
+        f"{side} {called.port} -m connmark --mark {caller.port}"
+        for caller, called in links
+        for side in ("--dport", "--sport")
+    )
 
 
 def separate(some: list[Server], others: list[Server]) -> contextlib.AbstractContextManager[None]:

@@ -6,7 +6,6 @@ import itertools
 import json
 import os
 import random
-import shlex
 import shutil
 import subprocess
 import sys
@@ -16,7 +15,9 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
-from clusters import Cluster, EtcdCluster, VaylixCluster
+import selection
+from checking import Checker
+from clusters import ROLES, Cluster
 from faults import FAULTS
 
 from harness.processes import HarnessError, running
@@ -25,22 +26,24 @@ MIXES = "leases", "kubernetes", "puts", "churn"
 FAULTS_PER_ROUND = 4
 # Traffic on the healthy cluster before each fault, and after the last one.
 CALM_SECONDS = 1
-SKIPPED = 77
+# etcd 3.7 leaves watches silent during these faults.
+STALLING_ETCD = "hanging-disk", "partition-incoming"
 
 
-def parse_options(target: Path) -> argparse.Namespace:
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests/robustness/run", description=__doc__)
     add = parser.add_argument
-    programs = os.environ.get("VAYLIX_TEST_PROGRAMS", target / "release")
+    selection.add_options(parser)
     add("--minutes", type=float, default=0, help="at least this long; default: until each fault has struck")
-    add("--programs", type=Path, default=programs, metavar="FOLDER", help="default: %(default)s")
-    add("--server", choices=("vaylix", "etcd"), default="vaylix", help="default: %(default)s")
-    add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options for the nodes")
     add("--nodes", type=int, choices=(3, 5), default=3, help="default: %(default)s")
     add("--traffic", nargs="+", choices=MIXES, default=MIXES, help="default: all in turn")
-    add("--faults", nargs="+", choices=FAULTS, default=list(FAULTS), metavar="KIND", help="%(choices)s")
+    add("--faults", nargs="+", choices=FAULTS, metavar="KIND", help="%(choices)s")
+    add("--victim", choices=ROLES, help="the role of each victim; default: either, at random")
     add("--go-on", action="store_true", help="go on after a round that fails")
-    return parser.parse_args()
+    options = parser.parse_args()
+    left_out = STALLING_ETCD if options.server == "etcd" else ()
+    options.faults = options.faults or [kind for kind in FAULTS if kind not in left_out]
+    return options
 
 
 def shuffled_forever(kinds: list[str]) -> Iterator[str]:
@@ -48,7 +51,7 @@ def shuffled_forever(kinds: list[str]) -> Iterator[str]:
         yield from random.sample(kinds, len(kinds))
 
 
-def strike(cluster: Cluster, checker: subprocess.Popen[str], kinds: list[str], journal: Path) -> None:
+def strike(cluster: Cluster, checker: Checker, kinds: list[str], role: str | None, journal: Path) -> None:
     """One fault after the other. Between them, every node must serve a write."""
 
     def note(text: str) -> None:
@@ -56,10 +59,7 @@ def strike(cluster: Cluster, checker: subprocess.Popen[str], kinds: list[str], j
             print(datetime.now(UTC).isoformat(), text, file=file)
 
     def await_service() -> None:
-        assert checker.stdin and checker.stdout
-        print(file=checker.stdin, flush=True)
-        if checker.stdout.readline() != "served\n":
-            raise HarnessError("the cluster does not serve")
+        checker.await_service()
         note("all nodes serve")
         time.sleep(CALM_SECONDS)
         cluster.check_processes()
@@ -68,41 +68,40 @@ def strike(cluster: Cluster, checker: subprocess.Popen[str], kinds: list[str], j
     await_service()
     for kind in kinds:
         leader = cluster.group.leader()
-        victim = random.choice([leader, random.choice(cluster.others(leader))])
+        victim = cluster.node_in_role(role or random.choice(ROLES))
         note(f"{kind} begins: the victim is {victim.name}, and {leader.name} leads")
-        FAULTS[kind](cluster, victim)
+        FAULTS[kind](cluster, victim, checker)
         note(f"{kind} ends")
         cluster.recover()
         await_service()
 
 
-def play(cluster: Cluster, program: Path, mix: str, kinds: list[str], folder: Path) -> dict[str, int]:
+def play(cluster: Cluster, mix: str, kinds: list[str], role: str | None, folder: Path) -> dict[str, int]:
     """One round. Returns the counts of its history if it passes."""
+    cluster.snapshot_often()
     cluster.recover()
+    program = selection.TARGET / "robustness/checker"
     command = [str(program), f"-traffic={mix}", *cluster.CHECKER_OPTIONS, str(folder / "history")]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with running([*command, *cluster.endpoints.values()], **pipes) as checker:
+    with running([*command, *cluster.endpoints.values()], **pipes) as process:
+        checker = Checker(process, cluster.nodes)
+        cluster.write_padding = checker.write_padding
         problem = ""
         try:
-            strike(cluster, checker, kinds, folder / "faults.log")
+            strike(cluster, checker, kinds, role, folder / "faults.log")
         except (HarnessError, OSError, subprocess.TimeoutExpired) as error:
             problem = f"{error}\n"
-        output, verdict = checker.communicate("abort\n" if problem else "")
+        output, verdict = process.communicate("abort\n" if problem else "")
     (folder / "checker.log").write_text(problem + output + verdict)
-    if problem or checker.returncode:
+    if problem or process.returncode:
         raise HarnessError(problem + verdict.strip())
     counts: dict[str, int] = json.loads(output)
     return counts
 
 
 def main() -> int:
-    target, kept = Path(os.environ["ROBUSTNESS_TARGET"]), Path(os.environ["ROBUSTNESS_KEPT"])
-    options = parse_options(target)
-    etcd, is_etcd = target / "etcd/bin/etcd-3.7", options.server == "etcd"
-    if not (needed := etcd if is_etcd else options.programs / "vaylix").exists():
-        remedy = "tests/etcd/setup etcd-3.7" if is_etcd else "cargo build --release"
-        print(f"SKIPPED: the robustness suite, because {needed} is missing ({remedy})")
-        return SKIPPED
+    options = parse_options()
+    kept = Path(os.environ["ROBUSTNESS_KEPT"])
     schedule, begun = shuffled_forever(options.faults), time.monotonic()
     work: Counter[str] = Counter()
     struck: Counter[str] = Counter()
@@ -110,17 +109,10 @@ def main() -> int:
     for number, mix in enumerate(itertools.cycle(options.traffic), 1):
         kinds, folder = list(itertools.islice(schedule, FAULTS_PER_ROUND)), kept / f"round-{number}"
         print(f"round {number}, {mix}: {', '.join(kinds)}")
-        folder.mkdir()
-        cluster = (
-            EtcdCluster(etcd, options.nodes, folder)
-            if is_etcd
-            else VaylixCluster(options.programs.resolve(), options.nodes, folder)
-        )
-        for node in cluster.nodes:
-            node.command += options.server_options
+        cluster = selection.new_cluster(options, options.nodes, folder)
         try:
             with contextlib.closing(cluster):
-                counts = play(cluster, target / "robustness/checker", mix, kinds, folder)
+                counts = play(cluster, mix, kinds, options.victim, folder)
         except HarnessError as error:
             print(f"FAILED: {error}\nthe history and the logs: {folder}")
             failures += 1

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -56,15 +57,18 @@ func kindOf(op porcupine.Operation) string {
 		return "reads of a revision"
 	case request.Type == model.Range && request.Range.Start == slowKey:
 		return "reads in pairs"
+	case request.Type == model.Range && request.Range.Start == probeKey:
+		return "reads of probes"
 	case request.Type == model.Range:
 		return "reads"
 	case !hasChanged(op):
 		return "writes that changed nothing"
 	}
-	switch key := request.Txn.AllOperations()[0].Put.Key; {
+	first := request.Txn.AllOperations()[0]
+	switch key := cmp.Or(first.Put.Key, first.Delete.Key); {
 	case key == slowKey:
 		return "slow writes"
-	case key == probeKey || strings.HasPrefix(key, ballastPrefix):
+	case strings.HasPrefix(key, probeKey) || strings.HasPrefix(key, ballastPrefix):
 		return "writes of probes and ballast"
 	}
 	return "writes"

@@ -3,8 +3,8 @@
 //	checker [OPTION...] FOLDER ENDPOINT...   records and judges; keeps a history that fails in FOLDER
 //	checker [OPTION...] FOLDER               judges the history in FOLDER again
 //
-// It records until its input ends, or fails at the line "abort". It answers any other line with "served", once
-// every node has served a write. Its last line has the counts of a history that passed, as JSON.
+// It records until its input ends, and obeys the commands in commands.go meanwhile. Its last line has the counts of
+// a history that passed, as JSON.
 package main
 
 import (

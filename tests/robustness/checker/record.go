@@ -1,11 +1,9 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -84,15 +82,8 @@ func (r *recording) run(ctx context.Context, mix traffic.Traffic, scans int) err
 	if err != nil {
 		return err
 	}
-	input := bufio.NewScanner(os.Stdin)
-	for input.Scan() {
-		if input.Text() == "abort" {
-			return errors.New("the round was aborted")
-		}
-		if _, err := r.writeThroughEach(ctx, probes); err != nil {
-			return err
-		}
-		fmt.Println("served")
+	if err := r.obey(ctx, probes); err != nil {
+		return err
 	}
 	close(r.finish)
 	time.AfterFunc(requestTimeout, cancel)
@@ -101,7 +92,7 @@ func (r *recording) run(ctx context.Context, mix traffic.Traffic, scans int) err
 	if err != nil {
 		return err
 	}
-	return errors.Join(input.Err(), r.awaitWitnesses(ctx, last))
+	return r.awaitWitnesses(ctx, last)
 }
 
 // startMix starts etcd's own traffic. Some of its clients stay with one node, and the others know all nodes.
@@ -128,18 +119,35 @@ func (r *recording) startMix(ctx context.Context, mix traffic.Traffic) error {
 func (r *recording) writeThroughEach(ctx context.Context, nodes []*client.RecordingClient) (int64, error) {
 	var revision int64
 	for _, node := range nodes {
-		err := retry(ctx, func(ctx context.Context) error {
-			answer, err := node.Put(ctx, probeKey, r.uniqueValue())
-			if err == nil {
-				revision = answer.Header.Revision
-			}
-			return err
-		})
-		if err != nil {
-			return 0, fmt.Errorf("%s serves no write: %w", node.Endpoints()[0], err)
+		var err error
+		if revision, err = put(ctx, node, probeKey, r.uniqueValue); err != nil {
+			return 0, err
 		}
 	}
 	return revision, nil
+}
+
+// put writes a new value in each attempt, and returns the revision of the one that succeeds.
+func put(ctx context.Context, node *client.RecordingClient, key string, value func() string) (int64, error) {
+	var revision int64
+	err := retry(ctx, func(ctx context.Context) error {
+		answer, err := node.Put(ctx, key, value())
+		if err == nil {
+			revision = answer.Header.Revision
+		}
+		return err
+	})
+	if err != nil {
+		return 0, fmt.Errorf("%s serves no write: %w", node.Endpoints()[0], err)
+	}
+	return revision, nil
+}
+
+func read(ctx context.Context, node *client.RecordingClient) error {
+	return retry(ctx, func(ctx context.Context) error {
+		_, err := node.Get(ctx, probeKey)
+		return err
+	})
 }
 
 func (r *recording) clientsByNode() ([]*client.RecordingClient, error) {

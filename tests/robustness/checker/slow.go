@@ -43,11 +43,7 @@ func (r *recording) writeBallast(ctx context.Context) (written report.ClientRepo
 	}
 	// The model demands a read that shows the empty store.
 	for _, node := range nodes {
-		err := retry(ctx, func(ctx context.Context) error {
-			_, err := node.Get(ctx, probeKey)
-			return err
-		})
-		if err = errors.Join(err, node.Close()); err != nil {
+		if err := errors.Join(read(ctx, node), node.Close()); err != nil {
 			return written, fmt.Errorf("the first read: %w", err)
 		}
 	}
