@@ -43,7 +43,7 @@ impl Rollout {
     /// Whether a trial has begun and not succeeded.
     pub(super) async fn has_open_trial(&self) -> Result<bool, Error> {
         let client = self.options.clone().connect().await?;
-        let read = client.txn().then(key(&trial_key(&self.lock)).get()).await?;
+        let read = client.txn().then(key(trial_key(&self.lock)).get()).await?;
         Ok(read.value(0).is_some())
     }
 
