@@ -183,7 +183,10 @@ fn fresh_seeds_keep_all_promises() {
 #[test]
 #[ignore = "long: tests/simulation/run --known-faults"]
 fn fresh_seeds_find_all_known_faults() {
-    for known in KNOWN_FAULTS {
+    let name = std::env::var("VAYLIX_SIMULATION_FAULT").unwrap_or_default();
+    let is_chosen = |(fault, _): &(InjectedFault, _)| format!("{fault:?}").starts_with(&name);
+    assert!(KNOWN_FAULTS.iter().any(is_chosen), "no known fault is called {name}");
+    for known in KNOWN_FAULTS.into_iter().filter(is_chosen) {
         let begun = Instant::now();
         let runs = expect_finding(fresh_seed(), known).runs;
         println!("{:?} is found after {runs} runs and {:.0?}", known.0, begun.elapsed());
