@@ -43,9 +43,9 @@ pub(crate) struct Session {
     has_password: bool,
     /// Where the password of `config` has come from. None once the user has logged in with `auth`.
     password_file: Option<PathBuf>,
-    /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
-    /// sees the refusal first.
-    skips_transaction: bool,
+    /// Why the rest of a transaction is not sent: it has expired, or its `multi` was rejected. Only scripts have one:
+    /// at the prompt the user sees the refusal first.
+    skipped_transaction: Option<&'static str>,
     /// Whether the open `multi` lacks a line that the client has rejected. Its `exec` must not commit the others.
     is_multi_aborted: bool,
     /// The refusal of the last command, if it was refused.
@@ -107,7 +107,7 @@ impl Session {
             forwards,
             has_password,
             password_file,
-            skips_transaction: false,
+            skipped_transaction: None,
             is_multi_aborted: false,
             last_refusal: None,
             draft: None,
@@ -143,25 +143,31 @@ impl Session {
             self.abort_multi();
             return self.refuse(Code::InvalidArguments, message);
         }
-        if self.skips_transaction
+        if let Some(reason) = self.skipped_transaction
             && let Ok(Line::Command(command)) = text::parse_line(line.trim())
         {
             // To the end of the transaction the server says that there is none.
-            self.skips_transaction = !matches!(command, Command::Exec | Command::Discard | Command::Multi);
-            if self.skips_transaction {
-                let message = "transaction aborted: it has expired, so this command was not sent";
-                return self.refuse(Code::TransactionAborted, message);
+            if !matches!(command, Command::Exec | Command::Discard | Command::Multi) {
+                let message = format!("transaction aborted: {reason}, so this command was not sent");
+                return self.refuse(Code::TransactionAborted, &message);
             }
+            self.skipped_transaction = None;
         }
         // A comment is reported as an unknown command, but the transaction is complete without it.
-        let is_comment = line.trim_start().starts_with('#');
+        let is_comment = ["#", "//", "--", ";"].iter().any(|mark| line.trim_start().starts_with(mark));
+        let is_multi = line.split_whitespace().next().is_some_and(|word| word.eq_ignore_ascii_case("multi"));
         let in_transaction = self.in_transaction();
         self.last_refusal = None;
         let outcome = self.run(line)?;
         if outcome == Outcome::Refused && self.last_refusal.is_none() && !is_comment {
             self.abort_multi();
+            if is_multi && !in_transaction && self.draft.is_none() {
+                self.skipped_transaction = Some("its `multi` was rejected");
+            }
         }
-        self.skips_transaction |= in_transaction && self.last_refusal == Some(Code::TransactionExpired);
+        if in_transaction && self.last_refusal == Some(Code::TransactionExpired) {
+            self.skipped_transaction = Some("it has expired");
+        }
         Ok(outcome)
     }
 
@@ -348,6 +354,8 @@ impl Session {
         // The read has succeeded, whatever happens to this request. The next command reports a lost connection.
         if let Ok(Answer::Received { reply: Ok(Reply::Entries(health)), .. }) = self.send(&Command::Health)
             && health.iter().any(|entry| entry.name == "ready" && entry.value == "false")
+            // A leader has confirmed its read, whatever else is wrong with it.
+            && health.iter().all(|entry| entry.name != "role" || entry.value != "leader")
         {
             let message = format!(
                 "the node at {} is not ready, so the data may be out of date; use --consistency linearizable \

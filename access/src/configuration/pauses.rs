@@ -90,7 +90,7 @@ pub(super) fn paused_value(name: &str, value: &[u8]) -> Option<Value> {
     Flag::parse(name, value).ok()?.paused_value()
 }
 
-/// The operators' pauses that a restore would end: at first all, less those that its backup has too.
+/// The pauses that a restore would end: at first all, less those that its backup has too.
 pub(crate) struct EndingPauses(BTreeMap<Key, Value>);
 
 impl EndingPauses {
@@ -100,8 +100,8 @@ impl EndingPauses {
         let entries =
             sets.flat_map(|set| root.under(&set.prefix, None)).filter(|entry| entry.is_live(now_ms));
         let pauses = entries.filter_map(|entry| {
-            let flag = Flag::parse(flag_name(root, entry.key_bytes())?, entry.value()).ok()?;
-            Some((Key::from(entry.key_bytes()), operators_pause(&flag)?))
+            let served = paused_value(flag_name(root, entry.key_bytes())?, entry.value())?;
+            Some((Key::from(entry.key_bytes()), served))
         });
         Self(pauses.collect())
     }

@@ -93,15 +93,16 @@ impl Rule<'_> {
         }
     }
 
-    /// Whether `given` keeps all placeholders of `stored`, and adds some only next to them. The application then
-    /// resolves them, so the stored value is a template.
+    /// Whether `given` keeps all placeholders of `stored`, and adds some only to texts whose password is a
+    /// placeholder already. The application resolves those, so the text that is replaced was no secret.
     pub(super) fn extends_template(&self, stored: &[u8], given: &[u8]) -> bool {
         let old = self.parts(&tree(stored)).placeholders;
         let new = self.parts(&tree(given)).placeholders;
-        let places: HashSet<_> = old.iter().map(|(place, _)| place).collect();
+        let templates: HashSet<_> =
+            old.iter().filter(|(_, text)| names_secret(text)).map(|(place, _)| place).collect();
         new.len() > old.len()
             && contains_all(&new, &old)
-            && new.iter().all(|(place, _)| places.contains(place))
+            && new.iter().all(|(place, _)| templates.contains(place))
     }
 
     /// Whether `given` equals `stored`, with any text for each placeholder in a secret.
@@ -234,6 +235,11 @@ fn contains_all<T: Eq + Hash>(all: &[T], items: &[T]) -> bool {
     balance.values().all(|surplus| *surplus >= 0)
 }
 
+fn names_secret(placeholder: &str) -> bool {
+    let name = placeholder.to_ascii_lowercase();
+    ["pass", "pw", "secret", "token"].iter().any(|word| name.contains(word))
+}
+
 fn names_other_store(text: &str) -> bool {
     text.strip_prefix('$').is_some_and(is_variable)
         || STORES.iter().any(|scheme| text.starts_with(scheme))
@@ -338,8 +344,9 @@ mod tests {
         for (stored, given, expected) in [
             ("pg://app:${PW}@db1", "pg://app:${PW}@${HOST}", true),
             ("pg://app:real@db1", "pg://app:${PW}@db1", false),
-            ("pg://app:real@${HOST}", "pg://${USER}:${PW}@db1", false),
-            (r#"["real","${A}"]"#, r#"["${B}","${A}"]"#, false),
+            ("pg://app:real@${HOST}", "pg://app:${PW}@${HOST}", false),
+            ("pg://app:${PW}@db1", "pg://${USER}:${OTHER}@db1", false),
+            (r#"["real","${PW}"]"#, r#"["${B}","${PW}"]"#, false),
         ] {
             assert_eq!(
                 rule.extends_template(stored.as_bytes(), given.as_bytes()),

@@ -343,9 +343,7 @@ impl<'a> Planner<'a> {
             value: content.map(|(value, _)| Cow::Owned(value.to_vec())),
             expires_at_ms: content.and_then(|(_, deadline)| deadline),
         };
-        if request.is_plain_undo() {
-            warnings.extend(self.ended_pauses(&keys));
-        }
+        warnings.extend(self.ended_pauses(&keys));
         let sizes = keys.iter().map(|(key, content)| (*key, self.record_bytes(key, *content)));
         warnings.extend(self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning));
         Ok(Plan {
@@ -436,7 +434,7 @@ impl<'a> Planner<'a> {
             return Err(invalid(format_args!(
                 "the source has a placeholder or a missing part in the secret {keys}, and the cluster \
                  has no matching value to keep: store the real value with `vaylixctl key put`, which takes any \
-                 text, and then apply with --ignore-secrets"
+                 text, and let --ignore-secrets keep it"
             )));
         } else if let Some(keys) = named(&unasked) {
             return Err(invalid(format_args!(
@@ -549,7 +547,10 @@ impl<'a> Planner<'a> {
             return Err(lease_conflict(leased));
         }
         wanted.skipped_keys.extend(erased.iter().map(|record| record.key.to_string()));
-        wanted.kept_secrets.extend(ignored.into_iter().map(|record| &*record.key));
+        let differing = ignored.into_iter().filter(|record| {
+            record.is_erased() || self.content(record.old.as_ref()) != self.present(&record.key)
+        });
+        wanted.kept_secrets.extend(differing.map(|record| &*record.key));
         Ok(Wanted { unnamed_count: unknown, ..wanted })
     }
 
@@ -677,7 +678,7 @@ impl<'a> Planner<'a> {
         keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
     }
 
-    /// The warning for changes that end a pause.
+    /// The warning for changes that end a pause: that of an undone revision, or one that came from a file.
     fn ended_pauses(&self, changes: &[(&[u8], Content<'_>)]) -> Option<String> {
         let ends_pause = |(key, content): &&(&[u8], Content<'_>)| {
             let served =
@@ -685,7 +686,7 @@ impl<'a> Planner<'a> {
             served(self.present(key)).is_some_and(|before| served(*content) != Some(before))
         };
         let keys: Vec<_> = changes.iter().filter(ends_pause).map(|(key, _)| *key).collect();
-        named(&keys).map(|keys| format!("the undo ends the pause of {keys}"))
+        named(&keys).map(|keys| format!("the plan ends the pause of {keys}"))
     }
 
     /// Skips the flags whose pause would end. Returns the values that other flags get instead of the wanted ones.

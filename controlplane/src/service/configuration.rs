@@ -20,6 +20,10 @@ use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_ke
 /// The names of the kept secrets in one plan.
 const KEPT_SECRETS_BYTES_MAX: usize = 128 << 10;
 
+/// With `ignore_secrets`, this `expected_plan` accepts any plan. Releases up to 0.14, which would change the
+/// secrets, refuse it as an invalid id. `vaylixctl` has the same constant.
+const ANY_PLAN_IGNORING_SECRETS: &str = "any";
+
 pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<ApplyResponse> {
     let ApplyRequest { validate_only, reveal, keys_only, details, ignore_secrets, .. } = request;
     let mut caller = auth.identify().await?;
@@ -152,13 +156,15 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
             }
         }
     };
+    let expects_any =
+        expected_plan.is_empty() || request.ignore_secrets && expected_plan == ANY_PLAN_IGNORING_SECRETS;
     Ok(PlanRequest {
         prefix,
         source,
         is_forced: force,
         ignores_secrets: request.ignore_secrets,
         with_binary_keys: request.binary_keys || request.escaped,
-        expected: Some(expected_plan).filter(|id| !id.is_empty()),
+        expected: (!expects_any).then_some(expected_plan),
     })
 }
 

@@ -67,6 +67,7 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
         }
         KeyVerb::Txn { file } => txn::execute(session, file).await,
         KeyVerb::Expire { key, seconds } => {
+            pauses::warn(&mut session, &[Write::Delete { key }]).await?;
             let message =
                 SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds), ..Default::default() };
             session.change(message, &format!("key {key} expires in {seconds} s")).await

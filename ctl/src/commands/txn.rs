@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Error> {
     let request = read(file)?;
-    let writes: Vec<_> = request.then.iter().chain(&request.otherwise).filter_map(write_of).collect();
+    let writes: Vec<_> = request.then.iter().chain(&request.otherwise).flat_map(writes_of).collect();
     pauses::warn(&mut session, &writes).await?;
     let steps = |branch: &[TxnStep]| branch.iter().map(describe).collect::<Vec<_>>();
     let (then, otherwise) = (steps(&request.then), steps(&request.otherwise));
@@ -38,13 +38,17 @@ pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Err
     if succeeded { Ok(()) } else { Err(Error::Negative) }
 }
 
-fn write_of(step: &TxnStep) -> Option<Write<'_>> {
-    match step.action.as_ref()? {
-        Action::Put(key) => Some(Write::Put { key, value: step.value() }),
-        Action::Delete(key) | Action::Rename(key) => Some(Write::Delete { key }),
-        Action::DeleteGlob(pattern) => Some(Write::DeleteUnder { prefix: pattern.strip_suffix('*')? }),
+fn writes_of(step: &TxnStep) -> impl Iterator<Item = Write<'_>> {
+    let write = match &step.action {
+        Some(Action::Put(key)) => Some(Write::Put { key, value: step.value() }),
+        Some(Action::Delete(key) | Action::Rename(key) | Action::Expire(key)) => Some(Write::Delete { key }),
+        // The literal start of a pattern covers all keys that it matches.
+        Some(Action::DeleteGlob(pattern)) => {
+            pattern.split(['*', '?']).next().map(|prefix| Write::DeleteUnder { prefix })
+        }
         _ => None,
-    }
+    };
+    write.into_iter().chain(step.to.as_deref().map(|key| Write::Delete { key }))
 }
 
 /// Checks a transaction before anything else is done for it.

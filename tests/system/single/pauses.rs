@@ -135,7 +135,7 @@ fn a_file_owns_its_constant_rule_until_an_operator_pauses_the_flag() {
     desk.run(&format!("key diff {SOURCE}")).ok();
     let exported = desk.run("key export --prefix f/ --format flagd").ok();
     assert!(exported.contains("if") && !exported.contains("metadata"), "{exported}");
-    apply("{if: [false, 'on', 'off']}").ok();
+    apply("{if: [false, 'on', 'off']}").failed(0, "ends the pause of");
     assert_eq!(value(&desk, "wallet"), "false");
 
     apply("{if: [true, 'on', 'off']}").ok();
@@ -170,6 +170,7 @@ fn whatever_ends_a_pause_says_so() {
         said
     };
     desk.write("paused.json", &desk.run("key get f/wallet --raw").ok());
+    desk.write("inverted.json", &desk.read("paused.json").replace(r#""off":false"#, r#""off":true"#));
     desk.run("backup create paused.json").ok();
     desk.run("flag resume wallet").ok();
     desk.run("backup create running.json").ok();
@@ -181,6 +182,7 @@ fn whatever_ends_a_pause_says_so() {
     for (line, expected) in [
         ("key put f/wallet --file paused.json", false),
         (&format!("key put f/wallet {running}"), true),
+        ("key put f/wallet --file inverted.json", true),
         ("key delete f/search", false),
         ("key delete f/wallet", true),
         ("key delete --prefix f/", true),

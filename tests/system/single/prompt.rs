@@ -114,9 +114,10 @@ fn any_rejected_line_aborts_the_transaction_of_a_script() {
     {
         script.extend([b"multi\nset new 1\n", rejected, b"\ndel old\nexec\n"].concat());
     }
+    script.extend(b"multi now\nset new 1\nexec\n");
     script.extend(b"sett a 1\nmulti\n# a comment\nset next 1\nexec\n");
     let (output, status) = client(&server, "", &script);
-    assert_eq!((output.matches("SRV-100").count(), status), (5, 0), "{output}");
+    assert_eq!((output.matches("SRV-100").count(), status), (6, 0), "{output}");
     let exists = ["old", "new", "next"].map(|key| client(&server, &format!("exists {key}"), b"").0);
     assert_eq!(exists, ["true\n", "false\n", "true\n"]);
 }

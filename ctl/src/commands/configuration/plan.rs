@@ -14,6 +14,10 @@ use crate::output::print_status;
 use crate::render::change::{Change, Style};
 use crate::render::{escaped, keys};
 
+/// As `expected_plan`, this accepts any plan that ignores secrets. Releases up to 0.14 refuse it as an invalid id.
+/// A real id would fail whenever another client writes under the prefix.
+const ANY_PLAN_IGNORING_SECRETS: &str = "any";
+
 /// Runs an undo or a rollback. Its refusal names `--force` if that would help.
 pub(super) async fn take_back(
     mut session: Session,
@@ -94,7 +98,7 @@ pub(super) async fn run(
     }
     // A node of an earlier release may have become the leader since, and would change the secrets.
     if request.ignore_secrets && request.expected_plan.is_empty() {
-        request.expected_plan = plan.plan_id;
+        ANY_PLAN_IGNORING_SECRETS.clone_into(&mut request.expected_plan);
     }
     let mut answer = session.client.call_large(Kind::CHANGE, request.clone()).await?;
     passwords::hide_and_warn(&mut answer, execution.shown)?;

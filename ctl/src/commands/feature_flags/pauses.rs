@@ -34,11 +34,9 @@ impl Write<'_> {
         }
     }
 
-    fn ends_pause_of(self, flag: &FlagSummary) -> bool {
-        let keeps_pause = |new: Flag| new.is_enabled() && new.paused_variant() == Some(&flag.paused_variant);
+    fn affects(self, flag: &FlagSummary) -> bool {
         match self {
-            Self::Put { key, value } => key == flag.key && !Flag::parse("flag", value).is_ok_and(keeps_pause),
-            Self::Delete { key } => key == flag.key,
+            Self::Put { key, .. } | Self::Delete { key } => key == flag.key,
             Self::DeleteUnder { prefix } => flag.key.starts_with(prefix),
         }
     }
@@ -50,34 +48,52 @@ pub(in crate::commands) async fn warn(session: &mut Session, writes: &[Write<'_>
     if writes.is_empty() {
         return Ok(());
     }
-    let paused = paused_flags(session, &writes).await;
+    let ended = ended_pauses(session, &writes).await;
     // A node that is cut off may have answered, and would refuse the write that other endpoints take.
     session.client.disconnect();
-    let paused = match paused {
+    let ended = match ended {
         // The write would fail in the same way, and a second failed login counts towards a lockout.
         Err(error) if matches!(error, Error::Unreachable(_)) || error.is(Code::AuthenticationFailed) => {
             return Err(error);
         }
         // The write must also work for a user who may not read flags, and on a server without them.
-        paused => paused.unwrap_or_default(),
+        ended => ended.unwrap_or_default(),
     };
-    for flag in paused.iter().filter(|flag| writes.iter().any(|write| write.ends_pause_of(flag))) {
+    for flag in ended {
         print_status(&escaped(&format!(
-            "warning: this change ends the pause of {}, which serves {} to all users",
+            "warning: this change, if it is made, ends the pause of {}, which serves {} to all users",
             flag.key, flag.paused_variant
         )))?;
     }
     Ok(())
 }
 
-/// The paused flags in the sets that the writes concern.
-async fn paused_flags(session: &mut Session, writes: &[Write<'_>]) -> Result<Vec<FlagSummary>, Error> {
+/// The flags whose pause the writes would end.
+async fn ended_pauses(session: &mut Session, writes: &[Write<'_>]) -> Result<Vec<FlagSummary>, Error> {
     let sets = session.client.call(Kind::READ, ListFlagSetsRequest {}).await?.sets;
-    let mut paused = Vec::new();
+    let mut ended = Vec::new();
     for set in sets.iter().filter(|set| writes.iter().any(|write| write.concerns(set))) {
         let request = |page| ListFlagsRequest { set: set.name.clone(), page, details: false };
         let flags = session.client.list(request, |all| &mut all.next_token).await?.flags;
-        paused.extend(flags.into_iter().filter(|flag| flag.enabled && !flag.paused_variant.is_empty()));
+        for flag in flags.into_iter().filter(|flag| flag.enabled && !flag.paused_variant.is_empty()) {
+            for write in writes.iter().filter(|write| write.affects(&flag)) {
+                if !keeps_pause(session, *write).await? {
+                    ended.push(flag.clone());
+                    break;
+                }
+            }
+        }
     }
-    Ok(paused)
+    Ok(ended)
+}
+
+/// Whether a paused flag serves the same value after the write, and its pause does not pass to a file.
+async fn keeps_pause(session: &mut Session, write: Write<'_>) -> Result<bool, Error> {
+    let Write::Put { key, value } = write else { return Ok(false) };
+    let request = GetKeyRequest { key: key.to_owned(), ..Default::default() };
+    let stored = session.client.call(Kind::READ, request).await?.entry.unwrap_or_default().value;
+    let (Ok(old), Ok(new)) = (Flag::parse("flag", &stored), Flag::parse("flag", value)) else {
+        return Ok(false);
+    };
+    Ok(new.paused_value() == old.paused_value() && (old.is_paused_by_file() || !new.is_paused_by_file()))
 }
