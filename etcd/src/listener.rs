@@ -63,6 +63,8 @@ pub fn serve(
         streams_per_connection_max: CALLS_PER_CONNECTION_MAX,
         connection_window_bytes: CONNECTION_WINDOW_BYTES,
         stop_grace: STOP_GRACE,
+        // Go's client keeps a spare connection to each node, and cannot open it again while DNS is down.
+        keeps_idle_http2: true,
         ..Limits::DEFAULT
     };
     let http = vaylix_http::Settings {

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
+use crate::authority::PREFACE;
 use crate::limits::Limits;
 
 /// The activity of a connection.
@@ -26,6 +27,8 @@ struct State {
     unread: usize,
     /// Whether it has ever had a request.
     has_begun: bool,
+    /// Whether the client has sent the preface of HTTP/2.
+    is_http2: bool,
     is_evicted: bool,
     /// Whether the certificate of its client is the reason.
     has_lapsed: bool,
@@ -45,6 +48,7 @@ impl Default for Activity {
             in_progress: 0,
             unread: 0,
             has_begun: false,
+            is_http2: false,
             is_evicted: false,
             has_lapsed: false,
             since: Instant::now(),
@@ -109,6 +113,22 @@ impl Activity {
         }
     }
 
+    /// A function that takes all bytes from the client, and notes whether they begin with the preface of HTTP/2.
+    pub(crate) fn detect_http2(self: &Arc<Self>) -> impl FnMut(&[u8]) + Send + use<> {
+        let activity = Arc::clone(self);
+        // `None` once the protocol is known.
+        let mut missing = Some(PREFACE);
+        move |bytes: &[u8]| {
+            let Some(expected) = missing else { return };
+            if bytes.starts_with(expected) {
+                activity.state.lock().is_http2 = true;
+                missing = None;
+            } else {
+                missing = expected.strip_prefix(bytes);
+            }
+        }
+    }
+
     /// Registers a request. It is in progress until the result is dropped.
     pub(crate) fn begin(self: &Arc<Self>) -> InProgress {
         self.update(|state| {
@@ -129,11 +149,13 @@ impl Activity {
         }
     }
 
-    /// When the connection times out if nothing changes; none while the server has something to do for it.
+    /// When the connection times out if nothing changes; none while the server has something to do for it, or
+    /// keeps it anyway.
     fn deadline(&self, limits: &Limits) -> Option<Instant> {
         let state = self.state.lock();
         let time_max = match (state.unread, state.has_begun) {
             (1.., _) => limits.write_stall_max,
+            (0, _) if state.is_http2 && limits.keeps_idle_http2 => return None,
             (0, true) => limits.idle_time_max,
             (0, false) => limits.handshake_time_max,
         };
@@ -175,5 +197,44 @@ impl Drop for InProgress {
             state.unread -= usize::from(self.is_unread);
             state.in_progress -= 1;
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEEPING: Limits = Limits { keeps_idle_http2: true, ..Limits::DEFAULT };
+
+    fn after_reading(bytes: &[u8], piece_len: usize) -> Arc<Activity> {
+        let activity = Arc::new(Activity::default());
+        bytes.chunks(piece_len).for_each(activity.detect_http2());
+        activity
+    }
+
+    #[test]
+    fn an_idle_connection_of_http2_can_be_kept_until_it_is_evicted() {
+        for piece_len in [1, 7, 1000] {
+            let activity = after_reading(&[PREFACE, b"settings"].concat(), piece_len);
+            assert_eq!(activity.deadline(&KEEPING), None);
+            assert!(activity.deadline(&Limits::DEFAULT).is_some());
+            assert!(activity.idle_since().is_some(), "a full listener may evict it");
+
+            let mut request = activity.begin();
+            request.set_unread(true);
+            assert!(activity.deadline(&KEEPING).is_some(), "its responses must be read");
+            drop(request);
+            assert_eq!(activity.deadline(&KEEPING), None);
+        }
+    }
+
+    #[test]
+    fn a_connection_without_the_whole_preface_times_out() {
+        let of_http1 = [b"POST / HTTP/1.1\r\n", PREFACE].concat();
+        for bytes in [&PREFACE[..0], &PREFACE[..PREFACE.len() - 1], &of_http1[..]] {
+            let activity = after_reading(bytes, 1);
+            let expected = activity.idle_since().unwrap() + KEEPING.handshake_time_max;
+            assert_eq!(activity.deadline(&KEEPING), Some(expected));
+        }
     }
 }

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
+use tokio_util::io::InspectReader;
 use vaylix_tls::SharedTlsConfig;
 
 use crate::activity::InProgress;
@@ -135,6 +136,7 @@ async fn serve<S: Service>(
         }
     });
     let builder = protocols(limits);
+    let stream = InspectReader::new(stream, activity.detect_http2());
     let stream = MendedAuthority::new(stream, S::MENDS_AUTHORITY);
     let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream.clone()), service));

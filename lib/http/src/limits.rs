@@ -23,6 +23,9 @@ pub struct Limits {
     pub head_time_max: Duration,
     /// Timeout of a connection without a request in progress.
     pub idle_time_max: Duration,
+    /// Whether a connection of HTTP/2 may be idle for any time, also before its first request. It still has to
+    /// answer pings, and a full listener evicts it.
+    pub keeps_idle_http2: bool,
     /// Timeout of a write that makes no progress.
     pub write_stall_max: Duration,
     /// Timeout of a response of HTTP/2 of which the client takes nothing. It is longer than that of a ping:
@@ -45,6 +48,7 @@ impl Limits {
         handshake_time_max: Duration::from_secs(10),
         head_time_max: Duration::from_secs(60),
         idle_time_max: Duration::from_secs(300),
+        keeps_idle_http2: false,
         write_stall_max: Duration::from_secs(30),
         unread_time_max: Duration::from_secs(45),
         shutdown_grace: Duration::from_secs(2),
