@@ -5,17 +5,22 @@
 //! that has restarted gets all of them back in the same way.
 //!
 //! An entry consists of two HMACs under a key that is derived from the cluster secret. Without that secret it
-//! helps neither to log in nor to guess a password. Entries under another key, during a rotation of the secret,
-//! never match.
+//! helps neither to log in nor to guess a password. Entries are never written to disk.
+//!
+//! Shared entries outlive the process that made them. So a node keeps only those of the current passwords under its
+//! own key: an entry ends with its password, its user, or a rotation of the secret.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use vaylix_consensus::NodeId;
+use vaylix_proto::ErrorReply;
 
+use super::password_cache::CurrentHashes;
 use crate::core::Gateway;
 use crate::core::forwarding::LEADER_TIME_MAX;
 use crate::core::forwarding::format::Format;
@@ -63,13 +68,26 @@ pub(crate) fn answer(gateway: Option<&Gateway>, request: &[u8]) -> Bytes {
 /// Runs until the gateway is closed.
 async fn fetch_regularly(gateway: Gateway) {
     let mut positions = HashMap::new();
+    let mut revision = None;
+    let mut current = CurrentHashes::default();
     while let Some(members) = gateway.node.changed_members(None).await {
+        // While the access rules are unreadable, every login fails with that error.
+        if revision != Some(gateway.reader.access_revision())
+            && let Ok((new_revision, hashes)) = forget_replaced_passwords(&gateway).await
+        {
+            revision = Some(new_revision);
+            if hashes != current {
+                // The entry of a new password may have arrived before its hash did.
+                positions.clear();
+                current = hashes;
+            }
+        }
         let own = gateway.node.identity().node;
         positions.retain(|node, _| members.iter().any(|member| member.node == *node));
         for member in members.iter().filter(|member| member.node != own) {
             let position = positions.entry(member.node).or_default();
             if let Some(response) = fetch(&gateway, member.node, *position).await {
-                gateway.auth.hasher.cache.import(&response.entries, Instant::now());
+                gateway.auth.hasher.cache.import(&response.entries, &current, Instant::now());
                 *position = response.position;
                 if !response.entries.is_empty() {
                     tracing::debug!(target: "server.peers", member = member.name, "fetched cached passwords");
@@ -78,6 +96,18 @@ async fn fetch_regularly(gateway: Gateway) {
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Returns the access revision, and the hashes that it has.
+async fn forget_replaced_passwords(gateway: &Gateway) -> Result<(u64, CurrentHashes), ErrorReply> {
+    let own = gateway.clone();
+    let forget = move || -> Result<(u64, CurrentHashes), ErrorReply> {
+        let policy = Arc::clone(&*own.policy()?);
+        let hashes = policy.users.values().map(|user| user.password_hash.as_str());
+        let current = own.auth.hasher.cache.retain(hashes);
+        Ok((policy.revision(), current))
+    };
+    gateway.long_reads.run(forget).await?
 }
 
 /// `None` if the member does not respond, or runs a release without this request.

@@ -10,7 +10,7 @@
 //! Every login is written to the audit log. To keep clients from pushing older events out of it, the cache accepts in
 //! the long run no more logins of a user than could be hashed.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Instant;
 
 use hmac::digest::CtOutput;
@@ -52,6 +52,10 @@ struct CachedPassword {
     of_password: Digest,
     bucket: Bucket,
 }
+
+/// The keys of the entries that can still allow a login.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct CurrentHashes(HashSet<Digest>);
 
 /// Proof that a password matches a hash.
 pub(crate) struct PasswordProof {
@@ -105,8 +109,19 @@ impl PasswordCache {
         self.0.lock().insert(proof, now);
     }
 
-    /// The current position, and the entries that were added since the position `after`. A position that this
-    /// cache does not know gets all entries.
+    /// Removes the entries of all hashes but these.
+    pub(crate) fn retain<'a>(&self, hashes: impl Iterator<Item = &'a str>) -> CurrentHashes {
+        let mac = self.0.lock().mac.clone();
+        let digest = |hash: &str| -> Digest { mac.clone().chain_update(hash).finalize().into_bytes().into() };
+        let current: HashSet<Digest> = hashes.map(digest).collect();
+        let mut state = self.0.lock();
+        state.passwords.retain(|of_hash, _| current.contains(of_hash));
+        state.order.retain(|of_hash| current.contains(of_hash));
+        CurrentHashes(current)
+    }
+
+    /// The current position, and at least the entries that were added since the position `after`. A position that
+    /// this cache does not know gets all entries.
     pub(crate) fn export(&self, after: u64) -> (u64, Vec<u8>) {
         let state = self.0.lock();
         let new_count = usize::try_from(state.position.wrapping_sub(after)).unwrap_or(usize::MAX);
@@ -115,12 +130,18 @@ impl PasswordCache {
         (state.position, entries.collect())
     }
 
-    /// Adds the entries that another node has exported.
-    pub(crate) fn import(&self, entries: &[u8], now: Instant) {
+    /// Adds those entries of another node that belong to one of the `current` hashes.
+    pub(crate) fn import(&self, entries: &[u8], current: &CurrentHashes, now: Instant) {
         let (digests, _) = entries.as_chunks::<DIGEST_BYTES>();
         let (pairs, _) = digests.as_chunks::<2>();
         let mut state = self.0.lock();
-        for &[of_hash, of_password] in pairs.iter().take(COUNT_MAX) {
+        // Selected first. In a full cache, each insertion would evict an entry that is then inserted again.
+        let new: Vec<_> = pairs
+            .iter()
+            .take(COUNT_MAX)
+            .filter(|[of_hash, _]| current.0.contains(of_hash) && !state.passwords.contains_key(of_hash))
+            .collect();
+        for &[of_hash, of_password] in new {
             state.insert(&PasswordProof { of_hash, of_password }, now);
         }
     }
@@ -157,6 +178,12 @@ mod tests {
 
     fn proof(cache: &PasswordCache, hash: &str, password: &str) -> PasswordProof {
         cache.proof(hash, &Secret::from(password)).unwrap()
+    }
+
+    fn with_key(key: u8) -> PasswordCache {
+        let cache = PasswordCache::new().unwrap();
+        cache.set_key(&[key; 32]);
+        cache
     }
 
     fn insert(cache: &PasswordCache, hash: &str, password: &str) {
@@ -205,11 +232,7 @@ mod tests {
 
     #[test]
     fn exported_entries_are_valid_under_the_same_key_only() {
-        let [source, peer, stranger] = [1, 1, 2].map(|key| {
-            let cache = PasswordCache::new().unwrap();
-            cache.set_key(&[key; 32]);
-            cache
-        });
+        let [source, peer, stranger] = [1, 1, 2].map(with_key);
         insert(&source, "first", "right");
         let (position, first) = source.export(0);
         assert!(source.export(position).1.is_empty());
@@ -218,12 +241,37 @@ mod tests {
         assert_eq!(source.export(0).1, [&first[..], &second[..]].concat());
 
         for cache in [&peer, &stranger] {
-            cache.import(&second, Instant::now());
-            cache.import(&first[..first.len() - 1], Instant::now());
+            let current = cache.retain(["first", "second"].into_iter());
+            cache.import(&second, &current, Instant::now());
+            cache.import(&first[..first.len() - 1], &current, Instant::now());
         }
         assert!(contains(&peer, "second", "right") && !contains(&peer, "second", "wrong"));
         assert!(!contains(&peer, "first", "right"), "a truncated entry is ignored");
-        assert!(!contains(&stranger, "second", "right"));
+        assert!(stranger.export(0).1.is_empty());
         assert_eq!(peer.export(position).1, second, "a restarted node does not know earlier positions");
+    }
+
+    #[test]
+    fn a_replaced_password_is_forgotten_and_not_imported_again() {
+        let cache = with_key(1);
+        insert(&cache, "replaced", "old");
+        let (position, exported) = cache.export(0);
+        insert(&cache, "current", "new");
+        let current = cache.retain(["current"].into_iter());
+        cache.import(&exported, &current, Instant::now());
+        assert!(contains(&cache, "current", "new") && !contains(&cache, "replaced", "old"));
+        assert_eq!(cache.export(position).1.len(), exported.len(), "one entry is new");
+    }
+
+    #[test]
+    fn a_full_cache_imports_only_what_it_lacks() {
+        let [source, peer] = [1, 1].map(with_key);
+        let hashes: Vec<_> = (0..=COUNT_MAX).map(|number| number.to_string()).collect();
+        hashes[..COUNT_MAX].iter().for_each(|hash| insert(&source, hash, "x"));
+        hashes[1..].iter().for_each(|hash| insert(&peer, hash, "x"));
+        let current = peer.retain(hashes.iter().map(String::as_str));
+        let (before, _) = peer.export(0);
+        peer.import(&source.export(0).1, &current, Instant::now());
+        assert_eq!(peer.export(0).0, before.wrapping_add(1));
     }
 }
