@@ -56,6 +56,7 @@ pub fn end_lease(caller: &mut Caller, lease: u64, is_dry_run: bool) -> CallFutur
         let operation = Operation::audited(OperationKind::EndLease, "lease_end", &[("lease", &id)]);
         if is_dry_run {
             caller.validate(operation).await?;
+            caller.gateway.view(false).await?;
             let found =
                 read_leases(&caller.gateway, move |gateway, root| lease_view(gateway, root, lease)).await?;
             return Ok(caller.gateway.reader.lease(lease).map(|_| found));
@@ -114,6 +115,7 @@ async fn drop_lease(
     context: &mut RequestContext,
     lease: u64,
 ) -> Result<LeaseView, ErrorReply> {
+    caller.gateway.view(false).await?;
     let view = read_leases(&caller.gateway, move |gateway, root| lease_view(gateway, root, lease)).await?;
     let keys = leases::keys_of(&caller.gateway, lease).await?;
     let authority = Authority::Operation(&mut caller.client, operation);

@@ -7,11 +7,13 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use vaylix_consensus::Consistency;
 use vaylix_engine::Key;
 use vaylix_engine::state::{Entry, StateView, Usage};
 use vaylix_proto::{ErrorReply, NamedValue, OperationKind, Permission, Reply, Text};
 
 use crate::core::convert::millis;
+use crate::core::execute::read_error;
 use crate::core::{CallError, CallFuture, Caller, Gateway, Keys, Operation, errors};
 
 pub use self::ending::{break_lock, end_lease};
@@ -179,12 +181,13 @@ pub(super) async fn find_lock(gateway: &Gateway, key: Key) -> Result<Option<(Loc
     .await
 }
 
-/// Reads leases from one state, off the threads that serve connections: there may be many.
+/// Reads leases from one state, off the threads that serve connections: there may be many. It is the applied state,
+/// so a caller that needs current data has to wait for it first.
 pub(super) async fn read_leases<T: Send + 'static>(
     gateway: &Gateway,
     read: impl FnOnce(&Gateway, &StateView) -> T + Send + 'static,
 ) -> Result<T, CallError> {
-    let view = gateway.view(false).await?;
+    let view = gateway.node.read(Consistency::Stale).await.map_err(read_error)?;
     let own = gateway.clone();
     Ok(gateway.long_reads.run(move || read(&own, &view.reader.root())).await?)
 }
