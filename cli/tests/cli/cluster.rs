@@ -55,20 +55,23 @@ fn writes_find_the_leader_and_later_commands_stay_there() {
 }
 
 #[test]
-fn a_read_from_a_node_that_is_not_ready_comes_with_a_warning() {
-    let partitioned = MockServer::serving(|command| {
-        Action::Answer(Ok(match command {
-            Command::Get { .. } => Reply::Value("old".into()),
-            Command::Health => {
-                Reply::Entries(vec![NamedValue { name: "ready".into(), value: "false".into() }])
-            }
-            _ => Reply::Ok,
-        }))
-    });
-    let url = format!("vaylix://127.0.0.1:{partitioned},127.0.0.1:{}", leader());
-    let run = client(&["--url", &url, "get", "k"], &[], "");
-    assert_eq!((run.stdout.as_str(), run.status), ("old\n", Some(0)));
-    assert!(run.stderr.contains("may be out of date"), "{run:?}");
+fn a_read_from_a_follower_that_is_not_ready_comes_with_a_warning() {
+    for (role, warns) in [("follower", true), ("leader", false)] {
+        let unready = MockServer::serving(move |command| {
+            Action::Answer(Ok(match command {
+                Command::Get { .. } => Reply::Value("old".into()),
+                Command::Health => Reply::Entries(vec![
+                    NamedValue { name: "ready".into(), value: "false".into() },
+                    NamedValue { name: "role".into(), value: role.into() },
+                ]),
+                _ => Reply::Ok,
+            }))
+        });
+        let url = format!("vaylix://127.0.0.1:{unready},127.0.0.1:{}", leader());
+        let run = client(&["--url", &url, "get", "k"], &[], "");
+        assert_eq!((run.stdout.as_str(), run.status), ("old\n", Some(0)));
+        assert_eq!(run.stderr.contains("may be out of date"), warns, "{run:?}");
+    }
 }
 
 #[test]
