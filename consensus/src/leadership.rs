@@ -160,7 +160,7 @@ struct LeadershipFacts {
 impl LeadershipFacts {
     /// Whether the last vote is for `node`, and is not that of a leadership that it has given up.
     fn is_for(&self, node: u64) -> bool {
-        self.voted.is_some_and(|vote| vote.node == node) && self.voted != self.resigned
+        self.voted.is_some_and(|vote| vote.node == node) && self.voted > self.resigned
     }
 }
 
@@ -242,13 +242,13 @@ impl LeadershipState {
         self.facts.lock().is_for(self.node)
     }
 
-    /// Ends this leadership for good, without waiting for openraft or the disk.
+    /// Ends this leadership and all earlier ones for good, without waiting for openraft or the disk.
     pub(crate) fn resign(&self, leadership: LeaderId) {
         self.update(|facts| facts.resigned = facts.resigned.max(Some(leadership)));
     }
 
     pub(crate) fn has_resigned(&self, leadership: LeaderId) -> bool {
-        self.facts.lock().resigned == Some(leadership)
+        self.facts.lock().resigned >= Some(leadership)
     }
 
     /// Makes this node a cluster member.

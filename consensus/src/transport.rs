@@ -149,9 +149,10 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 
     /// Opens the connections to `peer` that votes, heartbeats and entries need, unless they are open, so that a change
-    /// of leader does not wait for them. A connection that cannot be opened now is left to the next call.
-    fn preconnect<'a>(&'a self, peer: &'a Peer) -> PreconnectFuture<'a> {
-        let _ = peer;
+    /// of leader does not wait for them. With `may_forward`, also opens that for forwarded requests. A connection that
+    /// cannot be opened now is left to the next call.
+    fn preconnect<'a>(&'a self, peer: &'a Peer, may_forward: bool) -> PreconnectFuture<'a> {
+        let _ = (peer, may_forward);
         Box::pin(std::future::ready(()))
     }
 

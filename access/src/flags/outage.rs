@@ -19,16 +19,19 @@ const NOTE_EVERY: Duration = Duration::from_millis(250);
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
 impl Flags {
-    /// Whether this node has flags for applications.
+    /// Whether this node has flags for applications. A stalled node would hide a kill switch that the others have.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         let node = &self.gateway.node;
+        if node.is_stalled() {
+            return false;
+        }
         node.is_caught_up() || self.sets.is_alone.load(Ordering::Relaxed) && node.has_remembered_state()
     }
 
     /// Refuses while this node's flags may be much older than those that clients have seen.
     pub(super) fn check_current(&self) -> Result<(), ErrorReply> {
-        const MESSAGE: &str = "engine worker is unavailable: this node is catching up, is being repaired, or was removed; use another node";
+        const MESSAGE: &str = "engine worker is unavailable: this node is catching up, is stalled, is being repaired, or was removed; use another node";
         if self.is_serving() { Ok(()) } else { Err(ErrorReply::new(Code::EngineWorkerClosed, MESSAGE)) }
     }
 

@@ -256,9 +256,10 @@ impl PeerTransport for Transport {
         })
     }
 
-    fn preconnect<'a>(&'a self, peer: &'a Peer) -> PreconnectFuture<'a> {
+    fn preconnect<'a>(&'a self, peer: &'a Peer, may_forward: bool) -> PreconnectFuture<'a> {
         Box::pin(async move {
-            for channel in [Channel::Control, Channel::Log] {
+            let forward = may_forward.then_some(Channel::Forward);
+            for channel in [Channel::Control, Channel::Log].into_iter().chain(forward) {
                 let slot = self.slot(peer, channel);
                 if self.connection(&slot, peer, channel).await.is_err() {
                     // Failed attempts are logged where connections are made.

@@ -24,6 +24,9 @@ use crate::status::SlowDisk;
 const SYNCS_PER_TIMEOUT: u32 = 4;
 /// Timeouts grow by at most this factor. With the default timeouts it suits syncs of one second.
 const FACTOR_MAX: u32 = 8;
+/// Without writes the factor halves after this time, so that one pause of the storage does not delay the
+/// detection of faults in a quiet cluster for good.
+const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(30);
 /// A vote is a file that is replaced: one sync for the file, and one for its directory.
 const SYNCS_PER_VOTE: u32 = 2;
 /// The recommended timeout is for syncs that are slower still, by this factor.
@@ -104,11 +107,16 @@ async fn update_factor(cluster: &Cluster) {
     let wal = inner.log_store.wal();
     let mut ticks = clock::ticks(inner.timing.heartbeat);
     let mut measured = 0;
+    let mut measured_at = Instant::now();
     loop {
         ticks.tick().await;
         let appends = wal.stats().append_batches;
         if std::mem::replace(&mut measured, appends) != appends {
             inner.disk_speed.record_sync(wal.last_write_time());
+            measured_at = Instant::now();
+        } else if measured_at.elapsed() >= MEASUREMENT_AGE_MAX {
+            inner.disk_speed.record_sync(Duration::ZERO);
+            measured_at = Instant::now();
         }
     }
 }

@@ -5,7 +5,7 @@
 //! leader whenever a partitioned node comes back. The election timeout is random and new each time, so two candidates
 //! that split the vote do not do so again. It is cut short when the process of the leader has ended (`leader_loss`).
 //!
-//! A drained node becomes a candidate too if there has been no leader for long: it may be the only node with
+//! A drained or stalled node becomes a candidate too if there has been no leader for long: it may be the only node with
 //! all committed entries, and then no other node can be elected. It [hands over](super::handover) as soon as
 //! another node can lead. A node with a diverged state becomes a candidate after a still longer time. Its log
 //! is correct, and it replicates the end of that log before it steps down again.
@@ -69,7 +69,8 @@ pub(super) async fn run(cluster: Cluster) {
             ServerState::Leader | ServerState::Follower | ServerState::Candidate | ServerState::Learner => {}
         }
         let without_leader = cluster.contact().last().max(last_led).elapsed();
-        let candidate_after = match (cluster.is_quarantined(), cluster.is_drained()) {
+        let should_not_lead = cluster.is_drained() || inner.leadership_state.readiness.is_stalled();
+        let candidate_after = match (cluster.is_quarantined(), should_not_lead) {
             (true, _) => DIVERGED_CANDIDATE_AFTER,
             (false, true) => DRAINED_CANDIDATE_AFTER,
             (false, false) => 0,

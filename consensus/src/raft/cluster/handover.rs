@@ -6,8 +6,8 @@
 //!
 //! A transfer needs a leader that applies its last entries and receives the request for its vote. So a leader
 //! that is [stalled](super::stall) or [unreachable](super::reachability) *resigns* instead: it stops serving
-//! and stops its heartbeats. The election of its successor leaves it with an outdated log, so it is not
-//! elected again before it has caught up.
+//! and stops its heartbeats. An unreachable node gets no entry from its successor, so it cannot be elected
+//! again. A stalled node lets the others stand for [election](super::election) first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -131,6 +131,8 @@ fn resign_if_useless(cluster: &Cluster) {
     let cannot_reach = |info: &&NodeInfo| info.is_leader_unreachable && info.leader == Some(own.node);
     // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
     let current_index = state.applied_index().max(state.commit_index().saturating_sub(LAG_ENTRIES_MAX));
+    // A costly entry takes long on every node, so only a node that is past it is better.
+    let current_index = current_index + u64::from(cluster.0.applied_state.is_applying_costly_entry());
     let is_better = |info: &NodeInfo| {
         info.reason_not_to_lead.is_none() && info.applied_index.is_some_and(|index| index >= current_index)
     };

@@ -1,7 +1,8 @@
 //! Keeps connections to the other voters open, on followers too.
 //!
 //! Opening a connection takes several round trips: TCP, TLS and the handshake of the nodes. A candidate that
-//! had to connect first would be elected later, and commit its first entry later still.
+//! had to connect first would be elected later, and commit its first entry later still. And a firewall
+//! that drops only new connections to the leader does not keep the followers from forwarding requests to it.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +26,13 @@ pub(super) async fn run(cluster: Cluster) {
         // One task per peer: a peer that does not answer delays no other.
         opening.retain(|_, task: &mut AbortOnDrop| !task.0.is_finished());
         for listed in others {
+            // Every release that takes several appends at a time also has a channel for forwarded requests.
+            let may_forward = inner.peers.takes_window(listed.node);
             opening.entry(listed.peer()).or_insert_with_key(|peer| {
                 let (cluster, peer) = (cluster.clone(), peer.clone());
-                AbortOnDrop(tokio::spawn(async move { cluster.0.peers.transport.preconnect(&peer).await }))
+                AbortOnDrop(tokio::spawn(async move {
+                    cluster.0.peers.transport.preconnect(&peer, may_forward).await
+                }))
             });
         }
     }

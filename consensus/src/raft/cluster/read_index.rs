@@ -4,7 +4,7 @@
 //! read answers when it has applied that index. The leader's applied index would not do: a follower may have
 //! applied more.
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Cluster;
 use super::rpc::{ClusterRequest, ClusterResponse};
@@ -45,10 +45,16 @@ impl Cluster {
         let state = &self.0.leadership_state;
         if state.applied_index() < index {
             let leadership = state.may_write().ok_or_else(|| self.not_leader())?;
-            // Without a timeout: the entries are in the log of this node, and a stalled leader resigns.
+            let stalled = async {
+                while !state.readiness.is_stalled() {
+                    sleep(self.0.timing.heartbeat).await;
+                }
+            };
+            // Without a timeout: the entries are in the log of this node.
             tokio::select! {
                 () = state.wait_until_applied(index) => {}
                 () = state.wait_until_lost(leadership) => return Err(self.not_leader()),
+                () = stalled => return Err(ReadError::Stalled),
             }
         }
         self.check_quarantine()

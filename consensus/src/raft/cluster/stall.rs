@@ -4,14 +4,18 @@
 //! stalled node is not ready, ends its watches, and refuses linearizable reads at once, so that clients move
 //! to another node. A stalled leader [resigns](super::handover).
 //!
-//! | The node | is stalled if, for two maximum election timeouts, it |
-//! |---|---|
-//! | follows a leader | applies no entry, although it knows that later entries are committed |
-//! | leads, or is stalled already | does not reach the commit index that it knew at the start of that time |
-//! | knows no leader | [finds](super::reachability) that another voter leads |
+//! The *limit* is two maximum election timeouts.
 //!
-//! A follower that can open no connection to its leader or to a quorum is stalled too. A node is not stalled
-//! while its whole cluster has no leader, because no other node could serve its clients better.
+//! | A node that | is stalled if it |
+//! |---|---|
+//! | is behind | applies no entry within the limit |
+//! | follows a leader | takes five times the limit to apply what was committed at one moment |
+//! | leads, or is stalled already | takes the limit itself for that |
+//! | knows no leader | [finds](super::reachability) for that long that another voter leads |
+//! | hears from a leader | cannot connect to it, and that leader does not resign |
+//!
+//! A node is not stalled while it finds no leader anywhere, because no other node may be able to serve its
+//! clients better. A node that is cut off from all others cannot tell its fault from the loss of the quorum.
 //!
 //! Three rules keep a healthy cluster from flapping. Time is counted in the ticks of this task, so it passes
 //! slowly on an overloaded machine, and not at all in a frozen process. It passes more slowly while the node
@@ -27,6 +31,9 @@ use crate::clock;
 /// A node is stalled after this many maximum election timeouts without progress.
 const STALLED_AFTER: u32 = 2;
 
+/// A follower that applies entries may lag this many times as long, as it does during a burst of writes.
+const FOLLOWER_LAG_FACTOR: u32 = 5;
+
 /// A costly entry may take this many times as long: 30 seconds with the default timeouts.
 const COSTLY_ENTRY_FACTOR: u32 = 15;
 
@@ -36,6 +43,7 @@ pub(super) async fn run(cluster: Cluster) {
     let state = &inner.leadership_state;
     let mut ticks = clock::ticks(inner.timing.heartbeat);
     let mut progress = Progress::default();
+    let mut without_connection = Duration::ZERO;
     loop {
         ticks.tick().await;
         let link = cluster.link();
@@ -58,7 +66,13 @@ pub(super) async fn run(cluster: Cluster) {
             Link::LeaderElsewhere => progress.wait(&observation),
             Link::Works | Link::LeaderUnreachable | Link::CutOff => progress.observe(&observation),
         }
-        let is_stalled = (progress.is_stalled || link == Link::CutOff) && !has_fault!(state, StallIgnored);
+        without_connection = match link {
+            Link::LeaderUnreachable | Link::CutOff => without_connection + inner.timing.heartbeat,
+            Link::Works | Link::LeaderElsewhere | Link::NoLeader | Link::Unknown => Duration::ZERO,
+        };
+        // A leader that no follower can reach resigns within this time, so its followers keep their clients.
+        let is_cut_off = without_connection >= cluster.quorum_timeout();
+        let is_stalled = (progress.is_stalled || is_cut_off) && !has_fault!(state, StallIgnored);
         if state.readiness.set_stalled(is_stalled) {
             log_change(is_stalled, link, &observation);
         }
@@ -70,7 +84,7 @@ fn log_change(is_stalled: bool, link: Link, observation: &Observation) {
         return tracing::info!("this node is no longer stalled");
     }
     let cause = match link {
-        Link::CutOff => "it cannot connect to its leader",
+        Link::LeaderUnreachable | Link::CutOff => "it cannot connect to its leader",
         Link::LeaderElsewhere => "it does not follow the leader of the other voters",
         _ => "it is not applying committed entries",
     };
@@ -88,15 +102,19 @@ struct Observation {
     is_elected: bool,
     /// The time that this tick counts for.
     elapsed: Duration,
-    /// How long the node may take to reach its goal.
+    /// How long the node may go without progress.
     limit: Duration,
 }
 
 #[derive(Default)]
 struct Progress {
-    /// The index that the node has to apply in time; `None` while it is not behind.
+    /// The commit index that the node has to reach in time; `None` while it is not behind.
     goal: Option<u64>,
+    /// The time since the goal was set.
     waited: Duration,
+    applied: u64,
+    /// The time since the node last applied an entry, or had none to apply.
+    idle: Duration,
     is_stalled: bool,
 }
 
@@ -105,19 +123,22 @@ impl Progress {
         if now.applied >= self.goal.unwrap_or(now.committed) {
             *self = Self::default();
         }
-        if now.applied >= now.committed {
-            return;
+        if std::mem::replace(&mut self.applied, now.applied) != now.applied {
+            self.idle = Duration::ZERO;
         }
-        // A leader limits the rate of new entries itself, so it has no reason to fall behind. A stalled node
-        // has to catch up, or each entry that it applies would make it ready for a moment.
-        let must_keep_up = now.is_elected || self.is_stalled;
-        self.goal.get_or_insert(if must_keep_up { now.committed } else { now.applied + 1 });
-        self.wait(now);
+        if now.applied < now.committed {
+            self.goal.get_or_insert(now.committed);
+            self.wait(now);
+        }
     }
 
     fn wait(&mut self, now: &Observation) {
         self.waited += now.elapsed;
-        if self.waited >= now.limit {
+        self.idle += now.elapsed;
+        // A leader limits the rate of new entries itself, so it has no reason to fall behind. A stalled node
+        // has to come close, or it would soon be stalled again.
+        let lag_factor = if now.is_elected || self.is_stalled { 1 } else { FOLLOWER_LAG_FACTOR };
+        if self.idle >= now.limit || self.waited >= now.limit * lag_factor {
             *self = Self { is_stalled: true, ..Self::default() };
         }
     }
@@ -160,10 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_may_fall_behind_while_it_applies_entries_and_a_leader_may_not() {
-        let slow = || (0..100).map(|tick| (tick / 5, 30 + tick));
-        assert!(!verdicts(false, slow()).contains(&true));
-        assert!(verdicts(true, slow())[19..].iter().all(|is_stalled| *is_stalled));
+    fn a_follower_that_applies_slowly_may_lag_longer_than_a_leader() {
+        for (is_elected, first_stalled) in [(false, 99), (true, 19)] {
+            let stalled = verdicts(is_elected, (0..200).map(|tick| (tick / 5, 30 + tick)));
+            assert!(!stalled[..first_stalled].contains(&true));
+            assert!(!stalled[first_stalled..].contains(&false));
+        }
     }
 
     #[test]

@@ -30,10 +30,9 @@ async fn a_follower_that_gets_only_heartbeats_is_stalled_until_it_has_caught_up(
 }
 
 #[tokio::test]
-async fn a_follower_that_can_open_no_connection_is_stalled() {
+async fn a_follower_that_cannot_connect_to_its_leader_is_stalled() {
     let trio = Trio::start([CALM, CALM, HASTY]).await;
     trio.drop_calls(VICTIM, 0);
-    trio.drop_calls(VICTIM, 1);
     expect_stall_and_recovery(&trio).await;
 }
 
