@@ -375,7 +375,8 @@ async fn verify(mut session: Session) -> Result<(), Error> {
     for AuditGap { first_sequence, last_sequence } in &answer.gaps {
         rows.push(("Gap", format!("another program has removed events {first_sequence} to {last_sequence}")));
     }
-    session.ui.show(&answer, &fields(&rows))
+    session.ui.show(&answer, &fields(&rows))?;
+    if answer.gaps.is_empty() { Ok(()) } else { Err(Error::Negative) }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::options::AuditLogArgs;
 /// Verifies an audit log and returns its summary.
 ///
 /// # Errors
-/// The first line that does not continue the chain, or the file that cannot be read.
+/// The first line that does not continue the chain, the gaps, or the file that cannot be read.
 pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
     let path = arguments.path.clone().unwrap_or_else(|| arguments.data_dir.join("audit.log"));
     let summary = verify(&path).map_err(|error| match error {
@@ -22,10 +22,9 @@ pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
             "line {line} is incomplete ({bytes} bytes): the server will truncate it on the next start"
         );
     }
-    for gap in &summary.gaps {
-        tracing::warn!("events {gap} are missing: another program, such as logrotate, has removed them");
+    if !summary.gaps.is_empty() {
+        return Err(ServerError::Audit(VerifyError::Incomplete { gaps: summary.gaps }));
     }
-    let gaps: Vec<_> = summary.gaps.iter().map(ToString::to_string).collect();
     let mut out = String::new();
     line(&mut out, "status", "ok");
     line(&mut out, "files", summary.files);
@@ -34,6 +33,5 @@ pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
     line(&mut out, "last_sequence", summary.last_sequence);
     line(&mut out, "last_hash", summary.last_hash);
     line(&mut out, "unfinished_line", or_none(summary.torn.map(|torn| torn.line)));
-    line(&mut out, "gaps", if gaps.is_empty() { "none".to_owned() } else { gaps.join(",") });
     Ok(out)
 }

@@ -274,7 +274,7 @@ fn a_gap_is_reported_and_pages_lead_across_it() {
     let head = json!({ "sequence": 50_000, "hash": "7".repeat(64) });
     std::fs::write(server.data_dir().join("audit.log.head"), head.to_string()).unwrap();
     server.restart().unwrap();
-    let verified = ctl::run(&server, "audit verify").ok();
+    let verified = ctl::run(&server, "audit verify").different();
     assert!(verified.contains("has removed events 2 to 50000"), "{verified}");
 
     let newest_first = |after: &Value| {

@@ -52,8 +52,8 @@ impl ChainHead {
         *self = Self { sequence, hash };
     }
 
-    /// Checks that `line` (without its line feed) is the next event, and moves on to it. Returns the gap that the
-    /// event reports.
+    /// Checks that `line` (without its line feed) is the next event, and moves on to it. Returns the gap before
+    /// it, if the event reports one and the missing events have not been put back.
     ///
     /// # Errors
     /// The reason why the line is invalid. The head of the chain does not change.
@@ -68,7 +68,8 @@ impl ChainHead {
         if line.hash_algorithm != ALGORITHM {
             return Err(format!("unsupported hash algorithm {}", line.hash_algorithm));
         }
-        let previous = if gap::begins_after(&line, self) {
+        let gap = gap::after(self, &line);
+        let previous = if gap.is_some() {
             &Self { sequence: line.sequence - 1, hash: line.previous_hash.to_string() }
         } else {
             &*self
@@ -85,7 +86,7 @@ impl ChainHead {
             return Err("event hash mismatch".to_owned());
         }
         *self = Self { sequence: expected, hash };
-        Ok(Gap::of_line(&line))
+        Ok(gap)
     }
 }
 

@@ -2,8 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use vaylix_files::{DirectorySync, Draft, Existing, directory_of};
 
 use super::chain::ChainHead;
@@ -12,6 +15,19 @@ use super::chain::ChainHead;
 const DIGITS: usize = 20;
 /// Longest record of an event that is read, in bytes.
 const RECORD_BYTES_MAX: u64 = 1024;
+/// The record of the head is padded to this length, so that it covers the previous one.
+const HEAD_BYTES: usize = 128;
+
+/// Where the chain begins.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Anchor {
+    /// The last event that is gone.
+    #[serde(flatten)]
+    pub(super) last: ChainHead,
+    /// The event before the gap, if the first event that is left reports one. Release 0.14 ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) before_gap: Option<ChainHead>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClosedFile {
@@ -53,7 +69,7 @@ pub(super) fn closed(path: &Path) -> io::Result<Vec<ClosedFile>> {
 ///
 /// # Errors
 /// The system's reason, or `InvalidData` or `UnexpectedEof` for a malformed anchor.
-pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
+pub(super) fn read_anchor(path: &Path) -> io::Result<Option<Anchor>> {
     read_record(&anchor_path(path))
 }
 
@@ -69,7 +85,7 @@ pub(super) fn read_head(path: &Path) -> Option<ChainHead> {
     })
 }
 
-fn read_record(path: &Path) -> io::Result<Option<ChainHead>> {
+fn read_record<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -84,13 +100,18 @@ fn read_record(path: &Path) -> io::Result<Option<ChainHead>> {
 ///
 /// # Errors
 /// The previous anchor stays, unless only the sync of the directory has failed.
-pub(super) fn write_anchor(path: &Path, head: &ChainHead) -> io::Result<()> {
-    replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(head)?))
+pub(super) fn write_anchor(path: &Path, anchor: &Anchor) -> io::Result<()> {
+    replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(anchor)?))
 }
 
-/// Durably records an event that is on disk.
+/// Records an event that is on disk. This follows each sync of the log, so it writes in place and does not sync: after
+/// a loss of power, the record may be that of an earlier event.
 pub(super) fn write_head(path: &Path, head: &ChainHead) -> io::Result<()> {
-    replace(&head_path(path), |file| file.write_all(&serde_json::to_vec(head)?))
+    let mut record = serde_json::to_vec(head)?;
+    record.resize(HEAD_BYTES, b' ');
+    let mut file =
+        File::options().write(true).create(true).truncate(false).mode(0o600).open(head_path(path))?;
+    file.write_all(&record)
 }
 
 /// Durably replaces a file by what `write` writes.

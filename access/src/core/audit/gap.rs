@@ -4,6 +4,8 @@
 //! events, so no number is used twice, and the files that logrotate keeps form one chain with the new file. Its
 //! details `after_sequence` and `after_hash` name the last event before the gap. Only this event may follow another
 //! one than its predecessor, so nothing else can be removed unnoticed.
+//!
+//! A start learns of missing events from the record of the head, which lacks those that a crash left unsynced.
 
 use std::fmt;
 
@@ -37,10 +39,6 @@ impl Gap {
         Self::reported(&event.event_type, event.sequence, event.details.get(AFTER_SEQUENCE)?)
     }
 
-    pub(super) fn of_line(line: &Line<'_>) -> Option<Self> {
-        Self::reported(&line.event_type, line.sequence, line.details.get(AFTER_SEQUENCE)?)
-    }
-
     fn reported(event_type: &str, sequence: u64, after_sequence: &str) -> Option<Self> {
         if event_type != EVENT_TYPE {
             return None;
@@ -63,8 +61,9 @@ pub(super) fn event(after: &ChainHead, gap: Gap) -> Event {
     Event::runtime(now_ms(), EVENT_TYPE, &details)
 }
 
-/// Whether a line reports a gap that begins behind `head`.
-pub(super) fn begins_after(line: &Line<'_>, head: &ChainHead) -> bool {
-    Gap::of_line(line).is_some_and(|gap| gap.first - 1 == head.sequence)
-        && line.details.get(AFTER_HASH).is_some_and(|hash| *hash == head.hash)
+/// The gap that a line reports, if it begins behind `head`.
+pub(super) fn after(head: &ChainHead, line: &Line<'_>) -> Option<Gap> {
+    let gap = Gap::reported(&line.event_type, line.sequence, line.details.get(AFTER_SEQUENCE)?)?;
+    let is_behind_head = gap.first - 1 == head.sequence && *line.details.get(AFTER_HASH)? == head.hash;
+    is_behind_head.then_some(gap)
 }

@@ -37,7 +37,7 @@
 //! # Rotation by other programs
 //! Before each batch, the writer checks that its file is still at the path, and has not become shorter. Otherwise it
 //! continues in an empty file, with an event that reports the [gap]. `<name>.head` has the form of the anchor. It
-//! records the last event at the first sync of each file and at the end, so a start notices a rotation too.
+//! records the last event after each sync, so a start notices a rotation too.
 //!
 //! # Torn and tampered
 //! A crash can leave an incomplete last line in the last file: no line feed, and no valid JSON. It is truncated, and an

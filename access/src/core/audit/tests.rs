@@ -365,7 +365,7 @@ fn old_files_are_deleted_and_the_rest_still_verifies() {
     let summary = verify(&path).unwrap();
     assert_eq!(summary.last_sequence, 150);
     assert_eq!(summary.first_sequence, Some(closed[0].first));
-    let anchor = files::read_anchor(&path).unwrap().unwrap();
+    let anchor = files::read_anchor(&path).unwrap().unwrap().last;
     assert_eq!(anchor.sequence + 1, closed[0].first);
 
     // Without the anchor, or with another one, the first remaining event does not verify.

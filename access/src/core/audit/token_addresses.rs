@@ -13,7 +13,8 @@ use vaylix_proto::Text;
 /// After this time every address gets an event again.
 const PERIOD: Duration = Duration::from_secs(60 * 60);
 
-/// The events of one user in one period. This bounds the table too: only administrators create users.
+/// The events of one user in one period. Beyond it, only the first use of each further token gets an event. This
+/// bounds the table too: the number of tokens and the rate of their creation are limited.
 const EVENTS_PER_USER_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -21,8 +22,14 @@ pub(crate) struct TokenAddresses(Mutex<Option<Period>>);
 
 struct Period {
     begun: Instant,
-    /// By user: the ids of the tokens and the addresses that have an event.
-    recorded: HashMap<Text, HashSet<(Text, IpAddr)>>,
+    by_user: HashMap<Text, Recorded>,
+}
+
+/// The uses of one user's tokens that have an event.
+#[derive(Default)]
+struct Recorded {
+    count: usize,
+    by_token: HashMap<Text, HashSet<IpAddr>>,
 }
 
 /// A use of a token that gets an event.
@@ -44,14 +51,16 @@ impl TokenAddresses {
     ) {
         let mut current = self.0.lock();
         current.take_if(|period| now.saturating_duration_since(period.begun) >= PERIOD);
-        let period = current.get_or_insert_with(|| Period { begun: now, recorded: HashMap::new() });
-        let recorded = period.recorded.entry(user.clone()).or_default();
-        let key = (token.clone(), address);
-        if recorded.len() < EVENTS_PER_USER_MAX
-            && !recorded.contains(&key)
-            && record(FirstUse { reaches_limit: recorded.len() + 1 == EVENTS_PER_USER_MAX })
+        let period = current.get_or_insert_with(|| Period { begun: now, by_user: HashMap::new() });
+        let Recorded { count, by_token } = period.by_user.entry(user.clone()).or_default();
+        let addresses = by_token.entry(token.clone()).or_default();
+        let has_room = *count < EVENTS_PER_USER_MAX || addresses.is_empty();
+        if has_room
+            && !addresses.contains(&address)
+            && record(FirstUse { reaches_limit: *count + 1 >= EVENTS_PER_USER_MAX })
         {
-            recorded.insert(key);
+            addresses.insert(address);
+            *count += 1;
         }
     }
 }
@@ -79,6 +88,7 @@ mod tests {
         let flood: Vec<_> = (1..2000).filter_map(|address| event("page", "a", address, start)).collect();
         assert_eq!(flood.len(), EVENTS_PER_USER_MAX - 2);
         assert_eq!(flood.iter().position(|reaches_limit| *reaches_limit), Some(flood.len() - 1));
+        assert_eq!([event("page", "d", 0, start), event("page", "d", 1, start)], [Some(true), None]);
         assert_eq!(event("shop", "c", 0, start), Some(false));
         assert_eq!(event("page", "a", 0, start + PERIOD), Some(false));
     }

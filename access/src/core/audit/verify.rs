@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use vaylix_proto::Code;
 
 use super::chain::ChainHead;
-use super::files::{self, ClosedFile};
+use super::files::{self, Anchor, ClosedFile};
 use super::gap::Gap;
 
 /// Longest line to read, in bytes; written lines are far shorter.
@@ -65,6 +65,16 @@ pub enum VerifyError {
         /// The check that the line has failed.
         reason: String,
     },
+    /// Events are missing (`SRV-028`). That does not prevent a start.
+    #[error(
+        "audit log hash chain verification failed: another program, such as logrotate, has removed the events {}; \
+         the other events are intact",
+        list(gaps)
+    )]
+    Incomplete {
+        /// In order.
+        gaps: Vec<Gap>,
+    },
     /// There is no file of a log at all (`SRV-004`).
     #[error("filesystem I/O failed: there is no audit log {path}, and no rotated audit file", path = path.display())]
     Missing {
@@ -86,10 +96,14 @@ impl VerifyError {
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
-            Self::Broken { .. } => Code::AuditChainVerificationFailure,
+            Self::Broken { .. } | Self::Incomplete { .. } => Code::AuditChainVerificationFailure,
             Self::Missing { .. } | Self::Io { .. } => Code::ServerFilesystemIoFailure,
         }
     }
+}
+
+fn list(gaps: &[Gap]) -> String {
+    gaps.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn file_prefix(file: Option<&Path>) -> String {
@@ -165,10 +179,6 @@ fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
 
 /// Reads the whole chain. Fails as [`verify`] does, except that a log without any file counts as empty.
 pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
-    let io = |path: &Path| {
-        let path = path.to_owned();
-        move |source| VerifyError::Io { path, source }
-    };
     // Read first, so that a running server has written this event before its file is read.
     let recorded_head = files::read_head(path);
     let anchor_path = files::anchor_path(path);
@@ -177,11 +187,26 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
             let reason = format!("malformed audit log anchor: {error}");
             VerifyError::Broken { file: Some(anchor_path.clone()), line: 1, reason }
         }
-        _ => io(&anchor_path)(error),
+        _ => VerifyError::Io { path: anchor_path.clone(), source: error },
     })?;
-    let head = anchor.unwrap_or_else(ChainHead::genesis);
+    let mut chain = match anchor {
+        None => read_after(path, ChainHead::genesis()),
+        Some(Anchor { last, before_gap: None }) => read_after(path, last),
+        // The missing events may have been put back. Or release 0.14 has continued behind them, in a new file.
+        Some(Anchor { last, before_gap: Some(before_gap) }) => match read_after(path, before_gap) {
+            Err(VerifyError::Broken { line: 1, .. }) => read_after(path, last),
+            chain => chain,
+        },
+    }?;
+    chain.lost_head = recorded_head.filter(|recorded| recorded.sequence > chain.head.sequence);
+    Ok(chain)
+}
+
+/// Reads the events behind `head`.
+fn read_after(path: &Path, head: ChainHead) -> Result<Chain, VerifyError> {
+    let closed = files::closed(path).map_err(|source| VerifyError::Io { path: path.to_owned(), source })?;
     let (obsolete, closed): (Vec<ClosedFile>, Vec<ClosedFile>) =
-        files::closed(path).map_err(io(path))?.into_iter().partition(|file| file.first <= head.sequence);
+        closed.into_iter().partition(|file| file.first <= head.sequence);
     let mut chain = Chain {
         before_active: head.clone(),
         head,
@@ -210,7 +235,6 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
     };
     chain.count(&part);
     chain.active = part;
-    chain.lost_head = recorded_head.filter(|recorded| recorded.sequence > chain.head.sequence);
     Ok(chain)
 }
 

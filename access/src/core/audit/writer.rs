@@ -14,7 +14,7 @@ use vaylix_proto::Code;
 
 use super::chain::ChainHead;
 use super::event::Event;
-use super::files::{self, ClosedFile};
+use super::files::{self, Anchor, ClosedFile};
 use super::gap::{self, Gap};
 use super::kept;
 use super::log::{Message, Settings, State};
@@ -73,8 +73,8 @@ pub(crate) struct Writer {
     /// The last event before the active file.
     before_active: ChainHead,
     head: ChainHead,
-    /// Whether `<name>.head` has been written since this process began the active file.
-    is_head_recorded: bool,
+    /// Whether the last attempt to record the head has failed.
+    is_head_stale: bool,
     /// Lines that have not been written yet.
     lines: Vec<u8>,
     /// Bytes of the file that are on disk.
@@ -124,7 +124,7 @@ impl Writer {
             closed: chain.closed,
             before_active: chain.before_active,
             head: chain.head,
-            is_head_recorded: false,
+            is_head_stale: false,
             lines: Vec::new(),
             synced_len: chain.active.len,
             unsynced: Vec::new(),
@@ -161,6 +161,7 @@ impl Writer {
         if let Some(last_missing) = chain.lost_head {
             writer.anchor_gap(last_missing);
         }
+        writer.record_head();
         Ok(writer)
     }
 
@@ -188,7 +189,7 @@ impl Writer {
                 self.rotate();
             }
             if !is_open {
-                return self.record_head();
+                return;
             }
         }
     }
@@ -243,7 +244,14 @@ impl Writer {
         self.sync();
         match found {
             Some(found) if found.len() == 0 && is_same_file(&found, &self.metadata) => {}
-            Some(found) if found.len() == 0 => self.use_file(open_active(&path)?)?,
+            Some(found) if found.len() == 0 => match open_active(&path) {
+                // logrotate has created it for another owner.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    fs::remove_file(&path)?;
+                    self.create_file()?;
+                }
+                file => self.use_file(file?)?,
+            },
             Some(_) => {
                 // These lines may not continue the chain: a batch can have followed a truncation.
                 fs::rename(&path, files::changed_path(&path, self.head.sequence))?;
@@ -253,7 +261,6 @@ impl Writer {
         }
         self.first = None;
         self.synced_len = 0;
-        self.is_head_recorded = false;
         let last_missing = self.head.clone();
         self.report_gap(&self.before_active.clone());
         self.write();
@@ -284,25 +291,26 @@ impl Writer {
         self.append(&gap::event(last_remaining, missing));
     }
 
-    /// Makes the chain begin behind `last_missing`, if no earlier event is left. Release 0.14 knows no gaps, but can
-    /// continue such a log. The event that reports the gap must be on disk.
-    fn anchor_gap(&mut self, last_missing: ChainHead) {
+    /// Lets release 0.14, which knows no gaps, begin the chain behind `last_missing`, if no earlier event is left.
+    /// The event that reports the gap must be on disk.
+    fn anchor_gap(&self, last_missing: ChainHead) {
         if !self.closed.is_empty() || self.first != Some(last_missing.sequence + 1) {
             return;
         }
-        match files::write_anchor(&self.settings.path, &last_missing) {
-            Ok(()) => self.before_active = last_missing,
-            Err(error) => self.report_failure(&error),
+        let anchor = Anchor { last: last_missing, before_gap: Some(self.before_active.clone()) };
+        if let Err(error) = files::write_anchor(&self.settings.path, &anchor) {
+            self.report_failure(&error);
         }
     }
 
     /// Records the last event, so that the next start notices if it is gone. It must be on disk.
     fn record_head(&mut self) {
-        self.is_head_recorded = true;
-        if self.state.is_failing.load(Ordering::Relaxed) || !self.has_directory() {
+        if !self.has_directory() {
             return;
         }
-        if let Err(error) = files::write_head(&self.settings.path, &self.head) {
+        let written = files::write_head(&self.settings.path, &self.head);
+        let was_stale = std::mem::replace(&mut self.is_head_stale, written.is_err());
+        if let (Err(error), false) = (written, was_stale) {
             tracing::warn!(target: "server.audit", %error, "cannot record the last event of the audit log");
         }
     }
@@ -353,9 +361,6 @@ impl Writer {
             Ok(()) => self.mark_synced(),
             Err(error) => self.retry(&error),
         }
-        if !self.is_head_recorded && self.first.is_some() {
-            self.record_head();
-        }
     }
 
     /// Makes the names of the files durable: without its name, a file is lost with all its events.
@@ -371,6 +376,7 @@ impl Writer {
         self.synced_len += self.unsynced.len() as u64;
         self.unsynced.clear();
         self.sync_due = None;
+        self.record_head();
     }
 
     /// Retries a failed write or sync until all lines are durable. After a failed sync the content of the file is
@@ -446,7 +452,6 @@ impl Writer {
         }
         self.first = None;
         self.synced_len = 0;
-        self.is_head_recorded = false;
         self.before_active = self.head.clone();
         self.closed.push((ClosedFile { first, path: closed }, self.head.clone()));
         Ok(())
@@ -481,7 +486,7 @@ impl Writer {
                 // The deletion goes on: a full disk needs it.
                 tracing::error!(target: "server.audit", %error, "cannot retain events from the oldest audit file");
             }
-            files::write_anchor(&self.settings.path, last)?;
+            files::write_anchor(&self.settings.path, &Anchor { last: last.clone(), before_gap: None })?;
             fs::remove_file(&oldest.path)?;
             self.closed.remove(0);
         }

@@ -65,13 +65,44 @@ async fn the_log_continues_after_a_rotation_and_reports_the_gap() {
             write(Settings::new(path.clone()), 1);
             assert_eq!(listed(&path), [4, 5, 6]);
             assert_eq!(verify(&path).unwrap().gaps, [Gap { first: 1, last: 3 }]);
-            assert_eq!(files::read_anchor(&path).unwrap().unwrap().sequence, 3, "for release 0.14");
+            assert_eq!(files::read_anchor(&path).unwrap().unwrap().last.sequence, 3, "for release 0.14");
 
-            let both = [rotated(&path), path].map(|path| fs::read(path).unwrap());
-            let (_dir, joined) = log_of(&both.concat());
-            assert_eq!(verify(&joined).unwrap().events, 6, "the rotated file and the new one are one chain");
+            let both = [fs::read(rotated(&path)).unwrap(), fs::read(&path).unwrap()];
+            fs::write(&path, both.concat()).unwrap();
+            let summary = verify(&path).unwrap();
+            assert_eq!((summary.events, summary.gaps), (6, Vec::new()), "the rotated file was put back");
         }
     }
+}
+
+#[test]
+fn a_later_gap_includes_the_earlier_one_and_a_crash_hides_no_synced_event() {
+    let (_dir, path) = log_of(b"");
+    write(Settings::new(path.clone()), 3);
+    rename(&path);
+    let log = Log::open(Settings::new(path.clone())).unwrap();
+    for sequence in 5..=6 {
+        log.write(event(0), None, SuppressionKind::Command);
+        wait_until(|| files::read_head(&path).is_some_and(|head| head.sequence == sequence));
+    }
+    log.close();
+    rename(&path);
+    write(Settings::new(path.clone()), 1);
+    assert_eq!(verify(&path).unwrap().gaps, [Gap { first: 1, last: 6 }]);
+}
+
+#[test]
+fn a_log_that_release_0_14_has_continued_behind_a_gap_opens() {
+    let (_dir, path) = log_of(b"");
+    write(Settings::new(path.clone()), 3);
+    rename(&path);
+    write(Settings::new(path.clone()), 0);
+    let mut head = files::read_anchor(&path).unwrap().unwrap().last;
+    let mut line = Vec::new();
+    head.append(&event(0).body, &mut line);
+    fs::write(&path, line).unwrap();
+    write(Settings::new(path.clone()), 1);
+    assert_eq!(listed(&path), [4, 5]);
 }
 
 #[tokio::test]
