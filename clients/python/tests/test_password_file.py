@@ -69,6 +69,9 @@ def test_a_token_is_taken_before_a_refusal_and_given_up_if_it_is_wrong(file: Pat
     assert client.members.login.credentials == ("ann", "vxt_new")
     refuse_login(client)
     assert next_login(client) == "old"
+    client.refuse(client.requests()[0], "SRV-007")
+    refuse_login(client)
+    assert next_login(client) == "vxt_new"
     assert not call.is_done
 
 

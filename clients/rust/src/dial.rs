@@ -182,7 +182,7 @@ impl Servers {
         };
         if refusal.known_code() == Some(Code::AuthenticationFailed) {
             if let Some(file) = &self.password_file {
-                file.on_refusal(&self.login).await;
+                file.on_refusal(&self.login, link.credentials.as_ref()).await;
             }
             // Another connection may have moved on to credentials that no server has refused.
             if self.login.is(link.credentials.as_ref()) {

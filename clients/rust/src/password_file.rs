@@ -30,6 +30,8 @@ pub(crate) struct PasswordFile {
     /// The last password that the client has taken from the file. It is not taken twice, so a stale file does not
     /// undo a change of the password.
     taken: Mutex<Text>,
+    /// The credentials to which the client returns if the token that has replaced them is refused.
+    fallback: Mutex<Option<Credentials>>,
     /// Held by the one thread that reads, so that a file system that hangs blocks no more of them.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
@@ -52,11 +54,23 @@ impl PasswordFile {
                 password.ok_or_else(|| invalid(format!("{} is empty", path.display())))?.into();
         }
         let taken = Mutex::new(credentials.password.clone());
-        Ok(Self { path, user: credentials.user.clone(), taken, reading: Arc::default() })
+        Ok(Self {
+            path,
+            user: credentials.user.clone(),
+            taken,
+            fallback: Mutex::default(),
+            reading: Arc::default(),
+        })
     }
 
-    /// A server has refused the login. Continues with the file's password, if that is new.
-    pub(crate) async fn on_refusal(&self, login: &Login) {
+    /// A server has refused a login. Continues with the file's password, if that is new, or if the client has given
+    /// it up for the `refused` one.
+    pub(crate) async fn on_refusal(&self, login: &Login, refused: Option<&Credentials>) {
+        let is_refused = |fallback: &mut Credentials| refused == Some(&*fallback) && login.is(refused);
+        let fallback = self.fallback.lock().unwrap_or_else(PoisonError::into_inner).take_if(is_refused);
+        if let Some(fallback) = fallback {
+            *self.taken.lock().unwrap_or_else(PoisonError::into_inner) = fallback.password;
+        }
         self.take_if(login, |_| true).await;
     }
 
@@ -89,7 +103,8 @@ impl PasswordFile {
         let is_wanted = |password: &str| api_token::id_of(password).is_some() || login.is_refused();
         if let Some(previous) = self.take_if(login, is_wanted).await {
             // A wrong file must not end a login that works.
-            login.propose(previous);
+            login.propose(previous.clone());
+            *self.fallback.lock().unwrap_or_else(PoisonError::into_inner) = Some(previous);
         }
     }
 }
@@ -133,6 +148,8 @@ mod tests {
         login.take_proposal();
         file.on_interval(&login).await;
         assert_eq!(password(&login), "old");
+        file.on_refusal(&login, login.credentials().as_ref()).await;
+        assert_eq!(password(&login), token, "the file counts again once the old token is refused too");
     }
 
     #[tokio::test]
@@ -150,11 +167,11 @@ mod tests {
     async fn the_file_does_not_undo_what_the_program_has_set() {
         let (path, file, login) = open("old").await;
         login.set(Credentials::new("ann", "changed"));
-        file.on_refusal(&login).await;
+        file.on_refusal(&login, login.credentials().as_ref()).await;
         assert_eq!(password(&login), "changed");
         login.set(Credentials::new("bob", "of bob"));
         fs::write(&path, "new").unwrap();
-        file.on_refusal(&login).await;
+        file.on_refusal(&login, login.credentials().as_ref()).await;
         assert_eq!(password(&login), "of bob");
     }
 }

@@ -58,13 +58,20 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
             let done = format!("password of user {name} {}", if no_password { "removed" } else { "changed" });
             let message =
                 SetPasswordRequest { name: name.to_owned(), password: password.clone(), no_password };
-            session.change(message, &done).await?;
-            if session.client.user() == Some(name) {
-                session.client.log_in(&Login { user: name.to_owned(), password })?;
+            let is_own_login = session.client.user() == Some(name);
+            if is_own_login && no_password && *revoke_tokens {
+                return Err(Error::usage(
+                    "--no-password with --revoke-tokens would remove all of your own credentials; run the \
+                     command as another administrator",
+                ));
             }
+            session.change(message, &done).await?;
             // A user without a password is meant to log in with tokens.
             if no_password && !revoke_tokens {
                 return Ok(());
+            }
+            if is_own_login {
+                session.client.log_in(&Login { user: name.to_owned(), password })?;
             }
             remaining_tokens::revoke_or_list(&mut session, name, *revoke_tokens).await
         }
@@ -244,7 +251,15 @@ pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<
     if !local && !is_one {
         warn_of_one_node(&mut session).await?;
     }
-    let answer = session.client.call(Kind::CHANGE, EndSessionsRequest { id, user, local }).await?;
+    let answer = session.client.call(Kind::CHANGE, EndSessionsRequest { id, user, local }).await;
+    // A revocation needs only a quorum, so a member that does not respond must not prevent it.
+    if let Some(name) = of_user
+        && *revoke_tokens
+        && answer.as_ref().is_err_and(|error| error.is(Code::ReplicationAcknowledgementUnavailable))
+    {
+        remaining_tokens::revoke_or_list(&mut session, name, true).await?;
+    }
+    let answer = answer?;
     if !answer.missing.is_empty() {
         let missing = describe_missing(&answer.missing);
         print_status(&format!(

@@ -1,7 +1,6 @@
 //! The API tokens of a user whose password was changed or whose sessions were ended. A thief may have created one.
 
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::Code;
 
 use super::Session;
 use super::tokens::{describe, tokens};
@@ -15,7 +14,7 @@ pub(super) async fn revoke_or_list(session: &mut Session, user: &str, revokes: b
     let request = ListTokensRequest { user: user.to_owned(), without_last_use: true, ..Default::default() };
     let mut valid = match tokens(session, request).await {
         Ok(listed) => listed.tokens,
-        Err(error) if revokes && !error.is(Code::UserNotFound) => return Err(error),
+        Err(error) if revokes => return Err(error),
         // The command has done its work, and servers before 0.12 have no tokens.
         Err(_) => return Ok(()),
     };

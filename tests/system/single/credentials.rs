@@ -131,6 +131,7 @@ fn securing_an_account_names_or_revokes_its_tokens_even_in_maintenance_mode() {
     run_by("another-horse-8", &server, &by_herself).fails(0, &[id, "revoked"]);
     run_by(&token, &server, "whoami").failed(1, "SRV-007");
     run(&server, "user drop ann --yes").ok();
+    run(&server, "session end --of-user ann --revoke-tokens --yes").failed(1, "ann");
     run(&server, "key put city Rome").failed(1, "SRV-033");
 }
 
