@@ -60,7 +60,7 @@ fn obstacle(listener: &Listener) -> Option<&'static str> {
     if *listener.stopping.borrow() {
         Some("the node is stopping")
     } else if !listener.flags.is_serving() {
-        Some("the node is catching up, is being repaired, or was removed")
+        Some("the node is catching up, is stalled, is being repaired, or was removed")
     } else {
         listener.reports.node_health().draining.then_some("the node is drained")
     }
