@@ -115,12 +115,12 @@ impl NewCluster {
              grants; lease TTLs restart, and maintenance mode reverts to its state at that time",
             shown_time(restored.time_ms)
         );
-        if request.at.is_some() {
-            // If an earlier cluster is restored, the chosen one has begun above all revisions of that.
-            let index = if cluster == folder.cluster { restored.index } else { 0 };
-            for reached in folder.revisions_after(index, &self.tracker)? {
-                restored.state.outrun(reached, now_ms());
-            }
+        let mut later = archive.revisions_of_descendants(cluster, &self.tracker)?;
+        if request.at.is_some() && cluster == folder.cluster {
+            later.extend(folder.revisions_after(restored.index, &self.tracker)?);
+        }
+        for reached in later {
+            restored.state.outrun(reached, now_ms());
         }
         let origin = RestoredFrom {
             cluster: cluster.to_string(),

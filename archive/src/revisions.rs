@@ -3,14 +3,42 @@
 
 use std::ops::ControlFlow;
 
-use vaylix_consensus::RaftContent;
+use vaylix_consensus::{ClusterId, RaftContent};
 use vaylix_engine::content::Content as _;
 use vaylix_engine::progress::{Progress, ProgressTracker};
 use vaylix_engine::state::ReachedRevision;
 
 use crate::error::Result;
-use crate::folder::{Folder, LOG, fetched_at_once};
+use crate::folder::{Archive, Folder, LOG, fetched_at_once};
 use crate::limits::{LOG_ENTRIES_MAX, OBJECT_BYTES_MAX};
+
+impl Archive {
+    /// The revisions of the clusters that were rebuilt from `ancestor`, directly or not. Each has begun above all
+    /// revisions of its parent.
+    ///
+    /// # Errors
+    /// As [`Folder::revisions_after`].
+    pub(crate) fn revisions_of_descendants(
+        &self,
+        ancestor: ClusterId,
+        tracker: &ProgressTracker,
+    ) -> Result<Vec<ReachedRevision>> {
+        let mut others = Vec::new();
+        for folder in self.folders()?.into_iter().filter(|folder| folder.cluster != ancestor) {
+            if let Some(origin) = unless_damaged(folder.life())?.and_then(|life| life.origin) {
+                others.push((origin.cluster, folder));
+            }
+        }
+        let mut family = vec![ancestor.to_string()];
+        let mut reached = Vec::new();
+        while let Some(position) = others.iter().position(|(parent, _)| family.contains(parent)) {
+            let (_, folder) = others.swap_remove(position);
+            reached.extend(folder.revisions_after(0, tracker)?);
+            family.push(folder.cluster.to_string());
+        }
+        Ok(reached)
+    }
+}
 
 impl Folder {
     /// The revision of the newest readable base after the entry `index`, and those to which later entries raise it.

@@ -179,3 +179,28 @@ fn a_rebuild_continues_above_a_revision_that_was_raised_after_its_time() {
         assert!(restored.len() == 1 && restored.revision() > highest, "{}", restored.revision());
     }
 }
+
+#[test]
+fn a_rebuild_of_an_earlier_cluster_continues_above_the_revisions_of_its_successor() {
+    let site = Site::new();
+    let first = site.start("a");
+    first.step("one");
+    let cluster = Some(first.folder.cluster);
+    first.stop();
+    let second = rebuild(&site, "b", restore(&site, None, None).unwrap());
+    let payload = Payload::RaiseRevision(5_000_000_000_000_000);
+    let span = tracing::Span::none();
+    let proposal = Proposal { span, caller: 0, access_revision: 0, write: None, author: None, payload };
+    site.block_on(second.node.propose(proposal)).unwrap();
+    let highest = second.step("two").revision();
+    second.let_time_pass();
+    second.stop();
+    let new = NewCluster {
+        restore: Some(RestoreRequest { archive: site.archive(&[1]), cluster, at: None }),
+        unused: None,
+        restored_from: Arc::default(),
+        tracker: ProgressTracker::default(),
+    };
+    let restored = new.state().unwrap().unwrap();
+    assert!(restored.len() == 1 && restored.revision() > highest, "{}", restored.revision());
+}
