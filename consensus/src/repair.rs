@@ -8,11 +8,12 @@
 //! | the keyring, the vote | written again |
 //! | the snapshot, the manifest | a new snapshot |
 //! | the purge marker | written again, with a new segment |
-//! | a segment | a new segment, then a snapshot that covers the damaged one, then a purge up to its end |
+//! | a segment | a new segment, then a snapshot that covers the damaged one |
 //! | an older snapshot | deleted; point-in-time recovery begins with the one before it |
 //!
-//! The purge ends point-in-time recovery to the times before the damage. Other voters have that history too, but a single
-//! server has the only copy. So a single server purges only a segment that would stop its start.
+//! A start does not read the records of a covered segment, so such a segment stays until its retention ends: a purge would
+//! end point-in-time recovery to the times before the damage, and no other node need have that history. Only damage that
+//! would stop the start, such as that of a header, is purged.
 //!
 //! # Why it is safe
 //! - **No promise changes.** The vote is written as it is, under the lock of all its writes. Only applied entries leave
@@ -23,7 +24,7 @@
 //!   file atomically. The damaged file stays until its replacement is durable. So the next start finds either intact
 //!   files, or damage that it would have found without the repair.
 //! - **A repair is not trusted.** The findings stay until a verification no longer has them, and so long the node does
-//!   not count among those that may fail.
+//!   not count among those that may fail. Only that verification reports the repair.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use vaylix_engine::scrub::{Scrubbed, Watch};
 use vaylix_engine::{DataDir, StorageError, set_aside, snapshot};
+use vaylix_proto::Code;
 
 use crate::error::{RepairError, SnapshotError};
 use crate::host;
@@ -97,8 +99,11 @@ pub(crate) struct Repairs(Mutex<State>);
 #[derive(Default)]
 struct State {
     has_findings: bool,
+    history_findings: u64,
     /// The findings that a repair can fix.
     due: Vec<Damage>,
+    /// Those that were repaired since the last complete verification.
+    unconfirmed: Vec<Damage>,
     last_ms: Option<u64>,
     has_files_set_aside: bool,
     listener: Option<RepairListener>,
@@ -116,14 +121,11 @@ struct Damage {
 enum DamagedFile {
     Keyring,
     Vote,
-    /// Or its manifest.
     Snapshot,
+    Manifest,
     OlderSnapshot(PathBuf),
     PurgeMarker,
-    Segment {
-        start: u64,
-        is_to_be_purged: bool,
-    },
+    Segment { start: u64, is_to_be_purged: bool },
 }
 
 impl Repairs {
@@ -131,6 +133,7 @@ impl Repairs {
         let state = self.0.lock();
         RepairStatus {
             has_findings: state.has_findings,
+            history_findings: state.history_findings,
             is_due: !state.due.is_empty(),
             last_ms: state.last_ms,
             has_files_set_aside: state.has_files_set_aside,
@@ -172,15 +175,27 @@ impl Repairs {
 
 /// Verifies all files of the node, and records the findings. Blocks.
 pub(crate) fn scrub(node: &Parts, watch: &mut dyn Watch) -> ControlFlow<(), Scrubbed> {
-    let mut recorder = Recorder { node, watch, has_findings: false, due: Vec::new() };
+    let mut recorder = Recorder { node, watch, has_findings: false, history_findings: 0, due: Vec::new() };
     let scrubbed =
         vaylix_engine::scrub::scrub(&node.dir, &node.keyring, &node.wal, &RaftContent, &mut recorder);
-    let Recorder { has_findings, due, .. } = recorder;
-    let mut state = node.applied_state.repairs.0.lock();
+    let Recorder { has_findings, history_findings, due, .. } = recorder;
+    let repairs = &node.applied_state.repairs;
+    let mut state = repairs.0.lock();
     // Only a complete verification shows that an earlier finding is gone.
-    if scrubbed.is_continue() || !due.is_empty() {
-        state.has_findings = has_findings;
-        state.due = due;
+    if scrubbed.is_break() {
+        if !due.is_empty() {
+            state.due = due;
+        }
+        return scrubbed;
+    }
+    let mut repaired = std::mem::take(&mut state.unconfirmed);
+    repaired.retain(|damage| due.iter().all(|found| found.file != damage.file));
+    state.has_findings = has_findings;
+    state.history_findings = history_findings;
+    state.due = due;
+    drop(state);
+    for Damage { cause, .. } in repaired {
+        repairs.report(Repair { method: RepairMethod::Memory, cause });
     }
     scrubbed
 }
@@ -190,6 +205,7 @@ struct Recorder<'a> {
     node: &'a Parts,
     watch: &'a mut dyn Watch,
     has_findings: bool,
+    history_findings: u64,
     due: Vec<Damage>,
 }
 
@@ -203,9 +219,14 @@ impl Watch for Recorder<'_> {
     }
 
     fn found(&mut self, finding: StorageError) {
-        self.has_findings = true;
-        self.node.applied_state.repairs.0.lock().has_findings = true;
-        let finding = match remedy(self.node, &finding) {
+        let remedy = remedy(self.node, &finding);
+        if matches!(remedy, Remedy::KeepHistory) {
+            self.history_findings += 1;
+        } else {
+            self.has_findings = true;
+            self.node.applied_state.repairs.0.lock().has_findings = true;
+        }
+        let finding = match remedy {
             Remedy::Repair(file) => {
                 self.due.push(Damage { file, cause: finding.summary() });
                 finding.advise(REPAIR_ADVICE)
@@ -220,7 +241,7 @@ impl Watch for Recorder<'_> {
 /// What happens about a finding.
 enum Remedy {
     Repair(DamagedFile),
-    /// Nothing: no start reads the damage, and a purge would cost the only copy of the history before it.
+    /// Nothing: no start reads the damage, and a purge might cost the only copy of the history before it.
     KeepHistory,
     Operator,
 }
@@ -228,12 +249,16 @@ enum Remedy {
 fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
     let dir = &node.dir;
     let Some(path) = finding.file().filter(|_| !dir.is_gone()) else { return Remedy::Operator };
-    // Memory has all that these files should hold, so the kind of the finding does not matter.
+    // Permissions and limits say nothing about the content.
+    if finding.code() == Code::EngineFilesystemIoFailure && !finding.is_of_device() {
+        return Remedy::Operator;
+    }
+    // Memory has all that these files should hold.
     let replaceable = [
         (dir.keyring(), DamagedFile::Keyring),
         (dir.vote(), DamagedFile::Vote),
         (dir.snapshot(), DamagedFile::Snapshot),
-        (dir.manifest(), DamagedFile::Snapshot),
+        (dir.manifest(), DamagedFile::Manifest),
         (dir.wal_origin(), DamagedFile::PurgeMarker),
     ];
     if let Some((_, file)) = replaceable.into_iter().find(|(known, _)| known == path) {
@@ -253,7 +278,7 @@ fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
         });
     }
     let Some(segment) = node.wal.damaged_segment(finding) else { return Remedy::Operator };
-    let is_to_be_purged = !segment.is_in_records || !node.applied_state.is_sole_voter();
+    let is_to_be_purged = !segment.is_in_records;
     if !is_to_be_purged && segment.closed_end.is_some_and(|end| end <= covered(node)) {
         return Remedy::KeepHistory;
     }
@@ -276,9 +301,10 @@ pub(crate) async fn repair(snapshots: &Snapshots) -> Result<(), RepairError> {
     let mut outcome = Ok(());
     // In the order of the verification, so the snapshot is intact before any log is purged.
     for damage in due {
-        let is_snapshot = damage.file == DamagedFile::Snapshot;
-        let repaired = repair_one(snapshots, damage).await;
-        if is_snapshot && repaired.is_err() {
+        let repaired = repair_one(snapshots, damage.file.clone()).await;
+        if repaired.is_ok() {
+            snapshots.node.applied_state.repairs.0.lock().unconfirmed.push(damage);
+        } else if matches!(damage.file, DamagedFile::Snapshot | DamagedFile::Manifest) {
             return repaired;
         }
         outcome = outcome.and(repaired);
@@ -288,34 +314,43 @@ pub(crate) async fn repair(snapshots: &Snapshots) -> Result<(), RepairError> {
 
 /// Checks the snapshot on disk, and replaces it if it is damaged.
 pub(crate) async fn ensure_intact_snapshot(snapshots: &Snapshots) -> Result<(), SnapshotError> {
-    let node = snapshots.node.clone();
-    let Err(finding) = blocking(move || snapshot::check_last(&node.dir, &node.keyring)).await? else {
-        return Ok(());
+    let check = || {
+        let node = snapshots.node.clone();
+        blocking(move || snapshot::check_last(&node.dir, &node.keyring))
     };
-    tracing::error!(code = %finding.code(), cause = finding.summary(), "the snapshot is damaged");
-    match repair_one(snapshots, Damage { file: DamagedFile::Snapshot, cause: finding.summary() }).await {
-        Ok(()) => Ok(()),
-        Err(RepairError::Failed(error)) => Err(error),
-        Err(obstacle) => Err(finding.advise(format!("cannot replace the file now: {obstacle}")).into()),
+    let Err(finding) = check().await? else { return Ok(()) };
+    let Remedy::Repair(file) = remedy(&snapshots.node, &finding) else { return Err(finding.into()) };
+    let cause = finding.summary();
+    tracing::error!(code = %finding.code(), cause, "the snapshot is damaged");
+    match repair_one(snapshots, file).await {
+        Ok(()) => {}
+        Err(RepairError::Failed(error)) => return Err(error),
+        Err(obstacle) => {
+            return Err(finding.advise(format!("cannot replace the file now: {obstacle}")).into());
+        }
     }
+    check().await??;
+    snapshots.node.applied_state.repairs.report(Repair { method: RepairMethod::Memory, cause });
+    Ok(())
 }
 
-async fn repair_one(snapshots: &Snapshots, damage: Damage) -> Result<(), RepairError> {
+async fn repair_one(snapshots: &Snapshots, file: DamagedFile) -> Result<(), RepairError> {
     let node = snapshots.node.clone();
-    match damage.file {
+    match file {
         DamagedFile::Keyring => blocking(move || node.keyring.rewrite(&node.dir)).await??,
         DamagedFile::Vote => blocking(move || node.log_store.reencrypt_vote()).await??,
-        DamagedFile::Snapshot if has_fault!(node.leadership_state, RepairWithoutSnapshot) => {}
+        DamagedFile::Snapshot | DamagedFile::Manifest
+            if has_fault!(node.leadership_state, RepairWithoutSnapshot) => {}
         DamagedFile::Snapshot => snapshots.rewrite(true).await?,
+        DamagedFile::Manifest => snapshots.rewrite(false).await?,
         DamagedFile::OlderSnapshot(path) => {
-            blocking(move || snapshot::remove_older(&node.dir, &[path])).await??
+            blocking(move || snapshot::remove_older(&node.dir, &[path])).await??;
         }
         DamagedFile::PurgeMarker => blocking(move || node.wal.renew()).await??,
         DamagedFile::Segment { start, is_to_be_purged } => {
             replace_segment(snapshots, start, is_to_be_purged).await?;
         }
     }
-    snapshots.node.applied_state.repairs.report(Repair { method: RepairMethod::Memory, cause: damage.cause });
     Ok(())
 }
 

@@ -92,8 +92,10 @@ pub struct Status {
 /// Damage on the disk of a node, and its repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RepairStatus {
-    /// Whether the last verification has found anything. The node may not start again then.
+    /// Whether the last verification has found anything that may keep the node from starting again.
     pub has_findings: bool,
+    /// Its other findings, which affect only point-in-time recovery.
+    pub history_findings: u64,
     /// Whether [`Node::repair`](crate::Node::repair) can fix some of that.
     pub is_due: bool,
     /// When this process has last repaired the node, in unix milliseconds.

@@ -705,6 +705,7 @@ fn a_single_server_repairs_each_file_from_memory_and_starts_again() {
             flip(&root.path().join(name), offset);
             assert_eq!(findings(&node).len(), 1, "{what}");
             node.repair().await.unwrap();
+            assert_eq!(node.status().repairs.last_ms, None, "{what}: reported before it was verified");
             let left = findings(&node);
             assert_eq!(left.len(), usize::from(stays), "{what}: {left:?}");
             assert!(!node.status().repairs.is_due, "{what}");
@@ -744,6 +745,18 @@ fn a_damaged_snapshot_survives_neither_a_request_for_one_nor_among_the_older_one
         assert!(findings(&node)[0].file().unwrap().starts_with(root.path().join("snapshots")));
         node.repair().await.unwrap();
         assert!(findings(&node).is_empty());
+
+        write(&node, 4..5).await;
+        let intact = fs::read(root.path().join("snapshot.bin")).unwrap();
+        flip(&root.path().join("manifest.bin"), 70);
+        assert_eq!(findings(&node).len(), 1);
+        node.repair().await.unwrap();
+        assert!(findings(&node).is_empty());
+        let mut older = fs::read_dir(root.path().join("snapshots")).unwrap();
+        assert!(
+            older.any(|file| fs::read(file.unwrap().path()).unwrap() == intact),
+            "an intact base is lost"
+        );
     });
 }
 

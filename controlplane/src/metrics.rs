@@ -239,6 +239,11 @@ fn storage(page: &mut Page, report: &MetricsReport) {
             overview.last_verification.map_or(0, |verified| verified.findings),
         ),
         (
+            "vaylix_storage_history_findings",
+            "Findings of the last verification that affect only point-in-time recovery.",
+            status.repairs.history_findings,
+        ),
+        (
             "vaylix_storage_files_set_aside",
             "1 while the directory damaged/ holds the files that this node gave up when it rejoined.",
             u64::from(status.repairs.has_files_set_aside),

@@ -181,6 +181,13 @@ impl StorageError {
         self.0.is_damage
     }
 
+    /// Whether the device has failed, unlike the I/O errors that permissions and limits cause.
+    #[must_use]
+    pub fn is_of_device(&self) -> bool {
+        let source = self.0.source.as_ref().and_then(|source| source.downcast_ref::<io::Error>());
+        source.and_then(Errno::from_io_error) == Some(Errno::IO)
+    }
+
     /// Whether the disk or a quota is full.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.0.kind == Some(DiskErrorKind::NoSpace)
@@ -202,6 +209,17 @@ impl StorageError {
     #[must_use]
     pub fn advice(&self) -> Option<&str> {
         self.0.advice.as_deref()
+    }
+}
+
+/// The result of a read; `None` if the file is [damaged](StorageError::is_damage).
+///
+/// # Errors
+/// Every other error of the read.
+pub fn unless_damaged<T>(read: Result<T>) -> Result<Option<T>> {
+    match read {
+        Err(error) if error.is_damage() => Ok(None),
+        read => read.map(Some),
     }
 }
 

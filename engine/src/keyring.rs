@@ -413,14 +413,6 @@ fn checked_body(content: &mut [u8]) -> Result<&mut [u8]> {
     Ok(body)
 }
 
-/// The content of `keyring.bin`; `None` if the file is missing or fails its checksum. Needs no key.
-pub(crate) fn intact_content(dir: &DataDir) -> Result<Option<Zeroizing<Vec<u8>>>> {
-    let Some(mut content) = read_small(&dir.keyring(), FILE_BYTES_MAX)?.map(Zeroizing::new) else {
-        return Ok(None);
-    };
-    Ok(checked_body(&mut content).is_ok().then_some(content))
-}
-
 /// The key-encryption key that was given, if it is the right one.
 fn unwrapping_kek(wrapped_under: KekId, given: Option<&Kek>) -> Result<&Kek> {
     let (given, advice) = match given {

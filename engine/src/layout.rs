@@ -31,7 +31,7 @@ const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 /// | `last-backup` | the time of the last [backup](crate::backups) |
 /// | `administrator.bin` | on a cluster node, the [configured administrator](Self::known_administrator) that is not news |
 /// | `committed.bin` | on a cluster node that serves flags, [a record that is committed](crate::committed) |
-/// | `old-copy` | on a cluster node, the directory is [an old copy](crate::vote::mark_old_copy) |
+/// | `old-copy` | on a cluster node, the vote of [an old copy](crate::vote::mark_old_copy) |
 /// | `rejoining`, `damaged/` | on a cluster node, files are being [set aside](crate::set_aside); those files |
 /// | `ca.pem`, `tls-secret` | with automatic TLS: the authority for clients, and the secret of a single server |
 /// | `*.tmp` | the next content of a file; never read, and may be overwritten or removed |

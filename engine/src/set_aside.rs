@@ -6,37 +6,60 @@
 //! # Steps, and a crash after each
 //! | Step | The next start finds |
 //! |---|---|
-//! | 1. Write `rejoining`, which holds the cause | before it, the same damage; from here on it [resumes](resume) |
-//! | 2. Copy the keyring, or move it if it is damaged | a keyring that may be copied again |
-//! | 3. Move the vote, which holds the node's id | no id |
-//! | 4. Move the snapshots, the log and the markers | some of them |
+//! | 1. Write `rejoining`, which holds the cause | the vote in its place, so it deletes `rejoining` and asks again |
+//! | 2. Move the vote, which holds the node's id | no id; from here on it [resumes](resume) |
+//! | 3. Move the log, the snapshots and `committed.bin` | some of them |
+//! | 4. Move the keyring | no key, so the new node makes its own |
 //! | 5. Rename `rejoining` to `damaged/cause.txt` | an empty node |
 //!
 //! Each step is durable before the next one begins, and may be repeated.
 //! - A start resumes before it reads any other file, so it never runs on a part of the files. A release that does not
 //!   know `rejoining` cannot use the old id with such a part either, because the id is the first to go.
-//! - The new node writes its first file after step 5, so a repeated step never moves a file of the new node.
-//! - A move syncs the target directory before the source, so every file has a name at all times.
+//! - A start that finds a vote moves nothing. So it never takes the files of a node that such a release, or a restore, has
+//!   put there since.
+//! - A move replaces no file, and syncs the target directory before the source. So every file has a name at all times.
 
+use std::fs::File;
+use std::io::{BufReader, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Disk, exists, list_directory, read_small};
-use crate::error::Result;
+use crate::committed;
+use crate::disk::{Disk, exists, file_len, if_exists, list_directory, read_small};
+use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
-use crate::{committed, keyring};
 
 const MARKER_FILE: &str = "rejoining";
 const CAUSE_FILE: &str = "cause.txt";
 /// Far more than a message with two paths.
 const CAUSE_BYTES_MAX: u64 = 64 << 10;
 
+/// Why the files could not be set aside, or the node could not take the data of its cluster afterwards.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn obstacle(dir: &DataDir) -> Result<Option<String>> {
+    let stat = |path: &Path| if_exists(path.metadata()).map_err(failed_to("stat the file", path));
+    let device = stat(dir.root())?.map(|root| root.dev());
+    for directory in [dir.wal(), dir.older_snapshots(), dir.damaged()] {
+        if stat(&directory)?.is_some_and(|found| Some(found.dev()) != device) {
+            return Ok(Some(format!("{} is on another file system", directory.display())));
+        }
+    }
+    let needed = stat(&dir.snapshot())?.map_or(0, |snapshot| snapshot.len());
+    let space = dir.space().map_err(failed_to("stat the file system", dir.root()))?;
+    // Some network file systems report no size.
+    let is_short = space.total_bytes != 0 && space.free_bytes < needed;
+    Ok(is_short.then(|| format!("the disk has no room for another snapshot of {needed} bytes")))
+}
+
 /// Sets the files aside. Durable on return. The caller must have checked that `damaged/` is not [in use](is_in_use).
 ///
 /// # Errors
-/// `ENG-002` for I/O. Either nothing has changed then, or the next start resumes.
+/// `ENG-002` for I/O. Either all files are in place then, or the next start resumes.
 pub fn begin(dir: &DataDir, cause: &str) -> Result<()> {
     dir.disk().replace(&marker(dir), format!("{cause}\n").as_bytes())?;
-    resume(dir)
+    move_all(dir)
 }
 
 /// Whether the files are partly set aside.
@@ -47,11 +70,28 @@ pub fn is_interrupted(dir: &DataDir) -> Result<bool> {
     exists(&marker(dir))
 }
 
-/// Finishes an [interrupted](is_interrupted) move. Durable on return.
+/// Finishes an [interrupted](is_interrupted) move, or abandons it if the directory has a vote. Durable on return.
 ///
 /// # Errors
-/// `ENG-002` for I/O; the next start resumes again.
+/// `ENG-002` for I/O; the next start resumes again. `ENG-011` if a file in `damaged/` would be replaced.
 pub fn resume(dir: &DataDir) -> Result<()> {
+    if !exists(&dir.vote())? {
+        return move_all(dir);
+    }
+    let disk = dir.disk().essential();
+    let moved_vote = same_name_in(&dir.damaged(), &dir.vote());
+    if exists(&moved_vote)? && has_same_content(&dir.vote(), &moved_vote)? {
+        disk.remove(&moved_vote)?;
+        disk.sync_directory(&dir.damaged())?;
+    }
+    if is_in_use(dir)? {
+        return finish(dir);
+    }
+    disk.remove(&marker(dir))?;
+    disk.sync_directory(dir.root())
+}
+
+fn move_all(dir: &DataDir) -> Result<()> {
     let disk = dir.disk().essential();
     let damaged = dir.damaged();
     // Preallocated space is no evidence, and a full disk needs it for the next steps.
@@ -59,13 +99,6 @@ pub fn resume(dir: &DataDir) -> Result<()> {
         if path.extension().is_some_and(|extension| extension == "tmp") {
             disk.remove(&path)?;
         }
-    }
-    match keyring::intact_content(dir)? {
-        Some(content) => {
-            disk.create_directory(&damaged)?;
-            disk.replace(&same_name_in(&damaged, &dir.keyring()), &content)?;
-        }
-        None => move_files(&disk, dir.root(), &[dir.keyring()], &damaged)?,
     }
     move_files(&disk, dir.root(), &[dir.vote()], &damaged)?;
     for directory in [dir.wal(), dir.older_snapshots()] {
@@ -78,8 +111,14 @@ pub fn resume(dir: &DataDir) -> Result<()> {
     }
     let rest = [dir.snapshot(), dir.manifest(), committed::path(dir), dir.old_copy_marker()];
     move_files(&disk, dir.root(), &rest, &damaged)?;
-    move_file(&disk, &marker(dir), &damaged.join(CAUSE_FILE))?;
-    disk.sync_directory(&damaged)?;
+    move_files(&disk, dir.root(), &[dir.keyring()], &damaged)?;
+    finish(dir)
+}
+
+fn finish(dir: &DataDir) -> Result<()> {
+    let disk = dir.disk().essential();
+    move_file(&disk, &marker(dir), &dir.damaged().join(CAUSE_FILE))?;
+    disk.sync_directory(&dir.damaged())?;
     disk.sync_directory(dir.root())
 }
 
@@ -121,9 +160,29 @@ fn move_files(disk: &Disk, source: &Path, files: &[PathBuf], target: &Path) -> R
 }
 
 fn move_file(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
-    disk.rename(from, to)?;
-    // A crash can leave a file under both names. Renaming one to the other then succeeds, and does nothing.
-    if exists(from)? { disk.remove(from) } else { Ok(()) }
+    if !exists(to)? {
+        return disk.rename(from, to);
+    }
+    // A crash can leave a file under both names.
+    if has_same_content(from, to)? {
+        return disk.remove(from);
+    }
+    let error = StorageError::invalid("setting the damaged files aside would replace this file", to);
+    Err(error.advise("move the data directory aside, and restart the node"))
+}
+
+fn has_same_content(one: &Path, other: &Path) -> Result<bool> {
+    if file_len(one)? != file_len(other)? {
+        return Ok(false);
+    }
+    let open = |path: &Path| File::open(path).map(BufReader::new).map_err(failed_to("open the file", path));
+    for (of_one, of_other) in open(one)?.bytes().zip(open(other)?.bytes()) {
+        let of_one = of_one.map_err(failed_to("read the file", one))?;
+        if of_one != of_other.map_err(failed_to("read the file", other))? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -132,12 +191,12 @@ mod tests {
 
     use super::*;
     use crate::crash_simulator::CrashSimulator;
-    use crate::keyring::Keyring;
     use crate::testing::scratch;
 
     /// Each holds its own name.
-    const MOVED: [&str; 8] = [
+    const MOVED: [&str; 9] = [
         "vote.bin",
+        "keyring.bin",
         "snapshot.bin",
         "manifest.bin",
         "committed.bin",
@@ -147,68 +206,81 @@ mod tests {
         "wal/active-4.wal",
     ];
 
-    /// Fills the directory, and returns the content of its keyring.
-    fn fill(root: &Path, is_keyring_damaged: bool) -> Vec<u8> {
-        let dir = DataDir::open_or_create(root).unwrap();
-        Keyring::open_or_create(&dir, 1).unwrap();
-        let mut keyring = fs::read(dir.keyring()).unwrap();
-        keyring[40] ^= u8::from(is_keyring_damaged);
-        fs::write(dir.keyring(), &keyring).unwrap();
-        fs::create_dir(dir.wal()).unwrap();
-        fs::create_dir(dir.older_snapshots()).unwrap();
+    fn fill(root: &Path) {
+        fs::create_dir(root.join("wal")).unwrap();
+        fs::create_dir(root.join("snapshots")).unwrap();
         for name in MOVED.into_iter().chain(["audit.log", "wal/spare.tmp"]) {
             fs::write(root.join(name), name).unwrap();
         }
-        keyring
     }
 
     #[test]
     fn after_a_crash_at_any_point_all_files_are_in_place_or_all_get_set_aside() {
-        for is_keyring_damaged in [false, true] {
-            let root = scratch();
-            let keyring = fill(root.path(), is_keyring_damaged);
-            let simulator = CrashSimulator::<()>::watch(root.path());
-            begin(&DataDir::with_probe(root.path(), simulator.clone()).unwrap(), "the cause").unwrap();
-            let images = simulator.take_distinct_images();
-            let crashed = images.iter().map(|image| (image.what.as_str(), image.restore()));
-            let mut outcomes = [0; 3];
-            for (what, root) in crashed.chain([("the end", simulator.lose_power())]) {
-                let dir = DataDir::open_or_create(root.path()).unwrap();
-                let has = |name: &str| fs::read(root.path().join(name)).ok();
-                let is_whole = MOVED.iter().all(|name| has(name).is_some());
-                assert!(is_whole || !dir.vote().exists(), "{what}: the id outlasts other files");
-                if is_interrupted(&dir).unwrap() {
-                    outcomes[1] += 1;
-                    resume(&dir).unwrap();
-                } else if is_in_use(&dir).unwrap() {
-                    outcomes[2] += 1;
-                } else {
-                    outcomes[0] += 1;
-                    assert!(is_whole && has("keyring.bin").as_ref() == Some(&keyring), "{what}");
-                    continue;
-                }
-                for name in MOVED {
-                    let places = (has(name), has(&format!("damaged/{name}")));
-                    assert_eq!(places, (None, Some(name.into())), "{what}: {name}");
-                }
-                assert_eq!(has("damaged/keyring.bin").as_ref(), Some(&keyring), "{what}");
-                assert_eq!(dir.keyring().exists(), !is_keyring_damaged, "{what}");
-                assert!(has("audit.log").is_some() && has("damaged/wal/spare.tmp").is_none(), "{what}");
-                assert_eq!(cause(&dir).unwrap().as_deref(), Some("the cause"), "{what}");
-                assert!(!is_interrupted(&dir).unwrap(), "{what}");
+        let root = scratch();
+        fill(root.path());
+        let simulator = CrashSimulator::<()>::watch(root.path());
+        begin(&DataDir::with_probe(root.path(), simulator.clone()).unwrap(), "the cause").unwrap();
+        let images = simulator.take_distinct_images();
+        let crashed = images.iter().map(|image| (image.what.as_str(), image.restore()));
+        let mut outcomes = std::collections::BTreeSet::new();
+        for (what, root) in crashed.chain([("the end", simulator.lose_power())]) {
+            let dir = DataDir::open_or_create(root.path()).unwrap();
+            let has = |name: &str| fs::read(root.path().join(name)).ok();
+            let is_whole = || MOVED.iter().all(|name| has(name).is_some());
+            assert!(is_whole() || !dir.vote().exists(), "{what}: the id outlasts other files");
+            let was_interrupted = is_interrupted(&dir).unwrap();
+            if was_interrupted {
+                resume(&dir).unwrap();
             }
-            assert!(outcomes.iter().all(|count| *count > 0), "{outcomes:?}");
+            assert!(!is_interrupted(&dir).unwrap(), "{what}");
+            outcomes.insert((was_interrupted, is_whole()));
+            if is_whole() {
+                assert!(!is_in_use(&dir).unwrap(), "{what}: the node could not ask again");
+                continue;
+            }
+            for name in MOVED {
+                let places = (has(name), has(&format!("damaged/{name}")));
+                assert_eq!(places, (None, Some(name.into())), "{what}: {name}");
+            }
+            assert!(has("audit.log").is_some() && has("damaged/wal/spare.tmp").is_none(), "{what}");
+            assert_eq!(cause(&dir).unwrap().as_deref(), Some("the cause"), "{what}");
+        }
+        assert_eq!(outcomes.len(), 4, "{outcomes:?}");
+    }
+
+    #[test]
+    fn a_leftover_marker_neither_moves_a_later_node_nor_replaces_a_file() {
+        let root = scratch();
+        fill(root.path());
+        let dir = DataDir::open_or_create(root.path()).unwrap();
+        begin(&dir, "the cause").unwrap();
+        let interrupt = || fs::rename(dir.damaged().join(CAUSE_FILE), marker(&dir)).unwrap();
+        interrupt();
+        fs::hard_link(dir.damaged().join("snapshot.bin"), dir.snapshot()).unwrap();
+        resume(&dir).unwrap();
+        assert!(!dir.snapshot().exists(), "a file with two names has stayed");
+
+        interrupt();
+        fs::write(dir.keyring(), "keyring.new").unwrap();
+        assert!(resume(&dir).unwrap_err().message().contains("would replace"));
+        fs::write(dir.vote(), "vote.new").unwrap();
+        resume(&dir).unwrap();
+        assert!(dir.vote().exists() && dir.keyring().exists() && !is_interrupted(&dir).unwrap());
+        for name in MOVED {
+            assert_eq!(fs::read(dir.damaged().join(name)).unwrap(), name.as_bytes());
         }
     }
 
     #[test]
-    fn a_file_that_a_crash_has_left_under_both_names_is_moved() {
+    #[cfg(target_os = "linux")]
+    fn another_file_system_and_a_lack_of_space_are_obstacles() {
         let root = scratch();
-        fill(root.path(), false);
         let dir = DataDir::open_or_create(root.path()).unwrap();
-        fs::create_dir(dir.damaged()).unwrap();
-        fs::hard_link(dir.vote(), dir.damaged().join("vote.bin")).unwrap();
-        begin(&dir, "the cause").unwrap();
-        assert!(!dir.vote().exists() && dir.damaged().join("vote.bin").exists());
+        assert_eq!(obstacle(&dir).unwrap(), None);
+        // A sparse file.
+        File::create(dir.snapshot()).unwrap().set_len(dir.space().unwrap().total_bytes + 1).unwrap();
+        assert!(obstacle(&dir).unwrap().unwrap().contains("no room"));
+        std::os::unix::fs::symlink("/proc", dir.wal()).unwrap();
+        assert!(obstacle(&dir).unwrap().unwrap().contains("another file system"));
     }
 }

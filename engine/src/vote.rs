@@ -38,12 +38,15 @@ pub fn missing(dir: &DataDir) -> StorageError {
 
 /// Records that the directory is an old copy, so that the id in its vote is never used again. Durable on return.
 ///
+/// The vote itself becomes the marker. So a release that does not know the marker refuses the directory too, and so does
+/// this one if the marker is deleted.
+///
 /// # Errors
 /// `ENG-002` for I/O.
 pub fn mark_old_copy(dir: &DataDir) -> Result<()> {
-    // An empty file cannot be torn, and needs no block of a full disk.
-    dir.disk().essential().create(&dir.old_copy_marker())?;
-    dir.disk().sync_directory(dir.root())
+    let disk = dir.disk().essential();
+    disk.rename(&dir.vote(), &dir.old_copy_marker())?;
+    disk.sync_directory(dir.root())
 }
 
 /// Whether [`mark_old_copy`] was called for this directory.
@@ -54,14 +57,10 @@ pub fn is_old_copy(dir: &DataDir) -> Result<bool> {
     exists(&dir.old_copy_marker())
 }
 
-/// Removes the marker of an old copy from a directory that has no vote, before it gets a new id. Durable on return.
+/// Like [`load`], but also finds the vote of an old copy, which must not be used to vote.
 ///
 /// # Errors
-/// `ENG-002` for I/O.
-pub fn forget_old_copy(dir: &DataDir) -> Result<()> {
-    if !is_old_copy(dir)? {
-        return Ok(());
-    }
-    dir.disk().remove(&dir.old_copy_marker())?;
-    dir.disk().sync_directory(dir.root())
+/// As [`load`].
+pub fn inspect(dir: &DataDir, keyring: &Keyring) -> Result<Option<Vec<u8>>> {
+    if is_old_copy(dir)? { KIND.load(&dir.old_copy_marker(), keyring) } else { load(dir, keyring) }
 }

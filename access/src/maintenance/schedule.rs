@@ -1,4 +1,4 @@
-//! Verifies the storage at an interval, and again after a repair that has failed.
+//! Verifies the storage at an interval, and more often while it has findings.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use crate::core::convert::now_ms;
 
 /// A start has just read all that the next one needs, so the first verification waits at least this long.
 const FIRST_DELAY: Duration = Duration::from_secs(3600);
-/// How often a repair that has failed is tried again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// How soon a verification with findings is repeated. Each repetition doubles the delay.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(600);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
 impl Maintenance {
     /// Verifies and repairs the storage once in each `interval`, until the gateway is closed.
@@ -26,15 +27,21 @@ impl Maintenance {
             Instant::now() + delay + until_turn(earliest_ms, node.identity().node.get(), interval)
         };
         let mut turn = next_turn(FIRST_DELAY.min(interval));
+        let has_findings = || {
+            let last = *self.last_verified.lock();
+            last.is_some_and(|verified| verified.findings > 0) || node.status().repairs.has_findings
+        };
+        let mut retry_delay = RETRY_DELAY_MIN;
         loop {
-            sleep_until(turn.min(Instant::now() + RETRY_INTERVAL)).await;
+            sleep_until(turn.min(Instant::now() + retry_delay)).await;
             let is_turn = Instant::now() >= turn;
-            if !is_turn && !node.status().repairs.is_due {
-                continue;
+            if is_turn || has_findings() {
+                // Findings and failures are logged and audited where they arise. The channel closes after the repair.
+                let mut messages = self.start_scrub();
+                while messages.recv().await.is_some() {}
             }
-            // Findings and failures are logged and audited where they arise. The channel closes after the repair.
-            let mut messages = self.start_scrub();
-            while messages.recv().await.is_some() {}
+            let is_repeated = has_findings() && !is_turn;
+            retry_delay = if is_repeated { RETRY_DELAY_MAX.min(retry_delay * 2) } else { RETRY_DELAY_MIN };
             if is_turn {
                 // Not from now: the wall clock may be slightly behind the timer, and show the same turn again.
                 turn = next_turn(interval / 2);

@@ -52,6 +52,13 @@ impl HardState {
         Self::decode(&bytes).map(Some).map_err(|error| error.in_file(&dir.vote()).at(0))
     }
 
+    /// The cluster of a node, also of an old copy; `None` without a vote.
+    pub(crate) fn cluster(dir: &DataDir, keyring: &Keyring) -> Result<Option<ClusterId>, StorageError> {
+        let Some(bytes) = vote::inspect(dir, keyring)? else { return Ok(None) };
+        let stored = Self::decode(&bytes).map_err(|error| error.in_file(&dir.vote()).at(0))?;
+        Ok(Some(stored.identity.cluster))
+    }
+
     /// Reads the content of the file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StorageError> {
         let unreadable = |detail: String| {

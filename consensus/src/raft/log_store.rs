@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, LogId, OptionalSend, RaftLogReader, StorageError, Vote};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::Span;
 use vaylix_engine::error::StorageError as EngineError;
 use vaylix_engine::histogram::DurationHistogram;
@@ -145,10 +145,12 @@ impl LogStore {
     }
 
     /// Makes sure that this id casts no further vote: in this process at once, and in later ones when this returns.
-    /// Blocks.
-    pub(crate) fn retire(&self) -> std::result::Result<(), EngineError> {
+    /// Blocks. The caller holds the lock until the process exits, so that nothing writes the vote again.
+    pub(crate) fn retire(&self) -> std::result::Result<MutexGuard<'_, HardState>, EngineError> {
         self.shared.is_retired.store(true, Ordering::SeqCst);
-        vaylix_engine::vote::mark_old_copy(&self.shared.dir)
+        let lock = self.shared.hard_state.lock();
+        vaylix_engine::vote::mark_old_copy(&self.shared.dir)?;
+        Ok(lock)
     }
 
     /// Stores this node's vote for itself before openraft starts the election, so that openraft need not wait

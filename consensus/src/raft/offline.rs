@@ -48,7 +48,7 @@ impl Content for RaftContent {
 
 /// The cluster of a node; `None` if its vote is missing or damaged.
 pub(crate) fn cluster_of(dir: &DataDir, keyring: &Keyring) -> Option<ClusterId> {
-    Some(HardState::load(dir, keyring).ok()??.identity.cluster)
+    HardState::cluster(dir, keyring).ok()?
 }
 
 /// Fills a directory that holds nothing but a keyring: a new node that has applied everything up to the rebuilt state

@@ -224,7 +224,7 @@ fn member_config(timing: Timing) -> openraft::Config {
 fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
     let tracker = config.progress.clone();
     if set_aside::is_interrupted(&dir)? {
-        tracing::warn!("an earlier start was interrupted while it set damaged files aside: moving the rest");
+        tracing::warn!("an earlier start was interrupted while it set damaged files aside");
         set_aside::resume(&dir)?;
     }
     let set_aside_for = set_aside::cause(&dir)?;
@@ -237,14 +237,12 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         ),
     }
     // Everything is read and checked before anything is changed, so that a failed start leaves the evidence as it was.
+    old_copy::check_marker(&dir)?;
     // What the snapshot covers need not be read again.
     let covered = snapshot::covered(&dir, &keyring)?.map_or(0, |last| last.index);
     let stored = HardState::load(&dir, &keyring)?;
     let hard_state = match stored {
-        Some(hard_state) => {
-            old_copy::check_marker(&dir)?;
-            hard_state
-        }
+        Some(hard_state) => hard_state,
         None if config.cluster.is_some() => {
             HardState { identity: Identity::generate_unattached()?, vote: None }
         }
@@ -287,7 +285,6 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         require_no_gap(&dir, found, snapshot_index)
     })?;
     if stored.is_none() {
-        vote::forget_old_copy(&dir)?;
         hard_state.store(&dir, &keyring)?;
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
     }

@@ -85,10 +85,11 @@ impl<C: Content> PitrSource<'_, C> {
         let Some(damage) = &self.log.damage else { return Ok(()) };
         let advice = match self.log.last_id() {
             Some(last) => format!(
-                "the log is intact up to entry {}: choose an earlier target, or restore the directory from a copy",
+                "the log is intact up to entry {}: choose an earlier target, or restore from another \
+                 node, a backup or the archive",
                 last.index
             ),
-            None => "restore the directory from a copy".to_owned(),
+            None => "restore from another node, a backup or the archive".to_owned(),
         };
         let again = StorageError::new(damage.code(), damage.message()).advise(advice);
         let again = damage.file().into_iter().fold(again, StorageError::in_file);

@@ -24,7 +24,7 @@ pub(crate) const KIND: Kind = Kind { magic: b"VXMANIFE", name: "the manifest" };
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
     pub(super) number: u64,
-    last: Option<RecordId>,
+    pub(super) last: Option<RecordId>,
     time_ms: u64,
     size_bytes: u64,
     salt: [u8; SALT_BYTES],

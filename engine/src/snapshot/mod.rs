@@ -32,7 +32,7 @@ pub(crate) use scrub::{files, scrub};
 pub use stream::{Head, Info, Reader};
 
 use crate::disk::{Disk, temporary};
-use crate::error::{Result, StorageError, failed_to};
+use crate::error::{Result, StorageError, failed_to, unless_damaged};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::wal::RecordId;
@@ -146,6 +146,21 @@ fn missing_snapshot(dir: &DataDir) -> StorageError {
 /// As [`load`].
 pub fn covered(dir: &DataDir, keyring: &Keyring) -> Result<Option<RecordId>> {
     Ok(load(dir, keyring)?.and_then(|reader| reader.header.last))
+}
+
+/// Like [`covered`], for a damaged directory: the highest record that an intact header or the manifest names.
+///
+/// # Errors
+/// Those that are not [damage](StorageError::is_damage).
+pub fn last_named(dir: &DataDir, keyring: Option<&Keyring>) -> Result<Option<RecordId>> {
+    let last = unless_damaged(retention::find_last(dir))?.flatten();
+    let (older, _unreadable) = retention::find_older(dir)?;
+    let mut named: Vec<_> = last.iter().chain(&older).filter_map(|found| found.header.last).collect();
+    if let Some(keyring) = keyring {
+        let manifest = unless_damaged(Manifest::load(dir, keyring))?.flatten();
+        named.extend(manifest.and_then(|manifest| manifest.last));
+    }
+    Ok(named.into_iter().max_by_key(|record| record.index))
 }
 
 /// As [`list`], after the last snapshot has been checked against the manifest. Logs the older ones that cannot be read.

@@ -118,7 +118,7 @@ pub fn is_snapshot_name(path: &Path) -> bool {
     is_binary && stem.is_some_and(|stem| stem.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>)> {
+pub(super) fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>)> {
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
     for path in list_directory(&dir.older_snapshots())?.into_iter().filter(|path| is_snapshot_name(path)) {
         match read_header(&path) {

@@ -35,6 +35,12 @@ pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
              decrypt the data: destroy them, and run `vaylix storage rotate-key` to protect new data"
         );
     }
+    if dir.damaged().exists() {
+        warn!(
+            directory = %dir.damaged().display(),
+            "the files that this node has set aside keep their earlier keyring: remove them"
+        );
+    }
     let mut out = String::new();
     line(&mut out, "keyring", dir.keyring().display());
     line(&mut out, "storage_key_id", keyring.active().id());

@@ -46,7 +46,7 @@ pub(crate) struct Damage {
 }
 
 enum Episode {
-    /// One node has a flipped bit. Lasts until its verification finds nothing.
+    /// One node has a flipped bit. Lasts until its verification finds nothing that would stop its start.
     Flipped(Flipped),
     /// The node has lost its disk, and loses the next one once a leader has added it.
     Replacing { node: usize },
@@ -312,7 +312,8 @@ async fn verify_and_repair(process: &Process, server: &Node) -> bool {
     for round in 0..=REPAIR_ROUNDS_MAX {
         let mut findings = Findings(Vec::new());
         assert!(server.scrub(&mut findings).is_continue());
-        if findings.0.is_empty() {
+        // Damaged records that a snapshot covers stay.
+        if !server.status().repairs.has_findings {
             return true;
         }
         if round == REPAIR_ROUNDS_MAX {

@@ -149,7 +149,8 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_i
 
     // No leader is needed to tell it again.
     let refusal = cluster.nodes[back].try_start().unwrap_err().to_string();
-    assert!(refusal.contains("[SRV-030]") && refusal.contains("old-copy"), "{refusal}");
+    assert!(refusal.contains("[SRV-030]") && refusal.contains("old copy"), "{refusal}");
+    assert!(!cluster.nodes[back].dir().join("vote.bin").exists(), "an earlier release would start on it");
     assert!(refusal.contains("exit status: 3"), "{refusal}");
 
     cluster.nodes[back].add_flags(&["--cluster-rejoin-after-damage"]);

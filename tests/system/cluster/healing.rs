@@ -158,7 +158,10 @@ fn a_running_member_finds_and_repairs_damage_on_its_schedule() {
     }
     let log_line = node.server.as_ref().unwrap().wait_for_log("storage repaired").unwrap();
     assert!(log_line.contains("ENG-007"), "{log_line}");
-    until("no finding is left", || (metric(node, "vaylix_storage_findings ") < 1.0).then_some(()));
+    until("only the old segment is left", || {
+        (metric(node, "vaylix_storage_findings ") <= metric(node, "vaylix_storage_history_findings "))
+            .then_some(())
+    });
     node.kill();
     node.start();
     node.expect("k", b"v");
@@ -195,6 +198,12 @@ fn no_file_changes_with_a_wrong_key_a_newer_format_an_earlier_rejoin_or_a_damage
     *checksum = crc32fast::hash(content).to_le_bytes();
     fs::write(&vote, newer).unwrap();
     expect_refusal(node, "start that release");
+    // A start finds this damage before it reads the vote.
+    let manifest = node.dir().join("manifest.bin");
+    let earlier = fs::read(&manifest);
+    fs::write(&manifest, [0; 200]).unwrap();
+    expect_refusal(node, "start that release");
+    earlier.map_or_else(|_| fs::remove_file(&manifest), |content| fs::write(&manifest, content)).unwrap();
 
     fs::write(&vote, &intact).unwrap();
     flip(&vote, IN_CONTENT);

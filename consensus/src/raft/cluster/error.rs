@@ -113,7 +113,7 @@ pub(crate) enum ClusterError {
     #[error(
         "{0} still has the data of an earlier cluster of these nodes: follow the quorum loss procedure to \
          restore from {0}, then add this node. To bootstrap an empty cluster instead, stop {0} and restart \
-         the other nodes"
+         the other nodes. If {0} has a directory damaged/, the data is there: restore from that, or remove it"
     )]
     Survivor(String),
     #[error(

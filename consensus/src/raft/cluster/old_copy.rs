@@ -6,7 +6,7 @@
 //!
 //! A node that lacks entries which it had acknowledged must never vote again: together with a node that never had
 //! them, it could elect a leader without them. Only the leader that got the acknowledgement can tell, and that leader may
-//! be gone at the next start. So the node stops voting, syncs a marker, and only then exits. A start on that marker
+//! be gone at the next start. So the node stops voting, turns its vote into a marker, and exits. A start on that marker
 //! fails, or [rejoins](super::rejoin) under a new id. A crash before the marker is durable leaves an old copy that
 //! nothing has detected, as before the heartbeat.
 
@@ -83,12 +83,13 @@ pub(super) fn check_heartbeat_answer(cluster: &Cluster, answer: &AppendResult) {
         return;
     }
     // This blocks the thread for one sync, which no longer matters.
-    if let Err(error) = cluster.0.log_store.retire() {
+    let retired = cluster.0.log_store.retire();
+    if let Err(error) = &retired {
         tracing::error!(%error, "cannot mark the data directory: do not start the node on it again");
         refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));
     }
     if cluster.0.config.rejoins_after_damage {
-        exit_for_restart(&format!("SRV-030 {OLD_COPY}. At its next start, the node rejoins under a new id"));
+        exit_for_restart(&format!("SRV-030 {OLD_COPY}. At its next start, the node asks to rejoin"));
     }
     refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));
 }
@@ -98,6 +99,6 @@ pub(in crate::raft) fn check_marker(dir: &DataDir) -> Result<(), StartError> {
     if !vote::is_old_copy(dir)? {
         return Ok(());
     }
-    let error = StorageError::new(Code::InvalidArguments, OLD_COPY).in_file(&dir.old_copy_marker());
+    let error = StorageError::new(Code::InvalidArguments, OLD_COPY).in_file(dir.root());
     Err(StartError::OldCopy(error.advise(OLD_COPY_ADVICE)))
 }

@@ -19,9 +19,12 @@
 //! - **Consent does not go stale.** It changes nothing in the cluster. If other nodes fail after it, the cluster is where it
 //!   would be with this node still refusing to start, and the files are still there.
 //! - **Files with another history stay in place.** The handshake compares the cluster id, if the vote is readable. The
-//!   leader checks that its log has the last entry that the node's readable files show as applied.
-//! - **A crash at any point is harmless.** Before the move, the next start asks again. During the move, it finishes the
-//!   move first. After the move, it is the start of an empty node.
+//!   leader checks that its log has the last entry that the node's readable files show as applied. A node
+//!   that starts knows no more than that either, because later entries of its log need not be committed.
+//! - **Only damage counts.** The start reports only its first error, so the node reads its other files too. A newer format
+//!   or an I/O error in one of them ends the attempt.
+//! - **A crash at any point is harmless.** Before the move, the next start asks again. Once the vote has moved, it
+//!   finishes the move first. After the move, it is the start of an empty node.
 //! - **The empty node bootstraps no cluster**, and keeps the other seeds from that, while `damaged/` exists.
 //! - **It happens once.** While `damaged/` exists, the node does not rejoin again: the disk is probably bad, and the files
 //!   are evidence. A damaged audit log stops the server before it gets here.
@@ -32,10 +35,12 @@ use std::time::Duration;
 use openraft::LogId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use vaylix_engine::error::unless_damaged;
 use vaylix_engine::kek::Kek;
+use vaylix_engine::wal::ReadOnlyLog;
 use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set_aside, snapshot};
 
-use super::super::offline::cluster_of;
+use super::super::hard_state::HardState;
 use super::super::{Member, codec};
 use super::old_copy::can_share_log;
 use super::rpc::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
@@ -69,6 +74,8 @@ pub(in crate::raft) async fn set_files_aside(
     let may_rejoin =
         |own: &&ClusterConfig| own.rejoins_after_damage && own.seeds.iter().any(|seed| seed.name != own.name);
     let Some(own) = config.cluster.as_ref().filter(may_rejoin) else { return Err(failure) };
+    let refusal =
+        if matches!(failure, StartError::OldCopy(_)) { StartError::OldCopy } else { StartError::Storage };
     let cause = match failure {
         StartError::Storage(error) if error.is_damage() => error,
         StartError::OldCopy(error) => error,
@@ -82,7 +89,14 @@ pub(in crate::raft) async fn set_files_aside(
              remove {} to let the node rejoin again",
             dir.damaged().display()
         );
-        return Err(cause.advise(advice).into());
+        return Err(refusal(cause.advise(advice)));
+    }
+    if let Some(obstacle) = blocking(dir, set_aside::obstacle).await? {
+        let advice = format!(
+            "this node cannot rejoin by itself, because {obstacle}. If its cluster has a leader, move the data \
+             directory to another disk, and restart the node with an empty one"
+        );
+        return Err(refusal(cause.advise(advice)));
     }
     let summary = cause.summary();
     tracing::warn!(
@@ -136,11 +150,16 @@ struct Remains {
 }
 
 impl Remains {
-    /// Any of the files may be the damaged one, and then says nothing.
+    /// Any of the files may be the damaged one, and then says nothing. Every other error is returned.
     fn read(dir: &DataDir, kek: Option<Kek>) -> Result<Self, StorageError> {
-        let cluster = Keyring::open(dir, kek).ok().and_then(|keyring| cluster_of(dir, &keyring));
-        let in_snapshot = snapshot::list(dir).ok().and_then(|listing| listing.last?.last);
-        let remembered = committed::load(dir).ok().flatten();
+        let keyring = unless_damaged(Keyring::open(dir, kek))?;
+        let mut cluster = None;
+        if let Some(keyring) = &keyring {
+            cluster = unless_damaged(HardState::cluster(dir, keyring))?.flatten();
+            unless_damaged(ReadOnlyLog::open(dir, keyring, u64::MAX, &mut |_| Ok(())))?;
+        }
+        let in_snapshot = snapshot::last_named(dir, keyring.as_ref())?;
+        let remembered = committed::load(dir)?;
         let applied = in_snapshot.into_iter().chain(remembered).max_by_key(|record| record.index);
         Ok(Self {
             has_rejoined_before: set_aside::is_in_use(dir)?,

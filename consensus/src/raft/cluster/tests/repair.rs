@@ -48,7 +48,7 @@ fn first_segment(trio: &Trio, node: usize) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_member_does_not_count_until_it_has_purged_its_damaged_log() {
+async fn a_member_purges_only_damage_that_would_stop_its_start_and_does_not_count_until_then() {
     let wal = wal::Config { segment_size_bytes: 4096, initial_size_bytes: 4096, ..wal::Config::default() };
     // The leader polls the voters once in a minimum election timeout.
     let mut trio = Trio::start_on([BRISK, CALM, CALM], wal).await;
@@ -66,6 +66,13 @@ async fn a_member_does_not_count_until_it_has_purged_its_damaged_log() {
     };
     let segment = first_segment(&trio, 1);
     flip(&segment, 700);
+    assert_eq!(count_findings(trio.node(1)), 1);
+    trio.node(1).repair().await.unwrap();
+    assert_eq!((count_findings(trio.node(1)), segment.exists()), (1, true), "the history stays");
+    let repairs = trio.node(1).status().repairs;
+    assert_eq!((repairs.has_findings, repairs.history_findings), (false, 1));
+
+    flip(&segment, 20);
     assert_eq!(count_findings(trio.node(1)), 1);
     wait_for_report(&trio, true).await;
     trio.node(1).repair().await.unwrap();
