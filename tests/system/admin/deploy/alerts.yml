@@ -39,15 +39,15 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "a has repaired corrupted data files"
-              description: "Check the node's disk. If its data directory contains damaged/, remove that once the node is ready. See docs/storage.md, Corruption and repair."
+              summary: "a has had corrupted data files"
+              description: "The node can restart, but check its disk. If its data directory contains damaged/, see docs/storage.md, Corruption and repair."
       - eval_time: 27h
         alertname: VaylixStorageRepaired
         exp_alerts:
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "b has repaired corrupted data files"
-              description: "Check the node's disk. If its data directory contains damaged/, remove that once the node is ready. See docs/storage.md, Corruption and repair."
+              summary: "b has had corrupted data files"
+              description: "The node can restart, but check its disk. If its data directory contains damaged/, see docs/storage.md, Corruption and repair."
   # With an archive or a backup, that alert is not even pending.
   - interval: 5m
     input_series:
@@ -61,13 +61,22 @@ tests:
       - { series: 'vaylix_backup_taken_timestamp_seconds{job="vaylix",instance="a"}', values: "1x2" }
     promql_expr_test:
       - { eval_time: 10m, expr: 'ALERTS{alertname="VaylixBackupMissing"}', exp_samples: [] }
-  # Node a cannot repair its damage, and node b does.
+  # Node a cannot repair its damage, and node b does. That of node c affects only its history.
   - interval: 1m
     input_series:
       - { series: 'vaylix_storage_findings{job="vaylix",instance="a"}', values: "0 1x30" }
       - { series: 'vaylix_storage_findings{job="vaylix",instance="b"}', values: "0 1x5 0x25" }
+      - { series: 'vaylix_storage_findings{job="vaylix",instance="c"}', values: "0 1x30" }
+      - { series: 'vaylix_storage_history_findings{job="vaylix",instance="c"}', values: "0 1x30" }
     alert_rule_test:
       - { eval_time: 5m, alertname: VaylixDamageOnDisk, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: VaylixStorageRepaired
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: c, severity: ticket }
+            exp_annotations:
+              summary: "c has had corrupted data files"
+              description: "The node can restart, but check its disk. If its data directory contains damaged/, see docs/storage.md, Corruption and repair."
       - eval_time: 20m
         alertname: VaylixDamageOnDisk
         exp_alerts:
