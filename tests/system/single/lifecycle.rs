@@ -51,7 +51,8 @@ fn a_log_reader_that_exits_or_hangs_does_not_stop_the_server() {
     const REQUESTS: usize = 1000;
     for reader_hangs in [false, true] {
         let parent = TempDir::new().unwrap();
-        let mut command = server::command(&parent.path().join("data"), &["--log-requests"]).unwrap();
+        let options = ["--log-requests".to_owned()];
+        let mut command = server::command(&parent.path().join("data"), &options).unwrap();
         let (reader, writer) = std::io::pipe().unwrap();
         command.stdout(writer.try_clone().unwrap()).stderr(writer);
         let mut child = KillOnDrop(command.spawn().unwrap());
