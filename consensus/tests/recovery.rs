@@ -692,10 +692,15 @@ fn a_single_server_repairs_each_file_from_memory_and_starts_again() {
         (oldest, 20, false),
         (oldest, 700, true),
     ];
+    let content = |node: &Node| {
+        let view = node.local();
+        let values: Vec<_> = (0..30).map(|i| view.reader.get(&format!("key:{i}"), view.now_ms)).collect();
+        (node.status().revision, values)
+    };
     for (choose, offset, stays) in cases {
         let root = in_memory().unwrap_or_else(|| TempDir::new().unwrap());
         let config = Config { retained_segments: 100, ..config(root.path()) };
-        let (what, killed, digest) = life(async {
+        let (what, killed, expected) = life(async {
             let node = Node::start(config.clone()).await.unwrap();
             write(&node, 0..12).await;
             node.snapshot().await.unwrap();
@@ -709,17 +714,17 @@ fn a_single_server_repairs_each_file_from_memory_and_starts_again() {
             let left = findings(&node);
             assert_eq!(left.len(), usize::from(stays), "{what}: {left:?}");
             assert!(!node.status().repairs.is_due, "{what}");
-            let digest = node.local().reader.root().digest();
+            let expected = content(&node);
             let killed = files(root.path());
             node.shutdown().await.unwrap();
-            (what, killed, digest)
+            (what, killed, expected)
         });
         for left in [killed, files(root.path())] {
             let root = restore(&left);
             life(async {
                 let node = Node::start(Config { data_dir: root.path().into(), ..config.clone() }).await;
                 let node = node.unwrap_or_else(|error| panic!("{what}: {error}"));
-                assert_eq!(node.local().reader.root().digest(), digest, "{what}");
+                assert_eq!(content(&node), expected, "{what}");
             });
         }
     }
