@@ -707,8 +707,9 @@ fn a_single_server_repairs_each_file_from_memory_and_starts_again() {
             write(&node, 12..30).await;
             let name = choose(&files(root.path()));
             let what = format!("{} at {offset}", name.display());
-            flip(&root.path().join(name), offset);
-            assert_eq!(findings(&node).len(), 1, "{what}");
+            let path = root.path().join(name);
+            flip(&path, offset);
+            assert_eq!(findings(&node)[0].file(), Some(path.as_path()), "{what}");
             node.repair().await.unwrap();
             assert_eq!(node.status().repairs.last_ms, None, "{what}: reported before it was verified");
             let left = findings(&node);
