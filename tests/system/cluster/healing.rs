@@ -118,7 +118,7 @@ fn a_member_that_cannot_start_rejoins_while_a_client_writes() {
                 log.iter().any(|line| line.contains("storage repaired") && line.contains(name)),
                 "{log:#?}"
             );
-            until("it is ready", || (node.health()["ready"] == "true").then_some(()));
+            until("it is ready", || (node.health().get("ready")? == "true").then_some(()));
             expect_report(node, "rejoin", name);
             let kept = dir.join("damaged").join(path.strip_prefix(&dir).unwrap());
             assert!(fs::read(kept).unwrap() == damaged, "{name}");
@@ -180,7 +180,7 @@ fn no_file_changes_with_a_wrong_key_a_newer_format_an_earlier_rejoin_or_a_damage
     let keys = tempfile::tempdir().unwrap();
     let [right, wrong] = ["1", "2"].map(|digit| {
         let path = keys.path().join(digit);
-        fs::write(&path, digit.repeat(64)).unwrap();
+        fs::write(&path, format!("{digit:0>64}")).unwrap();
         path.to_str().unwrap().to_owned()
     });
     let flags = [REJOIN, "--kek-file", &right, "--wal-segment-size-bytes", "1048576"];

@@ -635,17 +635,19 @@ fn damage_on_disk_is_reported_and_is_a_failure() {
 
     let vote = server.data_dir().join("vote.bin");
     let whole = std::fs::read(&vote).unwrap();
-    std::fs::write(&vote, &whole[..whole.len() - 1]).unwrap();
+    let truncate = || std::fs::write(&vote, &whole[..whole.len() - 1]).unwrap();
+    truncate();
     let outcome = ctl(&at, &["storage", "verify"]);
     assert!(outcome.stdout.contains("ENG-007") && outcome.stdout.contains("vote.bin at "), "{outcome:?}");
     outcome.failed(1, "");
+    // The next verification waits for the repair.
+    ctl(&at, &["storage", "verify"]).ok();
+    truncate();
     let outcome = ctl(&at, &["storage", "verify", "--output", "json"]);
     let lines: Vec<Value> = outcome.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(lines.len(), 2, "{lines:?}");
     assert_eq!(lines[0]["finding"]["code"], "ENG-007");
     assert_eq!(lines[1]["done"]["findingCount"], "1");
-    std::fs::write(&vote, &whole).unwrap();
-    ctl(&at, &["storage", "verify"]).ok();
 }
 
 #[test]
