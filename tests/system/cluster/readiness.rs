@@ -11,7 +11,7 @@ use vaylix_testkit::{Mount, http};
 use crate::archive::ctl;
 use crate::disks::stop_and_move;
 use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
-use crate::watches::{patient_watch, watch};
+use crate::watches::patient_watch;
 
 fn await_tolerance(cluster: &Cluster, node: usize, count: usize) {
     let wanted = format!("{count} may fail");
@@ -30,8 +30,7 @@ fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
     await_tolerance(&cluster, other, 1);
 
     let mut client = cluster.nodes[small].login();
-    let address = cluster.nodes[small].address;
-    let mut watcher = patient_watch(address, None);
+    let mut watcher = patient_watch(cluster.nodes[small].address, None);
     let mut writes = (0..).map(|number| set_command(&format!("k{number}"), noise(200_000, number)));
     until("it sends the client on", || {
         mount.fill();
@@ -44,11 +43,11 @@ fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
         probe.contains("disk failed: disk_full").then_some(())
     });
     assert_eq!(client.entries(&Command::Health).unwrap()["role"], "follower");
-    until("it is stalled, and takes no watch", || {
+    until("it is stalled, so it no longer serves reads", || {
         mount.fill();
         cluster.call_leader(&writes.next()?);
-        let refusal = watch(address, None).err()?;
-        refusal.message.contains("stalled").then_some(())
+        let probe = http::get(cluster.admin_address(small)?, "/readyz").unwrap().text();
+        probe.contains("cluster failed: disk_full").then_some(())
     });
     let end = until("the end of its open watch", || watcher.receive_push().unwrap().content.err());
     assert_eq!(end.code, "SRV-036", "{end}");

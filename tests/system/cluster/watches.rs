@@ -9,7 +9,7 @@ use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, wait};
 
-pub(crate) fn watch(address: SocketAddr, after: Option<Text>) -> Result<Connection, ErrorReply> {
+fn watch(address: SocketAddr, after: Option<Text>) -> Result<Connection, ErrorReply> {
     let mut connection = Connection::login_to_watch(address, TIMEOUT).unwrap();
     let watch = Command::Watch { pattern: "counter".into(), after, options: WatchOptions::default() };
     connection.call(&watch).unwrap().map(|_| connection)
