@@ -15,6 +15,10 @@ pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {
             let also = permission.map(|name| format!(" and the {name} permission")).unwrap_or_default();
             format!("; this command requires a lease that you own{also}")
         }
+        // The user's own password needs no permission, but a login with an API token is refused.
+        (Some(Code::PermissionDenied), _) if matches!(command, Command::AlterUserPassword { .. }) => {
+            "; only the password of another user requires the user_admin permission".to_owned()
+        }
         (Some(Code::PermissionDenied), Some(permission)) => {
             let keys: Vec<&str> = command.keys().map(|key| &**key).collect();
             let on = if keys.is_empty() { String::new() } else { format!(" on {}", keys.join(" and ")) };
@@ -81,6 +85,8 @@ mod tests {
         let of_lease = "; this command requires a lease that you own";
         check("renew 7", Code::PermissionDenied, "x", of_lease);
         check("lock a lease 7", Code::PermissionDenied, "x", &format!("{of_lease} and the write permission"));
+        let of_password = "; only the password of another user requires the user_admin permission";
+        check("alter user a password b", Code::PermissionDenied, "x", of_password);
         check("getdel a", Code::PermissionDenied, "permission denied", "");
         let unknown = "unknown permission: read,write";
         check(

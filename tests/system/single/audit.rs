@@ -195,9 +195,9 @@ fn audit_and_lockout_settings_take_effect() {
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
-    // The one being written, two closed ones, the note about those before, their kept events, and the uses of
-    // tokens.
-    assert_eq!(names.len(), 6, "{names:?}");
+    // The one being written, two closed ones, the note about those before, their kept events, the record of
+    // the head, and the uses of tokens.
+    assert_eq!(names.len(), 7, "{names:?}");
 }
 
 #[test]

@@ -119,7 +119,9 @@ fn securing_an_account_names_or_revokes_its_tokens_even_in_maintenance_mode() {
     let id = token.split('_').nth(1).unwrap();
     let own = format!("vaylix://ann:{token}@{}", server.address());
     let refusal = client(&own, "alter user ann password another-horse-8").failed(1, "log in with a password");
-    assert!(!refusal.contains("user_admin"), "{refusal}");
+    assert!(!refusal.contains("this command requires"), "{refusal}");
+    let refusal = run_by(&token, &server, "user password ann --new-password another-horse-8");
+    assert!(!refusal.failed(1, "log in with a password").contains("user_admin"));
 
     run(&server, "maintenance on --yes").ok();
     for line in ["user password ann --new-password another-horse-8", "session end --of-user ann --yes"] {
