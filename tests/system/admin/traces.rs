@@ -294,7 +294,8 @@ fn refusals_of_any_code_are_counted_beyond_a_rate_and_hide_none_of_another_user(
     assert_eq!(node.http(&token, "GET", "/v1/keys/pay/a", Value::Null), 403);
     let mut events = Vec::new();
     wait::until("each refusal is written or counted", || {
-        events.extend(node.new_events(json!({})));
+        // The first use of each token has an event of its own.
+        events.extend(node.new_events(json!({ "withoutRoutine": true })));
         let written = events.iter().filter(|event| event["user"] == "page").count();
         let counts =
             events.iter().filter_map(|event| event["details"]["users"].as_str()?.strip_prefix("page="));
