@@ -138,7 +138,7 @@ fn read(
             }
             "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
             _ => {
-                let value = match openapi::query_type(operation.request, &name) {
+                let value = match query_type(operation, &name) {
                     // Read as false, `validateOnly` would execute what was only to be validated.
                     Some(QueryType::Switch) => Value::Bool(switch(&name, &value)?),
                     Some(QueryType::Number) => number::<u64>(&name, &value).map(|_| Value::String(value))?,
@@ -157,6 +157,12 @@ fn read(
         }
     }
     Ok(JsonRequest { fields: Value::Object(fields), message: operation.request, source })
+}
+
+/// A parameter of another operation is read too, so that the decoder names it as the invalid field.
+fn query_type(operation: &Operation, name: &str) -> Option<QueryType> {
+    let type_in = |operation: &Operation| openapi::query_type(operation.request, name);
+    type_in(operation).or_else(|| super::table().iter().filter(|other| !other.has_body()).find_map(type_in))
 }
 
 /// Why the fields of a request are not a valid message: the first field that is invalid by itself, in whatever message

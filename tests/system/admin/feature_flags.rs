@@ -340,7 +340,10 @@ fn a_reviewed_plan_keeps_a_pause_too() {
     assert_eq!(pause(), "off");
     apply["validateOnly"] = true.into();
     let plan = change(&server, "POST", "/v1/apply", apply.clone());
-    assert_eq!(plan["warning"], r#""f/a" will stay paused: use `vaylixctl flag resume` to resume a flag"#);
+    assert_eq!(
+        plan["warning"],
+        r#""f/a" will stay paused until `vaylixctl flag resume` makes the rules apply again"#
+    );
     apply["validateOnly"] = false.into();
     apply["expectedPlan"] = plan["planId"].clone();
     change(&server, "POST", "/v1/apply", apply);

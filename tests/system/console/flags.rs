@@ -199,7 +199,7 @@ fn the_list_filters_and_switches(node: &SingleNode) {
     browser.await_text(serving, "off for all users");
     browser.click("main [role=switch][aria-checked=false]");
     browser.await_text("dialog", "Serve one variant");
-    browser.click(SUBMIT);
+    browser.click("dialog .dialog-actions .button");
 }
 
 /// Follows a flag as the providers for browsers do: OFREP with its `EventSource`, and Connect with `fetch`.

@@ -172,7 +172,8 @@ fn an_older_cluster_imports_leases() {
     let etcd = Etcd::new(&source, "");
     lock(&etcd, 0x77);
     let server = Server::start(&[&FLAGS[..], &[&previous_release()]].concat()).unwrap();
-    run(&server, &format!("import etcd http://{} --yes", etcd.address)).ok();
+    // The node reports its etcd port as 0, which is what it was given.
+    run(&server, &format!("import etcd http://{} --to {} --yes", etcd.address, server.etcd_address())).ok();
     assert!(get(&server, "job/77").is_some());
     Etcd::of_admin(&server).call("lease/revoke", &json!({ "ID": 0x77 }));
     assert!(get(&server, "job/77").is_none());
