@@ -351,8 +351,9 @@ impl Session {
             return Ok(());
         }
         self.readiness_checked_at = Some(Instant::now());
-        // The read has succeeded, whatever happens to this request. The next command reports a lost connection.
-        if let Ok(Answer::Received { reply: Ok(Reply::Entries(health)), .. }) = self.send(&Command::Health)
+        // The read has succeeded, whatever happens to this request. The next command replaces a lost connection.
+        let answer = self.runtime.block_on(self.cluster.call_here(&Command::Health));
+        if let Ok(Ok(Reply::Entries(health))) = answer
             && health.iter().any(|entry| entry.name == "ready" && entry.value == "false")
             // A leader has confirmed its read, whatever else is wrong with it.
             && health.iter().all(|entry| entry.name != "role" || entry.value != "leader")

@@ -15,6 +15,7 @@ fn follower(leader: Option<u16>) -> u16 {
                 format!("writes are rejected on follower nodes{hint}"),
             )),
             Command::Get { .. } => Ok(Reply::Value("old".into())),
+            Command::Health => Ok(Reply::Entries(Vec::new())),
             _ => Ok(Reply::Ok),
         })
     })
@@ -24,6 +25,7 @@ fn leader() -> u16 {
     MockServer::serving(|command| {
         Action::Answer(Ok(match command {
             Command::Get { .. } => Reply::Value("new".into()),
+            Command::Health => Reply::Entries(Vec::new()),
             _ => Reply::Ok,
         }))
     })

@@ -245,7 +245,10 @@ impl Cluster {
     }
 
     /// Sends a command on the present connection and no other.
-    async fn call_here(&mut self, command: &Command) -> Result<Answer, CallError> {
+    ///
+    /// # Errors
+    /// As [`Cluster::call`], after one attempt.
+    pub async fn call_here(&mut self, command: &Command) -> Result<Answer, CallError> {
         let limit = self.has_choice() && !command.rules().is_long;
         let deadline = limit.then(|| Instant::now() + self.config.deadline);
         let connection = self.connection.take().ok_or(CallError::NotSent(Error::Unusable))?;
