@@ -96,15 +96,18 @@ fn a_member_that_cannot_start_rejoins_while_a_client_writes() {
         let _stop = StopOnDrop(&is_over);
         scope.spawn(write);
         for name in ["snapshot.bin", "manifest.bin", "vote.bin", "active"] {
-            let (leader, followers) = cluster.roles();
-            let victim = if name == "snapshot.bin" { leader } else { followers[0] };
+            let victim = if ["snapshot.bin", "manifest.bin"].contains(&name) {
+                // Only the leader takes a snapshot on request.
+                until("a snapshot", || {
+                    let leader = cluster.find_leader()?;
+                    cluster.nodes[leader].call(&Command::Save).ok().map(|_| leader)
+                })
+            } else {
+                await_writes();
+                cluster.followers()[0]
+            };
             let member = cluster.nodes[victim].name.clone();
             let earlier_id = until("it has one id", || cluster.id_of(&member));
-            if name == "active" {
-                await_writes();
-            } else {
-                cluster.nodes[victim].call(&Command::Save).unwrap();
-            }
             cluster.kill(victim);
             let dir = cluster.nodes[victim].dir().to_owned();
             let path = if name == "active" { active_segment(&dir) } else { dir.join(name) };

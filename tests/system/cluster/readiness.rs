@@ -45,7 +45,10 @@ fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
     assert_eq!(client.entries(&Command::Health).unwrap()["role"], "follower");
     until("it is stalled, so it no longer serves reads", || {
         mount.fill();
-        cluster.call_leader(&writes.next()?);
+        // More writes than it takes to leave the node behind would not fit on its disk later.
+        if http::get(cluster.admin_address(small)?, "/read-only?max_lag=0").unwrap().status == 200 {
+            cluster.call_leader(&writes.next()?);
+        }
         let probe = http::get(cluster.admin_address(small)?, "/readyz").unwrap().text();
         probe.contains("cluster failed: disk_full").then_some(())
     });
