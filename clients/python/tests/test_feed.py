@@ -276,7 +276,8 @@ def test_a_quiet_server_is_asked_whether_it_is_there() -> None:
     (question,) = watcher.requests()
     assert question.opcode == HEALTH
     watcher.answer(question, struct.pack(">I", 0))
-    assert watcher.feed.is_open
+    is_open_after_answer = watcher.feed.is_open
+    assert is_open_after_answer
     watcher.now += 2
     assert len(watcher.requests()) == 1
     watcher.pass_time(2)
