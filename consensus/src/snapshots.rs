@@ -17,6 +17,7 @@ use vaylix_engine::wal::{RecordId, Wal};
 
 use crate::error::{RepairError, SnapshotError};
 use crate::host;
+use crate::limits::LOG_READ_BYTES_MAX;
 use crate::parts::Parts;
 use crate::raft::applied_state::{Stored, View};
 use crate::raft::{self, codec};
@@ -532,13 +533,13 @@ impl Snapshots {
     }
 }
 
-/// The last record that cannot be read because of the damage at the record `damaged`: the rest of its segment. The search
-/// ends at `covered`.
+/// The last record at which a read for a follower fails, as it has at the record `damaged`. Such a read takes many
+/// records, so the damage itself may be in a later one. The search ends at `covered`.
 fn find_end_of_damage(wal: &Wal, damaged: u64, covered: u64) -> u64 {
     let (mut unreadable, mut readable) = (damaged, covered.max(damaged) + 1);
     while readable - unreadable > 1 {
         let middle = unreadable + (readable - unreadable) / 2;
-        if wal.read(middle, middle + 1, 1).is_ok() {
+        if wal.read(middle, u64::MAX, LOG_READ_BYTES_MAX).is_ok() {
             readable = middle;
         } else {
             unreadable = middle;
