@@ -3,30 +3,35 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use tokio::time::sleep;
 use vaylix_access::Execution;
 use vaylix_checker::{Input, Output};
-use vaylix_proto::{Command, Reply, WriteId};
+use vaylix_proto::{Code, Command, Reply, WriteId};
 
 use super::registers::call_any_node;
-use super::{RETRY_INTERVAL, insist, is_over};
-use crate::world::World;
+use super::{RETRY_INTERVAL, execute, insist, is_over};
+use crate::world::{World, seconds};
 
 const KEY: &str = "counter";
+
+/// A writer ends after this time without a write. A log that a wrong clock has held back leaps forward when all nodes
+/// restart.
+const WRITER_IDLE_MAX: Duration = seconds(3_600);
 
 pub(super) async fn run(world: Arc<World>) {
     let writer = world.rng().u64(1..);
     insist(&world, Command::RegisterWriter { writer }, Execution::default()).await;
     for number in 1.. {
         let write = Some(WriteId { writer, number, confirmed_below: number });
-        let increment = Command::Incr { key: KEY.into() };
         let highest = AtomicI64::new(number.cast_signed() - 1);
         let reply = tokio::select! {
-            reply = insist(&world, increment, Execution { write, ..Execution::default() }) => reply,
+            reply = increment(&world, Execution { write, ..Execution::default() }) => reply,
             never = read_in_a_row(&world, &highest) => match never {},
             never = read_in_a_row(&world, &highest) => match never {},
         };
+        let Some(reply) = reply else { return };
         if reply != Reply::Integer(number.cast_signed()) {
             world.fail(format_args!("increment {number} has the answer {reply:?}"));
         }
@@ -34,6 +39,21 @@ pub(super) async fn run(world: Arc<World>) {
             return;
         }
         sleep(world.random_time(0..2_000)).await;
+    }
+}
+
+/// Repeats the increment until a node has executed it. `None` if a leap of the log's time has ended the writer.
+async fn increment(world: &World, execution: Execution) -> Option<Reply> {
+    loop {
+        match execute(world, world.any_node(), Command::Incr { key: KEY.into() }, execution).await {
+            Ok((reply, _)) => return Some(reply),
+            Err(failure)
+                if failure.is(Code::WriterUnknown) && *world.log_lag_max.lock() >= WRITER_IDLE_MAX =>
+            {
+                return None;
+            }
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
     }
 }
 
