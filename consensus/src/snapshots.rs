@@ -535,7 +535,7 @@ impl Snapshots {
 
 /// The last record at which a read for a follower fails, as it has at the record `damaged`. Such a read takes many
 /// records, so the damage itself may be in a later one. The search ends at `covered`.
-fn find_end_of_damage(wal: &Wal, damaged: u64, covered: u64) -> u64 {
+pub(crate) fn find_end_of_damage(wal: &Wal, damaged: u64, covered: u64) -> u64 {
     let (mut unreadable, mut readable) = (damaged, covered.max(damaged) + 1);
     while readable - unreadable > 1 {
         let middle = unreadable + (readable - unreadable) / 2;

@@ -8,6 +8,7 @@ use vaylix_proto::Reply;
 
 use super::trio::{self, CALM, Trio, until};
 use crate::limits::LOG_READ_BYTES_MAX;
+use crate::snapshots::find_end_of_damage;
 
 const VALUE_BYTES: usize = 100_000;
 
@@ -51,7 +52,7 @@ async fn a_follower_gets_a_snapshot_instead_of_damaged_entries() {
     trio.await_applied(leader).await;
     trio.crash(behind);
     write(&trio, leader, 60).await;
-    damage_oldest_segment(&trio.data_dir(leader).join("wal"));
+    damage_second_segment(&trio.data_dir(leader).join("wal"));
     trio.start_node(behind).await;
     wait_for_last(&trio, behind).await;
     assert!(trio.node(leader).is_leader(), "it serves on");
@@ -59,20 +60,39 @@ async fn a_follower_gets_a_snapshot_instead_of_damaged_entries() {
     trio.stop().await;
 }
 
-/// Changes a byte in the middle of the oldest closed segment that has entries of the test.
-fn damage_oldest_segment(wal: &Path) {
+/// The log is that of a follower, which reads nothing by itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn intact_entries_before_damage_are_skipped_in_one_step() {
+    let wal = wal::Config { segment_size_bytes: 1 << 20, tail_bytes_max: 1 << 20, ..wal::Config::default() };
+    let trio = Trio::start_on([CALM; 3], wal).await;
+    for _ in 0..100 {
+        assert_eq!(trio.propose(0, trio::set("small", "v")).await, Ok(Reply::Ok));
+    }
+    write(&trio, 0, 45).await;
+    trio.await_applied(0).await;
+    let segment_start = damage_second_segment(&trio.data_dir(1).join("wal"));
+    let end = find_end_of_damage(trio.rpc_handler(1).0.0.log_store.wal(), 1, trio.node(1).applied_index());
+    assert!(end >= segment_start, "a read after entry {end} reaches the damage again");
+    trio.stop().await;
+}
+
+/// Changes a byte in the middle of the second closed segment that has large entries. Returns its first index.
+fn damage_second_segment(wal: &Path) -> u64 {
     let files = std::fs::read_dir(wal).unwrap().map(|file| file.unwrap().path());
     let closed = files.filter_map(|path| {
         let name = path.file_name()?.to_str()?.strip_suffix(".wal")?.to_owned();
         let start: u64 = name.split_once('-')?.0.parse().ok()?;
         (path.metadata().unwrap().len() > 500_000).then_some((start, path))
     });
-    let (_, oldest) = closed.min().expect("the log has closed segments");
-    let file = std::fs::OpenOptions::new().read(true).write(true).open(oldest).unwrap();
+    let mut closed: Vec<_> = closed.collect();
+    closed.sort();
+    let (start, path) = &closed[1];
+    let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let middle = file.metadata().unwrap().len() / 2;
     let mut byte = [0];
     file.read_exact_at(&mut byte, middle).unwrap();
     file.write_all_at(&[!byte[0]], middle).unwrap();
+    *start
 }
 
 #[tokio::test]
