@@ -248,7 +248,10 @@ enum Remedy {
 
 fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
     let dir = &node.dir;
-    let Some(path) = finding.file().filter(|_| !dir.is_gone()) else { return Remedy::Operator };
+    let Some(path) = finding.file() else { return Remedy::Operator };
+    if dir.is_gone() {
+        return Remedy::Operator;
+    }
     // Permissions and limits say nothing about the content.
     if finding.code() == Code::EngineFilesystemIoFailure && !finding.is_of_device() {
         return Remedy::Operator;

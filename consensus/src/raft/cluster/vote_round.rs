@@ -77,7 +77,8 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
     for (node, member) in membership.nodes().filter(|(node, _)| voters.contains(node)) {
         let (cluster, peer, node, request) = (cluster.clone(), peer(*node, member), *node, request.clone());
         calls.spawn(async move {
-            let (request, wait) = (VoteRpc::Vote(request), cluster.vote_timeout());
+            let request = VoteRpc::Vote(request);
+            let wait = cluster.vote_timeout();
             (node, cluster.call_raft::<VoteResponse<u64>>(&peer, PeerCall::Vote, &request, wait).await)
         });
     }
