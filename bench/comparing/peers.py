@@ -1,5 +1,6 @@
 """Finds or installs the releases of etcd and Redis that the published figures use, and names the setup."""
 
+import functools
 import os
 import platform
 import re
@@ -15,7 +16,8 @@ REDIS_VERSION = "8.8.0"
 
 def installed_etcd() -> str:
     program = TARGET / "etcd/bin/etcd-3.7"
-    if not (program.exists() and program.with_name("etcdctl-3.7").exists()):
+    # It is the last of the three programs to be compiled.
+    if not program.with_name("etcdutl-3.7").exists():
         _install(str(ROOT / "tests/etcd/setup"), "etcd-3.7")
     return str(program)
 
@@ -27,6 +29,16 @@ def installed_redis() -> str:
         flags = ["--quiet", "--yes", "--prefix", str(folder), "--override-channels", "--channel=conda-forge"]
         _install("micromamba", "create", *flags, f"redis-server={REDIS_VERSION}")
     return str(program)
+
+
+@functools.cache
+def built_go_load() -> str:
+    """The generator with etcd's Go client. Go leaves it alone if it is up to date."""
+    program = str(TARGET / "robustness/load")
+    _install(
+        "go", "-C", str(ROOT / "tests/robustness/checker/load"), "build", "-buildvcs=false", "-o", program
+    )
+    return program
 
 
 def _install(*command: str) -> None:

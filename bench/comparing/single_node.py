@@ -38,7 +38,6 @@ class VaylixSide:
         self._token = json.loads(created.text)["token"]
         self._url = server.url(password=self._token)
         self._load = Load(bench, self.node, keys=KEYS, value_size=VALUE_BYTES, password=self._token)
-        # redis-benchmark draws other keys in each run too.
         self._seeds = itertools.count(1)
 
     def fill(self, value: str) -> None:
@@ -73,6 +72,8 @@ class RedisSide:
         self._cli = [str(program.with_name("redis-cli")), "-p", str(self.node.port)]
         self._benchmark = str(program.with_name(self.generator))
         require(self._cli[0], self._benchmark)
+        # The default seed is the time XOR the process ID, so two runs can draw the same keys.
+        self._seeds = itertools.count(1)
 
     def fill(self, value: str) -> None:
         run([*self._cli, "--pipe"], "".join(f"SET {name} {value}\r\n" for name in NAMES))
@@ -90,5 +91,6 @@ class RedisSide:
     def measure(self, workload: Workload) -> Result:
         flags = f"-p {self.node.port} -r {KEYS} -d {VALUE_BYTES} --csv -t {workload.command}"
         flags += f" -c {workload.connections} -P {workload.depth} -n {workload.requests}"
+        flags += f" --seed {next(self._seeds)}"
         row = run([self._benchmark, *flags.split()]).splitlines()[-1].replace('"', "").split(",")
         return Result(rate=float(row[1]), p50=float(row[4]), p99=float(row[6]), max=float(row[7]))

@@ -22,7 +22,7 @@ def stored_in_etcd(etcdctl: Sequence[str], prefix: str) -> dict[str, Stored]:
         run([*etcdctl, "get", "--prefix", prefix, "--write-out=json", "--command-timeout=60s"])
     )
     return {
-        base64.b64decode(entry["key"]).decode(): Stored(
+        base64.b64decode(entry["key"]).decode(errors="surrogateescape"): Stored(
             entry["version"], len(base64.b64decode(entry["value"]))
         )
         for entry in answer.get("kvs", [])

@@ -8,11 +8,11 @@ from pathlib import Path
 from statistics import mean
 from typing import NamedTuple
 
-from driving.driver import Driver
 from harness.processes import HarnessError
 from harness.servers import Server
 
 from .cluster import Cluster
+from .driver import Driver
 
 MIB = 1 << 20
 # A figure is flat if it ends at most at `early * factor + slack`. The slack is in the figure's unit.

@@ -6,14 +6,14 @@ import subprocess
 
 from vaylix import commands
 
-from driving.driver import Driver, Load
-from driving.ledger import Ledger, WrongAnswerError
 from harness.etcd_api import PASSWORD, PREFIX, USER
 from harness.processes import WAIT_SECONDS, HarnessError, run, to_flags, wait_for
 from harness.servers import Server
 
 from .cluster import MANAGED_PREFIX, ROLLED_OUT_FLAG, SWITCHED_FLAG, Cluster, Listener
+from .driver import Driver, Load
 from .https import TIMEOUT_SECONDS, Https, read_until
+from .ledger import Ledger, WrongAnswerError
 
 VTP_PREFIX = f"{PREFIX}vtp/"
 LEASED_PREFIX = f"{PREFIX}leased/"

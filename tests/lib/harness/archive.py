@@ -4,7 +4,7 @@ import secrets
 import shutil
 from pathlib import Path
 
-from .servers import Vaylix
+from .servers import Group
 
 
 def new_archive(folder: Path) -> dict[str, object]:
@@ -16,7 +16,7 @@ def new_archive(folder: Path) -> dict[str, object]:
     return {"archive": f"file://{folder.absolute()}", "archive_key_file": key}
 
 
-def lose_all_nodes(cluster: Vaylix, archive: Path) -> None:
+def lose_all_nodes(cluster: Group, archive: Path) -> None:
     """Kills the nodes at once and deletes their data. Their next start rebuilds them from the archive."""
     for node in cluster.nodes:
         node.process.kill()

@@ -15,6 +15,8 @@ from .servers import Etcd, Group, Server, Vaylix, free_port
 ROOT, ROOT_PASSWORD = "root", "root-password-1"
 # The user of the load, who has this prefix only.
 USER, PASSWORD, PREFIX = "bench", "bench-password-1", "/registry/"
+# The largest that etcd recommends. Its default of 2 GiB is too small for some benchmarks.
+ETCD_QUOTA_BYTES = 8 << 30
 
 
 def etcdctl_beside(etcd: str) -> str:
@@ -70,11 +72,22 @@ class EtcdApiCluster(ABC):
 class VaylixCluster(EtcdApiCluster):
     group: Vaylix
 
-    def __init__(self, program: str, parent: str | None, *, is_secure: bool, **settings: object) -> None:
+    def __init__(
+        self,
+        program: str,
+        parent: str | None,
+        *,
+        is_secure: bool,
+        threads: int | None = None,
+        **settings: object,
+    ) -> None:
         super().__init__(unlimited(program, parent, len(THREE), admin=False, **settings), is_secure=is_secure)
         self._client = str(Path(program).with_name("vaylix-client"))
         for node in self.group.nodes:
             node.options.update(etcd_port=self.ports[node.name])
+            if threads:
+                # A variable, because earlier releases reject the option.
+                node.variables["VAYLIX_SERVING_THREADS"] = str(threads)
             if is_secure:
                 # With --tls-client-ca, clients would need certificates too.
                 node.command[:0] = ["env", f"SSL_CERT_FILE={self.ca}"]
@@ -105,16 +118,17 @@ class VaylixCluster(EtcdApiCluster):
 
 
 class EtcdCluster(EtcdApiCluster):
-    def __init__(self, program: str, parent: str | None, *, is_secure: bool, **settings: object) -> None:
+    def __init__(self, program: str, parent: str | None, *, is_secure: bool) -> None:
         super().__init__(Etcd(program, THREE, parent), is_secure=is_secure)
         self._client = etcdctl_beside(program)
         scheme = "https" if is_secure else "http"
         members = ",".join(f"{node.name}={scheme}://{node.address}" for node in self.group.nodes)
         for node in self.group.nodes:
             clients, peers = f"{scheme}://{self.address(node)}", f"{scheme}://{node.address}"
-            node.options.update(settings, initial_cluster=members, listen_metrics_urls=f"http://{node.http}")
+            node.options.update(initial_cluster=members, listen_metrics_urls=f"http://{node.http}")
             node.options.update(listen_client_urls=clients, advertise_client_urls=clients)
             node.options.update(listen_peer_urls=peers, initial_advertise_peer_urls=peers)
+            node.options.update(quota_backend_bytes=ETCD_QUOTA_BYTES)
             if is_secure:
                 node.options.update(cert_file=self.certificate, key_file=self.key)
                 node.options.update(peer_cert_file=self.certificate, peer_key_file=self.key)

@@ -44,7 +44,7 @@ fn a_leader_without_load_sends_only_heartbeats() {
 /// So slow that a node gets hardly any of the data that it lacks.
 const SLOW_LINK: Link = Link::Bandwidth(10_000);
 
-/// A node without data gets a snapshot while clients write. `bench/catch-up` measures what that costs them.
+/// A node without data gets a snapshot while clients write. `bench/scale` measures what that costs them.
 #[test]
 fn writes_continue_while_a_node_gets_a_snapshot() {
     let mut trial = Trial::start_with("a node gets everything", 3, &STABLE_ELECTIONS);

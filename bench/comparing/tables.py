@@ -1,0 +1,103 @@
+"""The published tables as Markdown, and the choice of the README's rows."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+ETCD_API = {
+    "go-put-1": "Go client: Put, 1 client",
+    "go-put-1000": "Go client: Put, 1 kB, 1,000 clients",
+    "go-put-large": "Go client: Put, 200 kB, 16 clients",
+    "go-get-1": "Go client: Range, 1 client",
+    "go-get-1000": "Go client: Range, 1,000 clients",
+    "go-renew": "Go client: lease renewals",
+    "go-watch-one": "Go client: Put to 1,000 watches of one key",
+    "go-watch-many": "Go client: Put among 10,000 watches",
+    "tls-put": "Rust client, TLS: Put",
+    "tls-compare-put": "Rust client, TLS: compare-and-put, 2 kB",
+    "tls-get": "Rust client, TLS: Range, 2 kB",
+}
+VTP2_CLUSTER = {"cluster-set": "VTP2, three nodes: writes"}
+REDIS = {
+    "set-64-1": "VTP2, one node: writes",
+    "set-64-16": "VTP2, one node: writes in pipelines of 16",
+    "set-1-1": "VTP2, one node: single-client writes",
+    "get-64-1": "VTP2, one node: reads",
+    "get-64-16": "VTP2, one node: reads in pipelines of 16",
+}
+OPERATIONS = {
+    "backup": "save a backup",
+    "snapshot": "`etcdctl snapshot save`",
+    "replace": "replace a follower",
+    "kill-follower": "kill and start a follower",
+    "stop-follower": "stop and start a follower",
+    "kill-leader": "kill and start the leader",
+    "stop-leader": "stop and start the leader",
+    "restore": "restore into three new nodes",
+}
+TITLES = ETCD_API | VTP2_CLUSTER | REDIS | OPERATIONS
+
+README_ROWS_MAX = 9
+# The README has these, then the rows that Vaylix loses, the worst first, and then the spare ones.
+README_ROWS = ("go-put-1000", "go-watch-one", "go-watch-many", "restore")
+README_SPARE_ROWS = ("cluster-set", "set-64-1", "get-64-1", "go-get-1000", "backup")
+
+
+class Row(NamedTuple):
+    name: str
+    peer: str  # with its release
+    ours: Mapping[str, Any]
+    theirs: Mapping[str, Any]
+
+    @property
+    def speed_ratio(self) -> float:
+        """Above 1 if Vaylix is faster."""
+        if self.name in OPERATIONS:
+            return float(self.theirs["seconds"] / self.ours["seconds"])
+        return float(self.ours["requests_per_second"] / self.theirs["requests_per_second"])
+
+    def both(self, figure: str) -> str:
+        """Vaylix's figure, with that of the peer in parentheses."""
+        ours, theirs = self.ours.get(figure), self.theirs.get(figure)
+        return "" if ours is None or theirs is None else f"{rounded(ours)} ({rounded(theirs)})"
+
+
+def rounded(figure: float) -> str:
+    """Three significant digits, and two below 10: the others are noise."""
+    return f"{figure:.2g}" if figure < 9.95 else f"{float(f'{figure:.3g}'):,.0f}"
+
+
+def line(*cells: str) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def head(*titles: str) -> list[str]:
+    return [line(*titles), "|---|" + "---:|" * (len(titles) - 1)]
+
+
+def readme_table(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
+    losing = [row.name for row in sorted(rows, key=lambda row: row.speed_ratio) if row.speed_ratio < 1]
+    chosen = list(dict.fromkeys([*README_ROWS, *losing, *README_SPARE_ROWS]))[:README_ROWS_MAX]
+    yield from head("Durable", "Vaylix", "etcd or Redis", "Speed")
+    for row in (row for row in rows if row.name in chosen):
+        title, figure, unit = TITLES[row.name], "requests_per_second", "/s"
+        if row.name in OPERATIONS:
+            title, figure, unit = f"{megabytes:,} MB: {title}", "seconds", " s"
+        sides = (rounded(side[figure]) + unit for side in (row.ours, row.theirs))
+        yield line(title, *sides, f"{row.speed_ratio:.2f} times {row.peer}")
+    if unlisted := [TITLES[name] for name in losing if name not in chosen]:
+        yield f"\nVaylix is also slower in: {'; '.join(unlisted)}."
+
+
+def tables(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
+    yield "README.md:\n"
+    yield from readme_table(rows, megabytes)
+    yield "\ndocs/benchmarking.md:\n"
+    yield from head("Load", "Requests/s", "Ratio", "p99, ms", "CPU, µs")
+    for row in (row for row in rows if row.name not in OPERATIONS):
+        rate, p99, cpu = map(row.both, ("requests_per_second", "p99_ms", "server_us"))
+        yield line(TITLES[row.name], rate, f"{row.speed_ratio:.2f}", p99, cpu)
+    yield ""
+    yield from head(f"{megabytes:,} MB", "Seconds", "Peak MiB", "Elections", "Write p99, ms", "Longest, ms")
+    for row in (row for row in rows if row.name in OPERATIONS):
+        figures = map(row.both, ("seconds", "peak_mib", "elections", "p99_ms", "longest_ms"))
+        yield line(TITLES[row.name], *figures)

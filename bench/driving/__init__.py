@@ -1,1 +1,0 @@
-"""Checked load at a fixed rate, for bench/soak and bench/scale."""
