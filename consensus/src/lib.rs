@@ -26,6 +26,7 @@ macro_rules! has_fault {
 }
 
 mod answer;
+pub mod cgroup;
 mod clock;
 mod config;
 mod entry_trace;

@@ -1,23 +1,28 @@
 //! Long work in the background, which must not slow down the serving of requests.
 //!
-//! Such work has a separate thread of lower priority. While the process serves requests it also works for short times
-//! only: even at a lower priority a thread delays the next request for as long as it runs without a break. Work that
-//! cannot pause has the lowest priority ([`spawn_nicest`]). The scheduler's idle class would do better, but a thread in
-//! it stops completely on a machine that is never idle, cannot leave the class again, and blocks every thread that
+//! Such work has a separate thread of lower priority, so it runs at full speed where a core is free. Priority alone
+//! leaves two gaps, which [`Throttle`] closes:
+//!
+//! - A thread that wakes on the same core may have to wait for the end of the time slice. So the work yields often.
+//! - The CPU limit of a control group ignores priorities: when the quota is used up, the kernel stops all threads for
+//!   the rest of the period. So under such a limit the work sleeps while the process uses much of the quota.
+//!
+//! Work that cannot pause has the lowest priority ([`spawn_nicest`]). The scheduler's idle class is not used: a thread
+//! in it stops completely on a machine that is never idle, cannot leave the class again, and blocks every thread that
 //! waits for a lock that it holds, if only in the allocator or the kernel.
 
 #![expect(clippy::disallowed_methods, reason = "pauses follow the real time of the processor")]
 
 use std::cell::Cell;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
-use crate::BoxFuture;
+use crate::{BoxFuture, cgroup};
 
 /// Where all cores are busy, a thread of normal priority gets three times the time of one with this nice value.
 const NICENESS: i32 = 5;
@@ -28,19 +33,14 @@ const NICENESS_MAX: i32 = 19;
 /// How long work runs without a break.
 const BURST: Duration = Duration::from_millis(1);
 
-/// While the process serves requests, a pause is this many times as long as the work before it.
-const PAUSE_FACTOR: f64 = 7.0;
+/// Background work sleeps while the process uses more than this part of its CPU limit. The rest is left for bursts of
+/// requests, and for other processes in the container, such as the `vaylixctl` that receives a backup.
+const CPU_LIMIT_PART: f64 = 0.5;
+
+/// A sleep is at most this many times as long as the work before it, so that the work ends under any load.
+const PAUSE_FACTOR_MAX: f64 = 7.0;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-
-/// How often a thread checks whether the process serves requests.
-const WINDOW: Duration = Duration::from_millis(20);
-
-/// The process counts as serving when its CPU use without background work reaches this fraction of a core.
-const SERVING_MIN: f64 = 0.1;
-
-/// CPU time that the background work of this process has taken, in nanoseconds.
-static BACKGROUND_CPU_NS: AtomicU64 = AtomicU64::new(0);
 
 /// Starts `work` on a separate thread of lower priority, and returns a future of its result. A simulated machine
 /// does the work when the future is awaited.
@@ -53,7 +53,7 @@ pub fn run<T: Send + 'static>(
 ) -> BoxFuture<'static, io::Result<T>> {
     #[cfg(feature = "simulation")]
     if let Some(machine) = crate::host::simulated::current() {
-        let work = move || Ok(work(&Throttle::begin()));
+        let work = move || Ok(work(&Throttle::begin(None)));
         return Box::pin(crate::host::simulated::run_inline(machine, work));
     }
     let (done, result) = oneshot::channel();
@@ -80,9 +80,8 @@ pub fn spawn_low(name: &str, work: Box<dyn FnOnce(&Throttle) + Send>) -> io::Res
         if let Err(error) = set_thread_niceness(NICENESS) {
             tracing::debug!(%error, "cannot lower thread priority: background work runs at normal priority");
         }
-        let throttle = Throttle::begin();
-        work(&throttle);
-        throttle.record_cpu_time();
+        // The limit of a container can change while it runs.
+        work(&Throttle::begin(cgroup::cpu_limit(Path::new("/"))));
     };
     thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
@@ -115,80 +114,64 @@ fn set_thread_niceness(_niceness: i32) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Throttles long work while the process serves requests.
+/// Makes long work give way to requests.
 pub struct Throttle {
+    /// In cores.
+    cpu_limit: Option<f64>,
     burst_begun: Cell<Instant>,
-    /// The CPU time of this thread that is in [`BACKGROUND_CPU_NS`].
-    accounted: Cell<Duration>,
-    window: Cell<CpuSample>,
-    is_serving: Cell<bool>,
+    /// The reading at the end of the previous burst.
+    cpu_times: Cell<CpuTimes>,
 }
 
-/// One reading of the clocks.
 #[derive(Clone, Copy, Debug)]
-struct CpuSample {
-    at: Instant,
-    /// CPU time of everything but background work.
-    serving: Duration,
+struct CpuTimes {
+    thread: Duration,
+    process: Duration,
 }
 
-impl CpuSample {
-    fn take() -> Self {
-        let background = Duration::from_nanos(BACKGROUND_CPU_NS.load(Ordering::Relaxed));
-        Self { at: Instant::now(), serving: cpu_time(ClockId::ProcessCPUTime).saturating_sub(background) }
+impl CpuTimes {
+    fn read() -> Self {
+        Self { thread: cpu_time(ClockId::ThreadCPUTime), process: cpu_time(ClockId::ProcessCPUTime) }
     }
 
-    fn is_serving_since(&self, earlier: &Self) -> bool {
-        let serving = self.serving.saturating_sub(earlier.serving);
-        serving.as_secs_f64() >= (self.at - earlier.at).as_secs_f64() * SERVING_MIN
+    fn since(self, earlier: Self) -> Self {
+        Self {
+            thread: self.thread.saturating_sub(earlier.thread),
+            process: self.process.saturating_sub(earlier.process),
+        }
     }
 }
 
 impl Throttle {
-    fn begin() -> Self {
-        Self {
-            burst_begun: Cell::new(Instant::now()),
-            accounted: Cell::new(cpu_time(ClockId::ThreadCPUTime)),
-            window: Cell::new(CpuSample::take()),
-            // Assumed until the first measurement: a few needless pauses do no harm.
-            is_serving: Cell::new(true),
-        }
+    fn begin(cpu_limit: Option<f64>) -> Self {
+        Self { cpu_limit, burst_begun: Cell::new(Instant::now()), cpu_times: Cell::new(CpuTimes::read()) }
     }
 
-    /// Pauses the thread if a pause is due. Call it after every small piece of the work. `factor`, from 0 to
-    /// 1, scales the pauses: pass 0 when the work is urgent.
+    /// Lets waiting threads run, and sleeps if the CPU limit requires it. Call it after every small piece of the work.
+    /// `factor`, from 0 to 1, scales the longest sleep. With 0, for urgent work, the call does nothing.
     pub fn pause_if_busy(&self, factor: f64) {
-        if self.burst_begun.get().elapsed() < BURST {
+        let burst = self.burst_begun.get().elapsed();
+        if burst < BURST || factor <= 0.0 {
             return;
         }
-        let pause = self.due_pause(factor);
-        if !pause.is_zero() {
+        let pause = self.cpu_limit.map_or(Duration::ZERO, |cpu_limit| {
+            let now = CpuTimes::read();
+            due_pause(cpu_limit, burst, now.since(self.cpu_times.replace(now)), factor)
+        });
+        if pause.is_zero() {
+            thread::yield_now();
+        } else {
             thread::sleep(pause);
         }
         self.burst_begun.set(Instant::now());
     }
+}
 
-    /// How long to pause for the work that was done since the last call.
-    fn due_pause(&self, factor: f64) -> Duration {
-        let worked = self.record_cpu_time();
-        let (now, before) = (CpuSample::take(), self.window.get());
-        if now.at - before.at >= WINDOW {
-            self.is_serving.set(now.is_serving_since(&before));
-            self.window.set(now);
-        }
-        if !self.is_serving.get() {
-            return Duration::ZERO;
-        }
-        worked.mul_f64(PAUSE_FACTOR * factor.clamp(0.0, 1.0)).min(PAUSE_MAX)
-    }
-
-    /// Counts the CPU time of this thread since the last call, and returns it.
-    fn record_cpu_time(&self) -> Duration {
-        let cpu_time = cpu_time(ClockId::ThreadCPUTime);
-        let worked = cpu_time.saturating_sub(self.accounted.replace(cpu_time));
-        BACKGROUND_CPU_NS.fetch_add(u64::try_from(worked.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
-        worked
-    }
+/// The sleep after a `burst` that keeps the process within its part of `cpu_limit`. `used` covers the burst and the
+/// sleep before it.
+fn due_pause(cpu_limit: f64, burst: Duration, used: CpuTimes, factor: f64) -> Duration {
+    let pause = used.process.div_f64(cpu_limit * CPU_LIMIT_PART).saturating_sub(burst);
+    pause.min(used.thread.mul_f64(PAUSE_FACTOR_MAX * factor.min(1.0))).min(PAUSE_MAX)
 }
 
 fn cpu_time(clock: ClockId) -> Duration {
@@ -197,11 +180,7 @@ fn cpu_time(clock: ClockId) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicBool;
-
     use super::*;
-
-    const PATIENCE: Duration = Duration::from_secs(60);
 
     #[cfg(target_os = "linux")]
     fn niceness() -> i32 {
@@ -226,34 +205,27 @@ mod tests {
         assert_eq!(niceness(), before);
     }
 
-    #[test]
-    fn work_pauses_while_the_process_serves_unless_the_factor_is_zero() {
-        let is_over = AtomicBool::new(false);
-        let (throttled, unthrottled) = thread::scope(|scope| {
-            scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
-                    std::hint::spin_loop();
-                }
-            });
-            let throttle = Throttle::begin();
-            throttle.is_serving.set(false);
-            let begun = Instant::now();
-            let mut pause = Duration::ZERO;
-            while pause.is_zero() && begun.elapsed() < PATIENCE {
-                pause = throttle.due_pause(1.0);
-            }
-            is_over.store(true, Ordering::Relaxed);
-            (pause, throttle.due_pause(0.0))
-        });
-        assert!(!throttled.is_zero() && throttled <= PAUSE_MAX, "{throttled:?}");
-        assert_eq!(unthrottled, Duration::ZERO);
+    /// The pause after a burst of 2 ms, beside which other threads have used `others_ms`.
+    fn pause_ms(cpu_limit: f64, others_ms: u64, factor: f64) -> u128 {
+        let burst = Duration::from_millis(2);
+        let used = CpuTimes { thread: burst, process: burst + Duration::from_millis(others_ms) };
+        due_pause(cpu_limit, burst, used, factor).as_millis()
     }
 
     #[test]
-    fn work_pauses_several_times_as_long_as_it_runs() {
-        let throttle = Throttle::begin();
-        // A sample in the future keeps `is_serving` set for the whole test.
-        throttle.window.set(CpuSample { at: Instant::now() + 10 * PATIENCE, ..throttle.window.get() });
+    fn work_sleeps_only_to_keep_the_process_within_half_of_its_cpu_limit() {
+        assert_eq!([4.0, 2.0, 1.0, 0.5].map(|cpu_limit| pause_ms(cpu_limit, 0, 1.0)), [0, 0, 2, 6]);
+        assert_eq!([0, 2, 4, 6].map(|others_ms| pause_ms(4.0, others_ms, 1.0)), [0, 0, 1, 2]);
+    }
+
+    #[test]
+    fn work_goes_on_when_requests_use_the_whole_cpu_limit() {
+        assert_eq!([1.0, 0.5, 0.0].map(|factor| pause_ms(1.0, 1000, factor)), [14, 7, 0]);
+    }
+
+    #[test]
+    fn work_under_a_small_cpu_limit_sleeps_longer_than_it_runs() {
+        let throttle = Throttle::begin(Some(0.01));
         let begun = Instant::now();
         let end = cpu_time(ClockId::ThreadCPUTime) + Duration::from_millis(40);
         while cpu_time(ClockId::ThreadCPUTime) < end {
@@ -261,19 +233,6 @@ mod tests {
         }
         // The pauses set a lower bound, however fast the machine is.
         assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
-    }
-
-    #[test]
-    fn cpu_time_beyond_background_work_shows_that_the_process_serves() {
-        let begin = CpuSample { at: Instant::now(), serving: Duration::from_secs(5) };
-        let after = |serving_ms| CpuSample {
-            at: begin.at + Duration::from_millis(20),
-            serving: begin.serving + Duration::from_millis(serving_ms),
-        };
-        assert!(!after(0).is_serving_since(&begin));
-        assert!(!after(1).is_serving_since(&begin));
-        assert!(after(2).is_serving_since(&begin));
-        assert!(after(30).is_serving_since(&begin));
     }
 
     #[tokio::test]

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-/// The kinds of control groups: the type of their file system, and the files with limits. Above `memory.high`
-/// the kernel throttles a process so much that it serves no client.
-const KINDS: [(&str, &[&str]); 2] =
-    [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
+use vaylix_consensus::cgroup;
+
+/// The files with the limits of a control group, in version 2 and version 1. Above `memory.high` the kernel throttles
+/// a process so much that it serves no client.
+const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
 /// The memory of the machine or of the container; none where the system does not tell.
 pub(crate) fn available_bytes() -> Option<u64> {
@@ -36,10 +37,12 @@ fn machine_bytes() -> Option<u64> {
 
 /// What the files of a system below `root` say of its memory.
 fn available_below(root: &Path) -> Option<u64> {
-    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let total = kibibytes(&read("proc/meminfo"), "MemTotal:");
-    let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
-    let limits = mounts.lines().filter_map(|mount| group_limit(root, &groups, mount));
+    let total =
+        fs::read_to_string(root.join("proc/meminfo")).ok().and_then(|list| kibibytes(&list, "MemTotal:"));
+    let groups = cgroup::directories(root, "memory");
+    let files = groups.iter().flat_map(|group| LIMIT_FILES.map(|file| group.join(file)));
+    // "max" is no number, and no limit.
+    let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
     // Without a limit, cgroup v1 reports more than any machine has.
     limits.chain(total).min()
 }
@@ -49,32 +52,6 @@ pub(crate) fn kibibytes(list: &str, name: &str) -> Option<u64> {
     let value = list.lines().find_map(|line| line.strip_prefix(name))?;
     let kibibytes: u64 = value.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kibibytes.checked_mul(1024)
-}
-
-/// The lowest limit of the process's group and of all groups above it, if `mount`, a line of `/proc/self/mountinfo`, is
-/// their file system. `groups` is `/proc/self/cgroup`.
-fn group_limit(root: &Path, groups: &str, mount: &str) -> Option<u64> {
-    let (mount, file_system) = mount.split_once(" - ")?;
-    let [_, _, _, mounted, mount_point, ..] = mount.split(' ').collect::<Vec<_>>()[..] else { return None };
-    let [kind, _, options] = file_system.split(' ').collect::<Vec<_>>()[..] else { return None };
-    let (_, files) = KINDS.into_iter().find(|(name, _)| *name == kind)?;
-    let has_memory = |controllers: &str| controllers.split(',').any(|controller| controller == "memory");
-    if kind == "cgroup" && !has_memory(options) {
-        return None;
-    }
-    let group = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let is_meant = if kind == "cgroup" { has_memory(controllers) } else { controllers.is_empty() };
-        is_meant.then_some(path)
-    })?;
-    // Inside a container the file system may begin at the group of the container, or name groups outside of it.
-    let group = Path::new(group).strip_prefix(mounted).unwrap_or(Path::new(""));
-    let top = root.join(mount_point.trim_start_matches('/'));
-    let own = top.join(group);
-    let groups = own.ancestors().take_while(|group| group.starts_with(&top));
-    // "max" is no number, and no limit.
-    let limits = groups.flat_map(|group| files.iter().map(|file| group.join(file)));
-    limits.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
 #[cfg(test)]
