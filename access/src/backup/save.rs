@@ -22,6 +22,8 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub struct Saving {
     /// The operation whose permission the client needs until the end.
     pub operation: OperationKind,
+    /// The approximate size of the document.
+    pub estimated_byte_len: u64,
     /// The chunks, followed by the summary or an error.
     pub parts: mpsc::Receiver<Result<SavedPart, CallError>>,
 }
@@ -59,6 +61,7 @@ impl Backups {
                 return Err(errors::invalid("a server without authentication has no users to save").into());
             }
             let view = if accepts_stale { self.stale_view()? } else { self.current_view().await? };
+            let estimated_byte_len = dump::estimated_byte_len(&self.gateway.root().await?);
             let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let backups = self.clone();
             vaylix_fairness::spawn(async move {
@@ -70,7 +73,7 @@ impl Backups {
                     () = sender.closed() => {}
                 }
             });
-            Ok(Saving { operation: kind, parts })
+            Ok(Saving { operation: kind, estimated_byte_len, parts })
         })
     }
 

@@ -61,10 +61,15 @@ pub(crate) async fn save(
 ) -> Result<impl Stream<Item = Result<SaveBackupResponse>>> {
     let SaveBackupRequest { with_users, with_prefixes, stale } = request;
     let mut caller = auth.identify().await?;
-    let Saving { operation, parts } =
+    let Saving { operation, estimated_byte_len, parts } =
         auth.access()?.backups.save(&mut caller, scope(with_users, with_prefixes), stale).await?;
     let leased_key_count = locks::leased_key_count(caller.gateway()).await?;
-    let first = SaveBackupResponse { header: header(&caller), leased_key_count, ..Default::default() };
+    let first = SaveBackupResponse {
+        header: header(&caller),
+        leased_key_count,
+        estimated_byte_len: Some(estimated_byte_len),
+        ..Default::default()
+    };
     let parts = while_permitted(caller, operation, parts).map(|part| {
         Ok(match part? {
             SavedPart::Chunk(chunk) => SaveBackupResponse { chunk, ..Default::default() },

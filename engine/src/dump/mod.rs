@@ -12,8 +12,16 @@ pub use vaylix_backup::{
 };
 
 use crate::op::RestoreEntry;
+use crate::quotas::KEY_OVERHEAD_BYTES;
 use crate::sequence::Sequence;
 use crate::state::StateView;
+
+/// The approximate size of the document that [`write`] makes of `view`. Takes constant time.
+#[must_use]
+pub fn estimated_byte_len(view: &StateView) -> u64 {
+    let count = view.len() as u64;
+    vaylix_backup::estimated_byte_len(count, view.key_bytes().saturating_sub(count * KEY_OVERHEAD_BYTES))
+}
 
 /// Writes the keys that are live at `created_at_ms` (unix milliseconds), and `settings`. Returns what the
 /// manifest records.

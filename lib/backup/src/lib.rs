@@ -53,7 +53,7 @@ pub use error::{DumpError, Purpose};
 pub use manifest::{Manifest, ManifestError};
 pub use prefixes::{Prefix, Quota};
 pub use read::{Checked, check, entries};
-pub use write::write;
+pub use write::{estimated_byte_len, write};
 
 /// The document version that is written.
 pub const VERSION: u64 = 2;

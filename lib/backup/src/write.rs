@@ -4,12 +4,25 @@ use std::io::{self, BufWriter, Write};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 
-use super::{Entry, EntryV2, Header, SOURCE_ENGINE_VERSION, Settings, Summary, VERSION, hex};
+use super::{Entry, Header, SOURCE_ENGINE_VERSION, Settings, Summary, VERSION, hex};
 
 /// The size of writes to the sink.
 const BUFFER_BYTES: usize = 256 << 10;
+
+/// Bytes that are converted to base64 at once. A multiple of three, so that only the last piece is padded.
+const BASE64_PIECE_BYTES: usize = 3 << 12;
+
+/// The usual size of an entry without its key and value.
+const ENTRY_OVERHEAD_BYTES: u64 =
+    r#"{"key":"","value_base64":"","expires_at_ms":null,"version":1},"#.len() as u64;
+
+/// The approximate size of a document with `entry_count` entries, whose keys and values have `content_bytes`.
+#[must_use]
+pub fn estimated_byte_len(entry_count: u64, content_bytes: u64) -> u64 {
+    entry_count * ENTRY_OVERHEAD_BYTES + content_bytes / 3 * 4
+}
 
 /// Writes the `entries` of the state after the log entry `source_sequence`, and `settings`. Returns what the
 /// manifest records.
@@ -31,7 +44,7 @@ pub fn write<'a>(
         source_sequence,
         source_revision: crate::source_revision(revision, created_at_ms),
     };
-    let sink = HashingWriter { sink, hash: Sha256::new(), byte_len: 0 };
+    let sink = HashingWriter { sink, hash: Context::new(&SHA256), byte_len: 0 };
     let mut sink = BufWriter::with_capacity(BUFFER_BYTES, sink);
     let (access, prefixes, quotas) = match settings {
         Some(Settings { access, prefixes, quotas }) => (access, Some(prefixes), quotas),
@@ -58,28 +71,17 @@ pub fn write<'a>(
     sink.write_all(&head[1..head.len() - 1])?;
     sink.write_all(b",\"entries\":[")?;
     let mut entry_count = 0;
-    let mut value_base64 = String::new();
-    for Entry { key, value, expires_at_ms, version } in entries {
+    let mut scratch = vec![0; BASE64_PIECE_BYTES / 3 * 4];
+    for entry in entries {
         if entry_count > 0 {
             sink.write_all(b",")?;
         }
-        value_base64.clear();
-        STANDARD.encode_string(value, &mut value_base64);
-        let text = str::from_utf8(&key).ok();
-        let key_base64 = text.is_none().then(|| STANDARD.encode(&key));
-        let entry = EntryV2 {
-            key: text.map(Into::into),
-            key_base64,
-            value_base64: value_base64.as_str().into(),
-            expires_at_ms,
-            version,
-        };
-        serde_json::to_writer(&mut sink, &entry)?;
+        write_entry(&entry, &mut scratch, &mut sink)?;
         entry_count += 1;
     }
     sink.write_all(b"]}")?;
     let sink = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
-    let sha256 = hex(&sink.hash.finalize());
+    let sha256 = hex(sink.hash.finish().as_ref());
     Ok(Summary {
         header,
         entry_count,
@@ -92,10 +94,38 @@ pub fn write<'a>(
     })
 }
 
+/// Does not use serde for the whole entry: it would search the base64 text for characters to escape.
+fn write_entry(entry: &Entry<'_>, scratch: &mut [u8], sink: &mut impl Write) -> io::Result<()> {
+    if let Ok(key) = str::from_utf8(&entry.key) {
+        sink.write_all(b"{\"key\":")?;
+        serde_json::to_writer(&mut *sink, key)?;
+    } else {
+        sink.write_all(b"{\"key_base64\":")?;
+        write_base64(&entry.key, scratch, sink)?;
+    }
+    sink.write_all(b",\"value_base64\":")?;
+    write_base64(&entry.value, scratch, sink)?;
+    sink.write_all(b",\"expires_at_ms\":")?;
+    serde_json::to_writer(&mut *sink, &entry.expires_at_ms)?;
+    sink.write_all(b",\"version\":")?;
+    serde_json::to_writer(&mut *sink, &entry.version)?;
+    sink.write_all(b"}")
+}
+
+/// Writes a JSON string. `scratch` has room for the text of one piece.
+fn write_base64(bytes: &[u8], scratch: &mut [u8], sink: &mut impl Write) -> io::Result<()> {
+    sink.write_all(b"\"")?;
+    for piece in bytes.chunks(BASE64_PIECE_BYTES) {
+        let len = STANDARD.encode_slice(piece, scratch).map_err(io::Error::other)?;
+        sink.write_all(&scratch[..len])?;
+    }
+    sink.write_all(b"\"")
+}
+
 /// A sink that counts and hashes the bytes written to it.
 struct HashingWriter<'a, W> {
     sink: &'a mut W,
-    hash: Sha256,
+    hash: Context,
     byte_len: u64,
 }
 
@@ -109,5 +139,38 @@ impl<W: Write> Write for HashingWriter<'_, W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.sink.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_of_several_pieces_is_one_base64_text() {
+        let lengths = [0, 1, BASE64_PIECE_BYTES - 1, BASE64_PIECE_BYTES, 2 * BASE64_PIECE_BYTES + 1];
+        for len in lengths {
+            let value: Vec<u8> = (0..=250).cycle().take(len).collect();
+            let entry =
+                Entry { key: b"a\"\n".into(), value: (&value).into(), expires_at_ms: Some(7), version: 3 };
+            let mut document = Vec::new();
+            write([entry].into_iter(), None, 5, 1, 1, &mut document).unwrap();
+            let text = STANDARD.encode(&value);
+            let end =
+                format!(r#"[{{"key":"a\"\n","value_base64":"{text}","expires_at_ms":7,"version":3}}]}}"#);
+            assert!(document.ends_with(end.as_bytes()), "{len}");
+        }
+    }
+
+    #[test]
+    fn the_estimate_is_close_for_small_and_large_values() {
+        for value_len in [10, 10_000] {
+            let value = vec![0; value_len];
+            let entry =
+                Entry { key: b"app/key".into(), value: value.into(), expires_at_ms: None, version: 1 };
+            let written = write(std::iter::repeat_n(entry, 100), None, 5, 1, 1, &mut io::sink()).unwrap();
+            let estimate = estimated_byte_len(100, 100 * (7 + value_len as u64));
+            assert!(estimate.abs_diff(written.byte_len) < written.byte_len / 20, "{estimate}: {written:?}");
+        }
     }
 }

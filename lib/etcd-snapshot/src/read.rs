@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use prost::Message;
 use prost::bytes::Bytes;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use vaylix_etcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
@@ -173,18 +173,18 @@ fn places<'a>(keys: &'a BTreeMap<Vec<u8>, Place>, prefix: &[u8]) -> impl Iterato
 /// Compares the first `len` bytes with the checksum behind them.
 fn verify(file: &mut (impl Read + Seek), len: u64) -> Result<(), Error> {
     file.rewind()?;
-    let mut hash = Sha256::new();
+    let mut hash = Context::new(&SHA256);
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut left = len;
     while left > 0 {
         let piece = &mut buffer[..usize::try_from(left).unwrap_or(usize::MAX).min(BUFFER_BYTES)];
         file.read_exact(piece)?;
-        hash.update(&*piece);
+        hash.update(piece);
         left -= piece.len() as u64;
     }
     let mut stated = [0; CHECKSUM_BYTES];
     file.read_exact(&mut stated)?;
-    if hash.finalize()[..] != stated {
+    if hash.finish().as_ref() != stated {
         return Err(Error::Damaged("its SHA-256 checksum does not match its contents".to_owned()));
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
 use crate::bolt::{Shape, Writer};
@@ -51,11 +51,11 @@ impl<'a, C: Contents> Layout<'a, C> {
     /// # Errors
     /// Those of `sink`.
     pub fn write(&self, sink: impl Write) -> io::Result<()> {
-        let mut hashed = Hashed { sink, hash: Sha256::new() };
+        let mut hashed = Hashed { sink, hash: Context::new(&SHA256) };
         if write_database(self.contents, &mut hashed, self.shape)? != self.shape {
             return Err(io::Error::other("the contents have changed"));
         }
-        hashed.sink.write_all(&hashed.hash.finalize())?;
+        hashed.sink.write_all(hashed.hash.finish().as_ref())?;
         hashed.sink.flush()
     }
 }
@@ -85,9 +85,12 @@ fn write_database(contents: &impl Contents, sink: impl Write, shape: Shape) -> i
 fn write_keys(contents: &impl Contents, writer: &mut Writer<impl Write>) -> io::Result<()> {
     let present = contents.revision();
     let mut last = Revision { main: 0, sub: 0, is_deletion: false };
+    let mut encoded = Vec::new();
     let mut put = |main, is_deletion, record: KeyValue| {
         last = Revision { main, sub: if main == last.main { last.sub + 1 } else { 0 }, is_deletion };
-        writer.put(&last.encode(), &record.encode_to_vec())
+        encoded.clear();
+        record.encode(&mut encoded)?;
+        writer.put(&last.encode(), &encoded)
     };
     let mut has_present = false;
     for record in contents.keys() {
@@ -107,7 +110,7 @@ fn write_keys(contents: &impl Contents, writer: &mut Writer<impl Write>) -> io::
 
 struct Hashed<W> {
     sink: W,
-    hash: Sha256,
+    hash: Context,
 }
 
 impl<W: Write> Write for Hashed<W> {

@@ -1,5 +1,6 @@
 //! Backups, with download and upload.
 
+mod download;
 mod draft;
 mod save;
 

@@ -3,7 +3,6 @@
 //! It goes into a temporary file first, also on its way to standard output. So only a checked backup leaves this
 //! program, another node can begin again after a failure, and a slow reader of the output keeps no node waiting.
 
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Seek as _, Write as _};
 use std::path::Path;
 
@@ -11,6 +10,7 @@ use vaylix_admin_proto::v1::{BackupSummary, ConfirmBackupRequest, SaveBackupRequ
 use vaylix_backup::{Manifest, Purpose};
 use vaylix_proto::Code;
 
+use super::download::{Destination, Download};
 use super::draft::Draft;
 use super::{CHUNK_BYTES, manifest_of, summary, to_output};
 use crate::commands::maintenance::node;
@@ -19,7 +19,6 @@ use crate::connection::{Client, Kind};
 use crate::error::{Error, FailedEndpoint, file_error};
 use crate::options::{BackupContent, SaveBackup};
 use crate::output::{Progress, print_status};
-use crate::render::time;
 
 /// A backup that has arrived and is checked.
 struct Saved {
@@ -39,7 +38,8 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
         save_to_output(&session.client, request).await?
     } else {
         let draft = Draft::begin(file, *replace)?;
-        let saved = fetch(&session.client, request, draft.content(), file).await?;
+        let destination = Destination { file: draft.content(), path: file, is_durable: true };
+        let saved = fetch(&session.client, request, destination).await?;
         draft.publish()?;
         // Without it, nothing would show that a value has changed on the disk.
         let path = manifest_of(file);
@@ -78,7 +78,8 @@ async fn save_to_output(client: &Client, request: SaveBackupRequest) -> Result<S
     let directory = std::env::temp_dir();
     // It has no name, so nothing stays if the program is killed.
     let mut spool = tempfile::tempfile().map_err(file_error(&directory))?;
-    let saved = fetch(client, request, &spool, &directory).await?;
+    let destination = Destination { file: &spool, path: &directory, is_durable: false };
+    let saved = fetch(client, request, destination).await?;
     spool.rewind().map_err(file_error(&directory))?;
     let mut spool = BufReader::with_capacity(CHUNK_BYTES, spool);
     loop {
@@ -92,18 +93,17 @@ async fn save_to_output(client: &Client, request: SaveBackupRequest) -> Result<S
     }
 }
 
-/// Fills `file` with the backup of the first endpoint that gives a whole one. `path` names the file in errors.
+/// Fills `destination` with the backup of the first endpoint that gives a whole one.
 async fn fetch(
     client: &Client,
     request: SaveBackupRequest,
-    file: &File,
-    path: &Path,
+    destination: Destination<'_>,
 ) -> Result<Saved, Error> {
     let mut failures = Vec::new();
     let mut refusals = Vec::new();
     for endpoint in client.endpoints() {
         let mut client = client.for_endpoint(endpoint);
-        match fetch_from(&mut client, request, file, path).await {
+        match fetch_from(&mut client, request, destination).await {
             Ok((answer, manifest)) => return Ok(Saved { client, answer, manifest }),
             Err(Error::Unreachable(more)) => failures.extend(more),
             Err(error) if error.is(Code::UnsupportedRemoteCommand) => refusals.push(format!(
@@ -127,15 +127,13 @@ async fn fetch(
     Err(Error::Local(format!("could not get a backup from any endpoint: {reasons}")))
 }
 
-/// Replaces the content of `file` by a backup of one node, reads it again, and compares it with the node's summary.
+/// Replaces the content of `destination` by a backup of one node, checks it, and compares it with the node's summary.
 async fn fetch_from(
     client: &mut Client,
     request: SaveBackupRequest,
-    mut file: &File,
-    path: &Path,
+    destination: Destination<'_>,
 ) -> Result<(SaveBackupResponse, Manifest), Error> {
-    file.set_len(0).map_err(file_error(path))?;
-    file.rewind().map_err(file_error(path))?;
+    let mut download = Download::begin(destination)?;
     let mut stream = client.open(request).await?;
     let failed = |reason: &str| {
         Error::Unreachable(vec![FailedEndpoint::unreachable(&client.address(), reason.to_owned())])
@@ -146,19 +144,22 @@ async fn fetch_from(
     loop {
         let next = tokio::time::timeout(silence_max, stream.next()).await;
         let next = next.map_err(|_elapsed| failed("timed out waiting for backup data"))?;
-        let Some(SaveBackupResponse { header, chunk, backup, leased_key_count }) = next? else { break };
-        file.write_all(&chunk).map_err(file_error(path))?;
+        let Some(SaveBackupResponse { header, chunk, backup, leased_key_count, estimated_byte_len }) = next?
+        else {
+            break;
+        };
+        download.append(&chunk)?;
+        if let Some(total) = estimated_byte_len {
+            progress.set(0, total);
+        }
         progress.add(chunk.len() as u64);
         answer.header = answer.header.or(header);
         answer.backup = backup;
         answer.leased_key_count = answer.leased_key_count.max(leased_key_count);
     }
     let sent = answer.backup.as_ref().ok_or_else(|| failed("the backup was truncated"))?;
-
-    file.rewind().map_err(file_error(path))?;
-    let found = vaylix_backup::check(file, time::now_ms())
-        .map_err(|error| failed(&error.message(Purpose::Verify)))?
-        .summary;
+    progress.set(sent.size_bytes, sent.size_bytes);
+    let found = download.finish().await?.map_err(|error| failed(&error.message(Purpose::Verify)))?.summary;
     if found.sha256 != sent.sha256 {
         return Err(failed("the backup was corrupted in transit: SHA-256 mismatch"));
     }
