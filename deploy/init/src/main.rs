@@ -15,8 +15,11 @@
 //!
 //! If it is not started as root, because the orchestrator does not allow that, it creates the directories if it can and
 //! changes no owners. Errors are one line, `[vaylix-init] …`, on standard error, with status 1.
+//!
+//! The command `kubernetes-setup` is built in: it is the [Job of the Helm chart](kubernetes).
 
 mod identity;
+mod kubernetes;
 mod ownership;
 
 use std::ffi::OsString;
@@ -25,6 +28,8 @@ use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
+
+use clap::Parser as _;
 
 use crate::identity::Identity;
 
@@ -49,11 +54,19 @@ enum Error {
     Identity { what: &'static str, source: io::Error },
     #[error("cannot start {program:?}: {source}")]
     Exec { program: OsString, source: io::Error },
+    #[error("cannot set up the release: {0}")]
+    Setup(io::Error),
 }
 
 fn main() -> ExitCode {
-    // Returns only on failure.
-    let Err(error) = run(std::env::args_os().skip(1).collect());
+    let command: Vec<_> = std::env::args_os().skip(1).collect();
+    let result = if command.first().is_some_and(|program| program == kubernetes::COMMAND) {
+        kubernetes::Setup::parse_from(command).run().map_err(Error::Setup)
+    } else {
+        // Returns only on failure.
+        run(command).map(drop)
+    };
+    let Err(error) = result else { return ExitCode::SUCCESS };
     // Standard error may be gone; the exit status still reports the failure.
     let _ = writeln!(io::stderr(), "[vaylix-init] {error}");
     ExitCode::FAILURE

@@ -23,10 +23,15 @@ fn emptied_hosts_found_no_second_cluster_until_the_operator_says_so() {
     let addresses = hosts.each_ref().map(|host| host.address.to_string());
     hosts[0].set_up(&["init", &addresses[0], &addresses[1], &addresses[2]], "").unwrap();
     hosts[1].join(&hosts[0], &[]);
+    // The second file disables the first.
+    fs::create_dir_all(hosts[2].file("data")).unwrap();
+    for name in ["data/new-cluster", "data/new-cluster.done"] {
+        fs::write(hosts[2].file(name), "").unwrap();
+    }
     hosts.iter_mut().for_each(Host::start);
     hosts.iter_mut().for_each(|host| host.await_log("none has a bootstrap file"));
 
-    fs::write(hosts[2].file("data/new-cluster"), "").unwrap();
+    fs::remove_file(hosts[2].file("data/new-cluster.done")).unwrap();
     hosts[0].await_voters(3);
 }
 

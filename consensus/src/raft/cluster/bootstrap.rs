@@ -15,6 +15,7 @@
 //! a cluster exists, with or without a founding file.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -84,16 +85,21 @@ async fn call_founders(cluster: &Cluster, until: Instant) {
 /// Whether the founding file of this node exists. The other seeds get this answer too.
 async fn look_for_founding_file(cluster: &Cluster) -> Result<bool, ClusterError> {
     let Some(file) = cluster.0.config.founding_file.clone() else { return Ok(false) };
-    let exists = host::blocking(move || file.is_file()).await.map_err(ClusterError::failed)?;
+    let exists = host::blocking(move || allows_bootstrap(&file)).await.map_err(ClusterError::failed)?;
     cluster.0.has_founding_file.store(exists, Ordering::Release);
     Ok(exists)
+}
+
+/// A file that cannot be deleted, as in a Kubernetes ConfigMap, is disabled by `FILE.done` next to it. Blocks.
+fn allows_bootstrap(founding_file: &Path) -> bool {
+    founding_file.is_file() && !founding_file.with_added_extension("done").exists()
 }
 
 async fn delete_founding_file(cluster: &Cluster) {
     let Some(file) = cluster.0.config.founding_file.clone() else { return };
     // A read-only file system refuses even the deletion of a file that it does not have.
     let delete = move || {
-        if file.is_file()
+        if allows_bootstrap(&file)
             && let Err(error) = std::fs::remove_file(&file)
         {
             tracing::warn!(
