@@ -4,7 +4,7 @@ import contextlib
 import re
 import secrets
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import vaylix
@@ -30,21 +30,24 @@ class Application:
         self.acknowledged: list[str] = []
 
     @contextlib.contextmanager
-    def writing(self) -> Iterator[None]:
-        """Writes must succeed before and after the block, and none that was acknowledged may be lost."""
+    def writing(self) -> Iterator[Callable[[int], None]]:
+        """Writes must succeed before and after the block, and none that was acknowledged may be lost.
+
+        Gives a function that waits for a number of further writes.
+        """
         stop = threading.Event()
         with eventually("the application connects", self._connect) as client, ThreadPoolExecutor(1) as pool:
             writer = pool.submit(self._write, client, stop)
 
-            def wait_for_a_write() -> None:
+            def wait_for_writes(count: int = 1) -> None:
                 # The next acknowledgement may belong to a write that began earlier.
-                count = len(self.acknowledged) + 2
-                eventually("the application writes", lambda: writer.done() or len(self.acknowledged) >= count)
+                total = len(self.acknowledged) + 1 + count
+                eventually("the application writes", lambda: writer.done() or len(self.acknowledged) >= total)
 
             try:
-                wait_for_a_write()
-                yield
-                wait_for_a_write()
+                wait_for_writes()
+                yield wait_for_writes
+                wait_for_writes()
             finally:
                 stop.set()
             failure_count = writer.result()

@@ -26,8 +26,8 @@ def save_authority(cluster: StatefulSet) -> None:
         retry(take("> ca.pem").replace("vaylix-0", f"{cluster.name}-0"))
 
 
-def check_features(cluster: StatefulSet, login: dict[str, str]) -> None:
-    """Clients use the name and the ports of the service."""
+def check_features(cluster: StatefulSet, login: dict[str, str]) -> str:
+    """Clients use the name and the ports of the service. Returns a command that evaluates a flag."""
     ports = get(f"service {cluster.name}")["spec"]["ports"]
     urls = {port["name"]: f"https://{cluster.service}:{port['port']}" for port in ports}
     save_authority(cluster)
@@ -40,8 +40,11 @@ def check_features(cluster: StatefulSet, login: dict[str, str]) -> None:
     flag = '{"state":"ENABLED","variants":{"on":true},"defaultVariant":"on"}'
     cluster.exec(f"vaylixctl key put shop/flags/checkout '{flag}'")
     headers = f"-H 'x-api-key: {re.split('[:@]', url)[2]}' -H 'flagd-selector: flagSetId=shop'"
-    evaluate = f"curl -sS --cacert ca.pem {headers} -d @- {urls['flags']}/ofrep/v1/evaluate/flags/checkout"
-    retry(evaluate, '"value":true', '{"context":{}}')
+    context = '{"context":{}}'
+    evaluate = (
+        f"curl -sS --cacert ca.pem {headers} -d '{context}' {urls['flags']}/ofrep/v1/evaluate/flags/checkout"
+    )
+    retry(evaluate, '"value":true')
 
     cluster.exec("vaylixctl archive flush")
     cluster.exec("vaylix archive verify")
@@ -50,6 +53,19 @@ def check_features(cluster: StatefulSet, login: dict[str, str]) -> None:
         log = shell(f"kubectl logs {cluster.name}-{pod}")
         complaints = re.findall(r".*(?:is not a server setting|is ignored: put|set its mode).*", log)
         assert not complaints, complaints
+    return evaluate
+
+
+def check_flags_without_quorum(cluster: StatefulSet, evaluate: str) -> None:
+    """Leaves only the first pod running."""
+    others = [pod for pod in cluster.pods() if pod]
+    for pod in others:
+        cluster.break_pod(pod)
+    # A pod that the quorum needs would go on serving.
+    for pod in others:
+        cluster.kill_server(pod)
+    cluster.wait_for_ready()
+    retry(evaluate.replace(f"//{cluster.name}.", f"//{cluster.name}-nodes."), '"value":true')
 
 
 def check_wrapped_keyring(volume: Path) -> None:

@@ -73,6 +73,42 @@ def a_render_has_no_hook() -> None:
     assert "helm.sh/hook" not in helm("template db", ALL_FEATURES).succeeded()
 
 
+def a_render_is_deterministic() -> None:
+    for values in {}, ALL_FEATURES:
+        assert helm("template db", values).succeeded() == helm("template db", values).succeeded()
+
+
+def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
+    cases: list[tuple[Object, set[str]]] = [
+        ({}, {"Job"}),
+        ({"existingSecret": "own"}, {"Job"}),
+        ({"newCluster": False}, {"Job"}),
+        ({"existingSecret": "own", "newCluster": False}, set()),
+        ({"setupJob": False}, {"Secret"}),
+        ({"image": "vaylix:0.13"}, {"Secret"}),
+        ({"image": "vaylix:v0.14.0@sha256:00"}, {"Secret"}),
+        ({"image": "vaylix:0.140.0"}, {"Job"}),
+        ({"image": "vaylix:0.14.0", "setupJob": True}, {"Job"}),
+    ]
+    for values, expected in cases:
+        rendered = helm("template db", values).succeeded()
+        assert set(re.findall(r"^kind: (Job|Secret)$", rendered, re.MULTILINE)) == expected, values
+        may_read_secret = "resources: [secrets]" in rendered
+        assert may_read_secret == (expected == {"Job"} and "existingSecret" not in values), values
+
+
+def a_setting_overrides_a_default() -> None:
+    variable = "VAYLIX_CLUSTER_REJOIN_AFTER_DAMAGE"
+    cases: list[tuple[Object, str]] = [
+        ({}, "true"),
+        ({"settings": {"cluster-rejoin-after-damage": False}}, "false"),
+        ({"extraEnv": [{"name": variable, "value": "false"}]}, "false"),
+    ]
+    for values, expected in cases:
+        rendered = helm("template db", values).succeeded()
+        assert re.findall(rf'{variable},?\s+value: "(\w+)"', rendered) == [expected], values
+
+
 def each_section_with_commands_has_a_scenario() -> None:
     source = "".join(file.read_text() for file in Path(__file__).parent.rglob("*.py"))
     for heading, commands in commands_by_heading().items():
@@ -86,6 +122,9 @@ if __name__ == "__main__":
         an_empty_list_of_peers_admits_no_client,
         a_users_bind_address_wins,
         a_render_has_no_hook,
+        a_render_is_deterministic,
+        the_setup_job_is_rendered_only_where_it_has_work_and_can_run,
+        a_setting_overrides_a_default,
         each_section_with_commands_has_a_scenario,
     ):
         check()

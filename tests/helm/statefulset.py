@@ -1,6 +1,7 @@
 """The pods of one StatefulSet. A number stands for the pod that has it in its name."""
 
 import json
+import re
 from pathlib import Path
 
 from commands import Object, eventually, retry, shell, try_shell
@@ -44,7 +45,11 @@ class StatefulSet:
         eventually(f"the voters are {names}", lambda: self.voters(pod) == names)
 
     def wait_until_stopped(self) -> None:
-        eventually("no pod is left", lambda: f"pod/{self.name}-" not in shell("kubectl get pods -o name"))
+        server = re.compile(rf"^pod/{self.name}-\d+$", re.MULTILINE)
+        eventually("no pod is left", lambda: not server.search(shell("kubectl get pods -o name")))
+
+    def wait_for_delayed_shutdown(self, pod: int) -> None:
+        retry(f"kubectl logs {self.name}-{pod}", "waiting to shut down")
 
     def exec(self, command: str, expected: str = "", pod: int = 0) -> str:
         return retry(f"kubectl exec {self.name}-{pod} -- {command}", expected)
@@ -64,12 +69,19 @@ class StatefulSet:
         """The pod has an image without a server until it is replaced."""
         shell(f"kubectl set image pod/{self.name}-{pod} vaylix={PAUSE_IMAGE}")
 
+    def kill_server(self, pod: int) -> None:
+        """Kills the server's container, if it still runs. The pod stays."""
+        (status,) = (
+            one for one in self.pods()[pod]["status"]["containerStatuses"] if one["name"] == "vaylix"
+        )
+        try_shell(f"ctr --namespace k8s.io tasks kill --signal KILL {status['containerID'].split('//')[1]}")
+
     def volume(self, pod: int) -> Path:
         return on_node(f"volumes/{get(f'pvc data-{self.name}-{pod}')['spec']['volumeName']}")
 
     def lose_volumes(self, *pods: int) -> None:
         shell("kubectl delete pvc --wait=false " + " ".join(f"data-{self.name}-{pod}" for pod in pods))
-        shell("kubectl delete pod " + " ".join(f"{self.name}-{pod}" for pod in pods))
+        shell("kubectl delete pod --now " + " ".join(f"{self.name}-{pod}" for pod in pods))
 
 
 def is_ready(pod: Object) -> bool:

@@ -49,7 +49,7 @@ def run_scenario(name: str) -> bool:
     if status:
         output = describe(namespace) + output
     print(f"{output}-- {name}: {'FAILED' if status else 'passed'} ({time.monotonic() - started:.0f} s)")
-    shell(f"kubectl delete namespace {namespace} --wait=false")
+    shell(f"kubectl delete namespace {namespace} --wait=false --ignore-not-found")
     return status == 0
 
 

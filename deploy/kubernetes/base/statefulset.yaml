@@ -20,8 +20,8 @@ spec:
         # Whom `kubectl logs` and `kubectl exec` mean, also where another container is beside it.
         kubectl.kubernetes.io/default-container: vaylix
     spec:
-      # On SIGTERM a leader transfers leadership, and every node takes a snapshot.
-      terminationGracePeriodSeconds: 120
+      # A day for VAYLIX_SHUTDOWN_WAIT_SECONDS, and two minutes to transfer leadership and take a snapshot.
+      terminationGracePeriodSeconds: 86520
       # It asks nothing of Kubernetes.
       automountServiceAccountToken: false
       # Kubernetes would set VAYLIX_PORT to something like tcp://10.0.0.1:9173, after the service of that name.
@@ -76,11 +76,10 @@ spec:
             - name: VAYLIX_PASSWORD
               valueFrom:
                 secretKeyRef: { name: vaylix, key: password }
+            # A pod that the quorum needs keeps serving after it is deleted.
+            - name: VAYLIX_SHUTDOWN_WAIT_SECONDS
+              value: "86400"
             # [::] takes IPv4 and IPv6.
-            - name: VAYLIX_BIND
-              value: "[::]"
-            - name: VAYLIX_ADMIN_BIND
-              value: "[::]"
             - name: VAYLIX_METRICS_BIND
               value: "[::]:9176"
             - name: VAYLIX_LOG_FORMAT
@@ -90,12 +89,14 @@ spec:
             httpGet: { path: /startupz, port: admin }
             periodSeconds: 5
             failureThreshold: 360
+            terminationGracePeriodSeconds: 120
           # It asks neither disk nor other nodes: a cluster without a majority is not helped by restarts.
           livenessProbe:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
             timeoutSeconds: 3
             failureThreshold: 3
+            terminationGracePeriodSeconds: 120
           readinessProbe:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2

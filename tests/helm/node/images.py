@@ -18,13 +18,13 @@ PAUSE_IMAGE = "localhost/pause:test"
 def load_all() -> None:
     pause = {"pause": TOOLS / "debian/usr/bin/catatonit"}
     load(PAUSE_IMAGE, pause, {"Entrypoint": ["/pause", "-P"], "User": "65535:65535"})
-    load(IMAGE, product_files(), product_settings())
+    load(IMAGE, product_files(PROGRAMS), product_settings())
 
 
-def product_files() -> dict[str, Path]:
+def product_files(programs: Path) -> dict[str, Path]:
     """The programs, with the C library of this machine. Like the shipped image, this one has no shell."""
-    names = "vaylix", "vaylix-client", "vaylixctl", "vaylix-init"
-    files = {f"usr/local/bin/{name}": PROGRAMS / name for name in names}
+    files = {f"usr/local/bin/{name}": programs / name for name in ("vaylix", "vaylix-client", "vaylixctl")}
+    files["usr/local/bin/vaylix-init"] = PROGRAMS / "vaylix-init"
     libraries = re.findall(r"/(\S+) \(0x", shell(shlex.join(["ldd", *map(str, files.values())])))
     return files | {name: Path("/", name) for name in [*libraries, "etc/ssl/certs/ca-certificates.crt"]}
 

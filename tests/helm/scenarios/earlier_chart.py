@@ -1,23 +1,18 @@
 """A release of the chart of 0.13 keeps its secrets, with Helm 3 and 4. The programs are today's."""
 
+import released
 from application import Application, create_url
 from commands import shell, try_shell
 from kubectl import secret
-from places import ROOT
 from release import HELM_3, Release
-
-COMMIT = "521b7e6d"
 
 
 def main() -> None:
-    if try_shell(f"git -C '{ROOT}' cat-file -e {COMMIT}").status:
-        print(f"SKIPPED: the chart of 0.13, because this checkout lacks the commit {COMMIT}")
-        return
-    shell(f"git -C '{ROOT}' archive --prefix=earlier/ {COMMIT}:deploy/helm/vaylix | tar --extract")
+    chart = released.chart("0.13")
     for name, helm in ("three", HELM_3), ("four", "helm"):
         release = Release(name)
         release.helm = helm
-        shell(f"{helm} install {name} ./earlier --values vaylix.yaml")
+        shell(f"{helm} install {name} {chart} --values vaylix.yaml")
         release.wait_for_rollout()
         with Application(create_url(release)).writing():
             the_secrets_stay(release)

@@ -4,7 +4,7 @@ import json
 import re
 
 from application import Application, create_url
-from checks import check_features, check_tools, check_wrapped_keyring
+from checks import check_features, check_flags_without_quorum, check_tools, check_wrapped_keyring
 from commands import eventually, retry, shell, try_shell
 from kubectl import NAMESPACE, create_secret, create_shared_claim, get, secret
 from places import CHART
@@ -17,27 +17,30 @@ def main() -> None:
     create_secret("archive", "key")
     create_shared_claim("archive")
     release = Release("db", **ALL_FEATURES)
-    all_features_work_together(release)
+    evaluate = all_features_work_together(release)
     the_namespace_refuses_a_pod_with_more_rights(release)
     the_alerts_select_what_the_monitor_scrapes(release)
     with Application(create_url(release)).writing():
         a_fourth_pod_joins_and_the_secrets_stay(release)
         fewer_replicas_are_refused_until_the_member_is_removed(release)
+    check_flags_without_quorum(release, evaluate)
     shell("kubectl delete secret db")
     release.try_upgrade().refused("would split the cluster")
     shell("helm uninstall db")
-    release.try_upgrade(removedMembers=[]).refused("volumes exist for db-3")
+    # The claim of the removed member does not block an install.
+    release.try_upgrade(removedMembers=[]).succeeded()
 
 
-def all_features_work_together(release: Release) -> None:
+def all_features_work_together(release: Release) -> str:
     notes = release.upgrade()
     assert "3 nodes with TLS" in notes and "WARNING" not in notes, notes
     generated = secret("db")
     check_tools(release)
-    check_features(release, generated)
+    evaluate = check_features(release, generated)
     release.exec("vaylixctl settings", "1000000000")
     visible = notes + json.dumps(get("statefulsets,pods"))
     assert all(generated[key] not in visible for key in ("password", "cluster-secret")), "a secret is shown"
+    return evaluate
 
 
 def the_namespace_refuses_a_pod_with_more_rights(release: Release) -> None:

@@ -1,7 +1,8 @@
-"""The manual's first steps with the default values, and the guards that need no rollout."""
+"""The manual's first steps with the default values, and the guards that need no complete rollout."""
 
 import secrets
 import subprocess
+from collections.abc import Callable
 
 from application import Application, url_in
 from checks import save_authority
@@ -30,8 +31,8 @@ def main() -> None:
     with application.writing():
         a_rollback_changes_no_secret_and_allows_no_founding()
     a_backup_leaves_a_pod_and_returns(release)
-    with application.writing():
-        an_upgrade_stops_no_second_pod(release)
+    with application.writing() as wait_for_writes:
+        an_upgrade_stops_no_second_pod(release, wait_for_writes)
 
 
 def a_rollback_changes_no_secret_and_allows_no_founding() -> None:
@@ -53,10 +54,9 @@ def a_backup_leaves_a_pod_and_returns(release: Release) -> None:
     release.exec("vaylixctl key get city", "Rome")
 
 
-def an_upgrade_stops_no_second_pod(release: Release) -> None:
+def an_upgrade_stops_no_second_pod(release: Release, wait_for_writes: Callable[[int], None]) -> None:
     release.break_pod(0)
     release.wait_for_ready(1, 2)
-    before = release.uids()
-    release.wait_for_refusal("cause quorum loss", settings={"max-connections": 2000})
-    release.try_upgrade(networkPolicy={"enabled": False}).succeeded()
-    assert release.uids() == before, "an upgrade without a change of the pods has replaced one"
+    release.try_upgrade(image="localhost/mistyped", imagePullPolicy="Never").succeeded()
+    release.wait_for_delayed_shutdown(2)
+    wait_for_writes(10)

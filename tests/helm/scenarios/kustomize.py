@@ -1,7 +1,7 @@
 """All components of kustomize together, with four pods and a prefix for the names."""
 
 import kustomization
-from checks import check_features, check_tools, check_wrapped_keyring
+from checks import check_features, check_flags_without_quorum, check_tools, check_wrapped_keyring
 from commands import shell
 from kubectl import S3_CREDENTIALS, create_secret, create_shared_claim, secret
 from manual import command
@@ -31,7 +31,7 @@ def main() -> None:
     cluster = StatefulSet("a-vaylix")
     cluster.wait_for_rollout()
     check_tools(cluster)
-    check_features(cluster, secret("vaylix"))
+    check_flags_without_quorum(cluster, check_features(cluster, secret("vaylix")))
     shell("kubectl delete statefulset a-vaylix")
     cluster.wait_until_stopped()
     check_wrapped_keyring(cluster.volume(0))

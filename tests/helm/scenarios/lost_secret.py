@@ -69,4 +69,4 @@ def a_deleted_secret_is_not_replaced(release: Release) -> None:
     shell(f"kubectl delete secret,statefulset {release.name}")
     release.try_upgrade().refused("Restore that Secret")
     release.uninstall()
-    assert "WARNING: the CA is new" in release.try_upgrade().succeeded()
+    assert "the CA is new" in release.try_upgrade().succeeded()

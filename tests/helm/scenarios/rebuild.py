@@ -26,7 +26,7 @@ def main() -> None:
 
     release.set_values(settings={"restore-from": "file:///mnt/archive"})
     notes = shell("helm install vaylix deploy/helm/vaylix --values vaylix.yaml --dry-run=server")
-    assert "the CA is new" in notes, "a rebuild without the old Secret gets no warning"
+    assert "WARNING: the CA is new" in notes, "a rebuild without the old Secret gets no warning"
     with section("Rebuilding from the archive") as take:
         shell(take("create -f"))
         assert "WARNING" not in release.upgrade()

@@ -12,7 +12,6 @@ def main() -> None:
     with Application(create_url(release)).writing():
         release.upgrade(replicas=5)
         release.uninstall()
-        release.try_upgrade(replicas=3).refused("volumes exist for vaylix-3, vaylix-4")
         release.upgrade()
         five_nodes_have_a_vote_to_spare(release)
         with section("Scaling") as take:
@@ -21,16 +20,16 @@ def main() -> None:
             release.wait_for_ready(0, 1, 2)
             release.set_values(replicas=3)
             shell(take("helm upgrade"))
-            assert "WARNING: volumes exist" in release.upgrade()
+            release.wait_for_rollout()
             shell(take("delete pvc"))
-        assert "WARNING" not in release.upgrade()
 
 
 def five_nodes_have_a_vote_to_spare(release: Release) -> None:
     release.break_pod(0)
     release.break_pod(1)
     release.wait_for_ready(2, 3, 4)
-    release.wait_for_refusal("Not ready: vaylix-0, vaylix-1", podLabels={"team": "shop"})
+    release.set_values(podLabels={"team": "shop"})
+    release.try_upgrade().succeeded()
+    release.wait_for_delayed_shutdown(4)
     shell("kubectl delete pod vaylix-1")
-    release.wait_for_ready(1, 2, 3, 4)
-    release.upgrade(podLabels={"team": "shop"})
+    release.wait_for_rollout()

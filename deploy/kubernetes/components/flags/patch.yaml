@@ -20,3 +20,12 @@ metadata:
 spec:
   ports:
     - { name: flags, port: 8015, targetPort: flags }
+---
+# Nodes evaluate flags without a quorum, and only this Service lists pods that are not ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: vaylix-nodes
+spec:
+  ports:
+    - { name: flags, port: 8015, targetPort: flags }

@@ -15,7 +15,7 @@ spec:
             - name: NODES_SERVICE
             - { name: VAYLIX_TLS_AUTO, value: "true" }
             - name: VAYLIX_TLS_NAME
-              value: $(VAYLIX_NODE_ID).$(NODES_SERVICE),$(SERVICE),$(SERVICE).$(POD_NAMESPACE).svc,$(SERVICE)-leader,$(SERVICE)-leader.$(POD_NAMESPACE).svc
+              value: $(VAYLIX_NODE_ID).$(NODES_SERVICE),$(SERVICE),$(SERVICE).$(POD_NAMESPACE).svc,$(NODES_SERVICE),$(NODES_SERVICE).$(POD_NAMESPACE).svc,$(SERVICE)-leader,$(SERVICE)-leader.$(POD_NAMESPACE).svc
             # For vaylixctl and vaylix-client in the pod.
             - { name: VAYLIX_URL, value: "vaylixs://$(VAYLIX_NODE_ID).$(NODES_SERVICE),$(SERVICE)" }
             - { name: VAYLIX_TLS_CA_CERT, value: /var/lib/vaylix/ca.pem }

@@ -1,0 +1,50 @@
+"""Installs by a deployer with few permissions, without hooks, and as a new dependency of another chart."""
+
+import json
+import shutil
+from pathlib import Path
+
+from commands import shell
+from kubectl import get, secret
+from release import CURRENT_CHART, Release
+
+# The kinds of the chart of 0.13, and the bootstrap ConfigMap.
+KINDS = "secrets,configmaps,services,statefulsets,poddisruptionbudgets,networkpolicies"
+
+
+def main() -> None:
+    a_plain_install_needs_only_its_own_kinds()
+    the_setup_job_replaces_the_hooks()
+    an_added_dependency_bootstraps()
+
+
+def a_plain_install_needs_only_its_own_kinds() -> None:
+    shell(f"kubectl create role deployer --verb='*' --resource={KINDS}")
+    shell("kubectl create rolebinding deployer --role=deployer --user=deployer")
+    release = Release("plain", nodeSelector={"machine": "none"})
+    for _ in "install", "upgrade":
+        release.try_upgrade("--kube-as-user=deployer").succeeded()
+    assert "cluster-secret" in secret("plain")
+
+
+def the_setup_job_replaces_the_hooks() -> None:
+    release = Release("job", setupJob=True)
+    release.try_upgrade("--no-hooks").succeeded()
+    release.wait_for_rollout()
+    release.wait_for_setup()
+    before = secret("job")
+    release.upgrade()
+    shell("helm rollback job 1")
+    assert get("configmap job-bootstrapped")["data"], "Helm has erased the record"
+    release.uninstall()
+    assert secret("job") == before, "the Secret has changed"
+
+
+def an_added_dependency_bootstraps() -> None:
+    release = Release("shop")
+    Path("parent").mkdir()
+    Path("parent/Chart.yaml").write_text("apiVersion: v2\nname: shop\nversion: 1.0.0\n")
+    shell("helm install shop ./parent")
+    shutil.copytree(CURRENT_CHART, "parent/charts/vaylix")
+    shell("helm upgrade shop ./parent --values -", json.dumps({"vaylix": release.values}))
+    release.wait_for_rollout()
