@@ -75,29 +75,28 @@ def head(*titles: str) -> list[str]:
 
 
 def readme_table(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
-    losing = [row.name for row in sorted(rows, key=lambda row: row.speed_ratio) if row.speed_ratio < 1]
-    chosen = list(dict.fromkeys([*README_ROWS, *losing, *README_SPARE_ROWS]))[:README_ROWS_MAX]
     yield from head("Durable", "Vaylix", "etcd or Redis", "Speed")
-    for row in (row for row in rows if row.name in chosen):
+    for row in rows:
         title, figure, unit = TITLES[row.name], "requests_per_second", "/s"
         if row.name in OPERATIONS:
             title, figure, unit = f"{megabytes:,} MB: {title}", "seconds", " s"
         sides = (rounded(side[figure]) + unit for side in (row.ours, row.theirs))
         yield line(title, *sides, f"{row.speed_ratio:.2f} times {row.peer}")
-    if unlisted := [TITLES[name] for name in losing if name not in chosen]:
-        yield f"\nVaylix is also slower in: {'; '.join(unlisted)}."
 
 
 def tables(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
+    """The table of the README, that of the other requests, and that of all operations."""
+    losing = [row.name for row in sorted(rows, key=lambda row: row.speed_ratio) if row.speed_ratio < 1]
+    chosen = list(dict.fromkeys([*README_ROWS, *losing, *README_SPARE_ROWS]))[:README_ROWS_MAX]
     yield "README.md:\n"
-    yield from readme_table(rows, megabytes)
+    yield from readme_table([row for row in rows if row.name in chosen], megabytes)
+    if unlisted := [TITLES[name] for name in losing if name not in chosen]:
+        yield f"\nVaylix is also slower in: {'; '.join(unlisted)}."
     yield "\ndocs/benchmarking.md:\n"
-    yield from head("Load", "Requests/s", "Ratio", "p99, ms", "CPU, µs")
-    for row in (row for row in rows if row.name not in OPERATIONS):
-        rate, p99, cpu = map(row.both, ("requests_per_second", "p99_ms", "server_us"))
-        yield line(TITLES[row.name], rate, f"{row.speed_ratio:.2f}", p99, cpu)
+    yield from head("Load", "Requests/s", "p99, ms", "CPU, µs")
+    for row in (row for row in rows if row.name not in [*OPERATIONS, *chosen]):
+        yield line(TITLES[row.name], *map(row.both, ("requests_per_second", "p99_ms", "server_us")))
     yield ""
-    yield from head(f"{megabytes:,} MB", "Seconds", "Peak MiB", "Elections", "Write p99, ms", "Longest, ms")
+    yield from head(f"{megabytes:,} MB", "Seconds", "Peak MiB", "Write p99, ms", "Longest, ms")
     for row in (row for row in rows if row.name in OPERATIONS):
-        figures = map(row.both, ("seconds", "peak_mib", "elections", "p99_ms", "longest_ms"))
-        yield line(TITLES[row.name], *figures)
+        yield line(TITLES[row.name], *map(row.both, ("seconds", "peak_mib", "p99_ms", "longest_ms")))
