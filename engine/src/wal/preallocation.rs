@@ -16,6 +16,10 @@ use parking_lot::{Condvar, Mutex};
 use crate::disk::{Disk, DiskFile, ReleaseReserve};
 use crate::error::{Result, failed_to};
 
+/// No file is requested while the frames of the active segment are larger on average. Writing their bytes twice would
+/// cost more than the metadata that their syncs write instead.
+pub(super) const MEAN_FRAME_BYTES_MAX: u64 = 128 << 10;
+
 const PIECE_BYTES: usize = 512 << 10;
 const PAUSE: Duration = Duration::from_millis(4);
 /// How long to wait after there was no space for a file.

@@ -390,6 +390,7 @@ impl Writer {
         if let Some(preallocator) = &self.preallocator
             && !self.active.is_next_requested
             && end >= self.active.zeroed / 4
+            && end / u64::from(ordinal) < preallocation::MEAN_FRAME_BYTES_MAX
         {
             self.active.is_next_requested = true;
             preallocator.request();

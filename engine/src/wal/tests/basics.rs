@@ -152,6 +152,22 @@ fn segments_are_preallocated_and_used() {
 }
 
 #[test]
+fn segments_are_preallocated_only_for_small_frames() {
+    let mut fixture = Fixture::new();
+    fixture.config.prezero = true;
+    fixture.config.segment_size_bytes = 1 << 20;
+    let log = fixture.open();
+    let mut indexes = 1..;
+    for index in indexes.by_ref().take(40) {
+        log.append(vec![record(index, 200_000)]);
+        assert!(!fixture.path().join("wal/spare.tmp").exists() && !fixture.uses_preallocated_segment());
+    }
+    for index in indexes.take_while(|_| !fixture.uses_preallocated_segment()) {
+        log.append(vec![record(index, TWO_SECTOR_BODY_LEN)]);
+    }
+}
+
+#[test]
 #[should_panic(expected = "gap in the log")]
 fn a_gap_is_a_bug_of_the_caller() {
     let fixture = Fixture::new();
