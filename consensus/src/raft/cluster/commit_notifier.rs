@@ -44,6 +44,11 @@ impl PeerCommitIndex {
         self.sent.send_if_modified(|current| advance(current, committed));
     }
 
+    /// Whether a message has carried this commit index, or a later one, to the peer.
+    pub(crate) fn is_sent(&self, committed: u64) -> bool {
+        *self.sent.borrow() >= committed
+    }
+
     /// Returns when the peer should know of a commit index that no entry has carried.
     pub(crate) async fn wait_until_due(&self) {
         let mut committed = self.committed.subscribe();

@@ -3,12 +3,22 @@
 //! The leader notes its commit index, and [confirms](super::heartbeat) its leadership. The node that got the
 //! read answers when it has applied that index. The leader's applied index would not do: a follower may have
 //! applied more.
+//!
+//! A follower that asks for the index appends its last vote to the request. It sends the request after the read has
+//! arrived, so that vote proves what its acknowledgement of a heartbeat would. If the two nodes are a quorum, as in a
+//! cluster of three, the leader responds without heartbeats. Releases up to 0.14 neither send nor read the vote.
 
+use std::collections::BTreeSet;
+
+use openraft::Vote;
+use serde::Deserialize as _;
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
-use super::rpc::{ClusterRequest, ClusterResponse};
+use super::rpc::{ClusterRequest, ClusterResponse, decode, encode};
 use crate::error::ReadError;
+use crate::identity::NodeId;
+use crate::leadership::LeaderId;
 use crate::transport::PeerCall;
 
 impl Cluster {
@@ -21,20 +31,37 @@ impl Cluster {
         self.0.confirmations.join(round).await
     }
 
+    /// The read index of this leader, if the `request` of the node `caller` confirms the leadership by itself.
+    pub(super) fn confirm_by_request(&self, caller: Option<NodeId>, request: &[u8]) -> Option<u64> {
+        let mut parts = rmp_serde::Deserializer::from_read_ref(request);
+        ClusterRequest::deserialize(&mut parts).ok()?;
+        let vote = Vote::<u64>::deserialize(&mut parts).ok()?;
+        let caller = caller?.get();
+        let state = &self.0.leadership_state;
+        let is_confirmed = state.may_write() == Some(LeaderId::from(vote.leader_id))
+            && self.is_quorum(&BTreeSet::from([self.id(), caller]));
+        let index = state.commit_index();
+        // Otherwise the follower needs a heartbeat anyway, to apply that index without delay.
+        let is_announced = self.0.peers.commit_notifier.of(caller).is_sent(index);
+        (is_confirmed && is_announced).then_some(index)
+    }
+
     /// Asks the leader for its read index.
     pub(super) async fn ask_read_index(&self) -> Result<u64, ReadError> {
         let leader = self.leader().filter(|id| *id != self.id());
         let leader = leader.and_then(|id| self.member(id));
         let Some(leader) = leader else { return Err(self.not_leader()) };
         let at = leader.peer();
+        let vote = self.0.leadership_state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
+        let request = [encode(&ClusterRequest::ReadIndex), vote].concat().into();
         let answer = tokio::select! {
             biased;
-            answer = self.call(&at, PeerCall::Ask, &ClusterRequest::ReadIndex, self.quorum_timeout()) => answer,
+            answer = self.0.peers.transport.call(&at, PeerCall::Ask, request, self.quorum_timeout()) => answer,
             // A frozen leader never answers, and later reads wait for this round.
             _ = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
         };
-        match answer {
-            Ok(ClusterResponse::ReadIndex(index)) => Ok(index),
+        match answer.map(|answer| decode(&answer)) {
+            Ok(Ok(ClusterResponse::ReadIndex(index))) => Ok(index),
             _ => Err(ReadError::Unconfirmed),
         }
     }

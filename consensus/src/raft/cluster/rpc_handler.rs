@@ -84,7 +84,15 @@ impl RpcHandler {
             self.admit(caller, call).await?;
             // The rare calls are boxed, or each forwarded request would allocate their large futures.
             match call {
-                PeerCall::Ask => Ok(encode(&Box::pin(self.handle(decode(&body)?)).await)),
+                PeerCall::Ask => {
+                    let request = decode(&body)?;
+                    if matches!(request, ClusterRequest::ReadIndex)
+                        && let Some(index) = self.0.confirm_by_request(caller.node(), &body)
+                    {
+                        return Ok(encode(&ClusterResponse::ReadIndex(index)));
+                    }
+                    Ok(encode(&Box::pin(self.handle(request)).await))
+                }
                 PeerCall::Vote => Box::pin(self.vote(decode(&body)?)).await,
                 PeerCall::Heartbeat => self.heartbeat(decode(&body)?).await,
                 PeerCall::Append => Ok(encode(&Box::pin(self.append(decode(&body)?)).await?)),

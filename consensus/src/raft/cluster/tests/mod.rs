@@ -10,6 +10,7 @@ mod leadership_transfer;
 mod leases;
 mod membership_change;
 mod parallel_append;
+mod read_index;
 mod repair;
 mod restarts;
 mod snapshot_transfer;
