@@ -198,12 +198,12 @@ impl Service for Listener {
         })
     }
 
-    async fn handle(
+    fn handle(
         &self,
         request: Request<Body>,
         connection: Self::Connection,
-    ) -> (Response<Body>, Option<Permit>) {
-        routes::handle(Arc::clone(&self.0), connection, request).await
+    ) -> impl Future<Output = (Response<Body>, Option<Permit>)> + Send {
+        routes::handle(Arc::clone(&self.0), connection, request)
     }
 
     fn report(&self, failure: Failure<'_>) {

@@ -25,11 +25,12 @@ const LEASE_ID_MIN: u64 = 1 << 62;
 
 /// Authorizes, executes and audits a call on this node; `SRV-037` unless this node leads.
 pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
+    // The rare steps that hold a view of the state are boxed, or every call would copy their large futures.
     let mut operation = operation(call);
     if let LeaderCall::Change(Change::Txn(txn)) = call
         && caller.gateway.policy()?.in_maintenance()
     {
-        operation.gives_back = gives_back(caller, txn).await?;
+        operation.gives_back = Box::pin(gives_back(caller, txn)).await?;
     }
     let mut context = caller.authorize_operation(&operation).await?;
     let outcome = match *call {
@@ -50,7 +51,7 @@ pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
         }
         LeaderCall::Renew(lease) => renew(caller, lease).await,
         LeaderCall::TimeToLive { lease, with_keys } => {
-            time_to_live(caller, lease, with_keys, &mut context).await
+            Box::pin(time_to_live(caller, lease, with_keys, &mut context)).await
         }
     };
     conclude(context, outcome)
@@ -76,10 +77,10 @@ async fn write(
     let mut ended_keys = Vec::new();
     if let Some(id) = ending {
         if context.names_changes() {
-            ended_keys = leases::keys_of(gateway, id).await?;
+            ended_keys = Box::pin(leases::keys_of(gateway, id)).await?;
         }
         if matches!(change, Change::Grant { .. }) {
-            end_inherited(gateway, id).await?;
+            Box::pin(end_inherited(gateway, id)).await?;
         }
     }
     let payload = |attempt: &Attempt| {

@@ -125,14 +125,15 @@ async fn serve<S: Service>(
             let is_http2 = request.version() == http::Version::HTTP_2;
             let request =
                 request.map(|body| if is_http2 { shared.rests.guard(body) } else { Body::new(body) });
-            async move {
+            // Boxed, because the future is large and is moved about ten times on its way into a task.
+            Box::pin(async move {
                 let (response, permit) = shared.service.handle(request, conn).await;
                 in_progress.set_unread(true);
                 let rest = Bytes::new();
                 let response =
                     response.map(|body| InFlightBody { body, rest, is_http2, in_progress, _permit: permit });
                 Ok::<_, std::convert::Infallible>(response)
-            }
+            })
         }
     });
     let builder = protocols(limits);

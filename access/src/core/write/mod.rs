@@ -205,7 +205,8 @@ impl Gateway {
             let audited = &attempt.policy.audited;
             if !audited.is_empty() {
                 let leases = effects.ended_leases().collect();
-                request.name_audited_ended_keys(leases::audited_keys_of(self, audited, leases).await?);
+                request
+                    .name_audited_ended_keys(Box::pin(leases::audited_keys_of(self, audited, leases)).await?);
             }
             request.name_changes(audited, &effects);
             request.reserve_audit_slots().await?;
