@@ -5,6 +5,7 @@ mod fuzz;
 
 use axum::body::{Body, HttpBody};
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -56,9 +57,15 @@ impl Incoming {
         }
     }
 
-    /// Whether the client has said how long its request is. Otherwise it may wait for the response before it sends.
-    pub(crate) fn has_length(&self) -> bool {
-        HttpBody::size_hint(&self.body).exact().is_some()
+    /// Whether the first message is sure to come: in gRPC it has arrived, and in JSON the request has a length.
+    /// Otherwise the client may wait for the head of the response before it sends.
+    pub(crate) fn is_first_certain(&mut self) -> Result<bool> {
+        if self.form == Form::Json {
+            return Ok(HttpBody::size_hint(&self.body).exact().is_some());
+        }
+        self.fill().now_or_never().transpose()?;
+        let len = self.buffer.first_chunk().and_then(grpc::message_len);
+        Ok(len.is_some_and(|len| self.buffer.len() >= grpc::PREFIX_LEN + len))
     }
 
     /// The one message of a call.

@@ -68,13 +68,16 @@ macro_rules! methods {
         const METHODS: &[Method] = &[$(Method { grpc: $grpc, json: &$json, kind: Kind::$kind, run: methods!(@$kind $grpc $handler) },)+];
     };
     (@Stream $grpc:tt $handler:path) => {
-        |request, incoming, form, call| {
-            let may_wait = incoming.has_length() && !WAITING.contains(&$grpc);
-            let (messages, outgoing) = form.stream(request.room());
-            vaylix_fairness::spawn(async move {
-                outgoing.run($handler(request, incoming, &outgoing).inspect(|ended| call.end(ended))).await
-            });
-            Box::pin(async move { Ok(messages.into_response(may_wait).await) })
+        |request, mut incoming, form, call| {
+            Box::pin(async move {
+                let may_wait = !WAITING.contains(&$grpc) && incoming.is_first_certain()?;
+                let (messages, outgoing) = form.stream(request.room());
+                // Boxed, because the future is large and is moved several times on its way into the task.
+                vaylix_fairness::spawn(Box::pin(async move {
+                    outgoing.run($handler(request, incoming, &outgoing).inspect(|ended| call.end(ended))).await
+                }));
+                Ok(messages.into_response(may_wait).await)
+            })
         }
     };
     (@Parts $grpc:tt $handler:path) => { methods!(@Stream $grpc $handler) };
