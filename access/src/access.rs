@@ -138,7 +138,7 @@ impl Access {
             }
             Command::BackupVerify(Dump::Inline(document)) => backups.verify_inline(document).await,
             Command::BackupVerify(Dump::File(path)) => {
-                Ok(verification_reply(&backups.open_checked(path, Purpose::Verify).await?.1))
+                Ok(verification_reply(backups.open_checked(path, Purpose::Verify).await?.checked()))
             }
             Command::RestoreCheck(Dump::Inline(document)) => backups.check_restore(document).await,
             Command::Restore(Dump::Inline(document)) => {

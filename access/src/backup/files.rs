@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
 use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_consensus::{RestoreSession, View};
-use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
+use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::prefixes::Quota;
-use vaylix_engine::dump::{Checked, Purpose, Summary, is_live};
+use vaylix_engine::dump::{Purpose, Summary, is_live};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
@@ -142,29 +142,28 @@ impl Backups {
         authorized: AuthorizedCommand,
         path: &Text,
     ) -> Result<Reply, CallError> {
-        let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
-        memory::check_restore(&self.gateway, checked.summary.byte_len).await?;
-        let backup = self.check_quotas_for_restore(path, backup, &checked, &[]).await?;
-        self.restore_checked(authorized, path, backup, checked).await
+        let backup = self.open_checked(path, Purpose::Restore).await?;
+        memory::check_restore(&self.gateway, backup.checked().summary.byte_len).await?;
+        self.check_quotas_for_restore(path, &backup, &[]).await?;
+        self.restore_checked(authorized, path, backup).await
     }
 
-    /// Returns the backup unless its entries exceed a quota. `restored` are the quotas that the restore sets.
+    /// Refuses a backup whose entries exceed a quota. `restored` are the quotas that the restore sets.
     pub(super) async fn check_quotas_for_restore(
         &self,
         path: &Text,
-        backup: BackupReader,
-        checked: &Checked,
+        backup: &CheckedBackup,
         restored: &[Quota],
-    ) -> Result<BackupReader, CallError> {
+    ) -> Result<(), CallError> {
         let sizes = RestoredSizes::new(&self.gateway.root().await?, restored, self.gateway.now_ms());
-        let Some(mut sizes) = sizes else { return Ok(backup) };
-        let checked = checked.clone();
+        let Some(mut sizes) = sizes else { return Ok(()) };
+        let backup = backup.clone();
         let add_up = self.with_file(path, FileWork::RestoreCheck, move |_, _, should_continue| {
-            backup.entries(&checked, should_continue, |entry| {
+            backup.entries(should_continue, |entry| {
                 sizes.add(&entry);
                 true
             })?;
-            Ok(sizes.check().map(|()| backup))
+            Ok(sizes.check())
         });
         Ok(add_up.await??)
     }
@@ -173,21 +172,23 @@ impl Backups {
     pub(super) async fn count_keys_not_in(
         &self,
         path: &Text,
-        backup: BackupReader,
-        checked: &Checked,
-    ) -> Result<(BackupReader, u64), CallError> {
+        backup: &CheckedBackup,
+    ) -> Result<u64, CallError> {
         let root = self.gateway.root().await?;
         let now_ms = root.now(self.gateway.now_ms());
-        let checked = checked.clone();
+        let backup = backup.clone();
         let count = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
-            let mut kept = 0;
-            backup.entries(&checked, should_continue, |entry| {
-                let stays = is_live(entry.expires_at_ms, now_ms) && root.get(&entry.key, now_ms).is_some();
-                kept += u64::from(stays);
-                true
-            })?;
             let present = root.under("", None).filter(|entry| entry.is_live(now_ms)).count() as u64;
-            Ok((backup, present.saturating_sub(kept)))
+            let mut kept = 0;
+            if present > 0 {
+                backup.entries(should_continue, |entry| {
+                    let stays =
+                        is_live(entry.expires_at_ms, now_ms) && root.get(&entry.key, now_ms).is_some();
+                    kept += u64::from(stays);
+                    true
+                })?;
+            }
+            Ok(present.saturating_sub(kept))
         };
         self.with_file(path, FileWork::RestoreCheck, count).await
     }
@@ -196,35 +197,34 @@ impl Backups {
     pub(super) async fn warn_of_pauses(
         &self,
         path: &Text,
-        backup: BackupReader,
-        checked: &Checked,
-    ) -> Result<(BackupReader, Option<String>), CallError> {
+        backup: &CheckedBackup,
+    ) -> Result<Option<String>, CallError> {
         let root = self.gateway.root().await?;
         let now_ms = root.now(self.gateway.now_ms());
-        let checked = checked.clone();
+        let backup = backup.clone();
         let compare = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
             let mut pauses = EndingPauses::of(&root, now_ms);
             if !pauses.is_empty() {
-                backup.entries(&checked, should_continue, |entry| {
+                backup.entries(should_continue, |entry| {
                     if is_live(entry.expires_at_ms, now_ms) {
                         pauses.restore(&entry.key, &entry.value);
                     }
                     true
                 })?;
             }
-            Ok((backup, pauses.warning()))
+            Ok(pauses.warning())
         };
         self.with_file(path, FileWork::RestoreCheck, compare).await
     }
 
-    /// Restores a backup that has been checked, and fits in memory and in the quotas.
+    /// Restores a backup that fits in memory and in the quotas.
     pub(super) async fn restore_checked(
         &self,
         mut authorized: AuthorizedCommand,
         path: &Text,
-        backup: BackupReader,
-        checked: Checked,
+        backup: CheckedBackup,
     ) -> Result<Reply, CallError> {
+        let checked = backup.checked();
         let importer = authorized.identity.as_ref().ok_or_else(errors::login_required)?.user();
         let resolve = |listed| {
             imported_leases::resolve(
@@ -246,7 +246,7 @@ impl Backups {
         self.raise_revision(&mut authorized, checked.summary.header.source_revision).await?;
         let mut restore = self.gateway.node.begin_restore().await;
         restore.set_leases(leases.clone());
-        let restored = match self.stage_entries(&mut restore, path, backup, checked).await {
+        let restored = match self.stage_entries(&mut restore, path, backup).await {
             Ok(()) => self.commit_restore(&restore, &mut authorized, check_owners).await,
             Err(refusal) => Err(refusal),
         };
@@ -263,13 +263,12 @@ impl Backups {
         &self,
         restore: &mut RestoreSession,
         path: &Text,
-        backup: BackupReader,
-        checked: Checked,
+        backup: CheckedBackup,
     ) -> Result<(), ErrorReply> {
         let (parts, mut received) = mpsc::channel(PARTS_AHEAD_MAX);
         let read = self.with_file(path, FileWork::Restore, move |_, _, should_continue| {
             let mut chunker = EntryChunker { parts, part: Vec::new(), bytes: 0 };
-            let is_complete = backup.entries(&checked, should_continue, |entry| chunker.add(entry))?;
+            let is_complete = backup.entries(should_continue, |entry| chunker.add(entry))?;
             if is_complete && chunker.finish() { Ok(()) } else { Err(BackupError::Stopped) }
         });
         let feed = async {
@@ -304,16 +303,17 @@ impl Backups {
         &self,
         path: &Text,
         purpose: Purpose,
-    ) -> Result<(BackupReader, Checked), CallError> {
+    ) -> Result<CheckedBackup, CallError> {
         let now_ms = self.gateway.now_ms();
         let kind = if purpose == Purpose::Verify { FileWork::Local } else { FileWork::RestoreCheck };
         self.with_file(path, kind, move |dir, path, should_continue| {
             let backup = dir.open(path)?;
-            let checked = backup.check(now_ms, should_continue)?;
-            if purpose == Purpose::Verify && !backup.has_manifest() {
+            let has_manifest = backup.has_manifest();
+            let backup = backup.check(now_ms, should_continue)?;
+            if purpose == Purpose::Verify && !has_manifest {
                 return Err(BackupError::missing());
             }
-            Ok((backup, checked))
+            Ok(backup)
         })
         .await
     }

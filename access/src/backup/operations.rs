@@ -140,7 +140,7 @@ impl Backups {
     /// Reads a backup and checks that it is intact.
     pub fn verify<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, Checked> {
         caller.operate(Operation::new(OperationKind::VerifyBackup), move |_| async move {
-            Ok(self.open_checked(&path, Purpose::Verify).await?.1)
+            Ok(self.open_checked(&path, Purpose::Verify).await?.checked().clone())
         })
     }
 
@@ -180,8 +180,8 @@ impl Backups {
             Scope::Prefixes => caller.check_permission(OperationKind::SetPrefix)?,
             Scope::Users => self.gateway.check_operation(&mut caller.client, &operation)?,
         }
-        let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
-        let summary = checked.summary.clone();
+        let backup = self.open_checked(path, Purpose::Restore).await?;
+        let summary = backup.checked().summary.clone();
         let access = with_users
             .then(|| summary.access.as_ref().ok_or_else(errors::backup_without_users))
             .transpose()?;
@@ -192,16 +192,13 @@ impl Backups {
             (Some(_), Scope::Prefixes | Scope::Users) => &summary.quotas[..],
             (None, _) | (_, Scope::Keys) => &[],
         };
-        let backup = self.check_quotas_for_restore(path, backup, &checked, quotas).await?;
-        let (backup, deleted_key_count) = if mode == RestoreMode::CheckAndCount {
-            let (backup, count) = self.count_keys_not_in(path, backup, &checked).await?;
-            (backup, Some(count))
-        } else {
-            (backup, None)
+        self.check_quotas_for_restore(path, &backup, quotas).await?;
+        let deleted_key_count = match mode {
+            RestoreMode::CheckAndCount => Some(self.count_keys_not_in(path, &backup).await?),
+            RestoreMode::Check | RestoreMode::Execute => None,
         };
         let is_check = mode != RestoreMode::Execute;
-        let (backup, pause_warning) =
-            if is_check { self.warn_of_pauses(path, backup, &checked).await? } else { (backup, None) };
+        let pause_warning = if is_check { self.warn_of_pauses(path, &backup).await? } else { None };
         // The prefixes come before the keys, so that no secret is shown in between.
         let mut prefixes = match (summary.prefixes.as_deref(), scope) {
             (Some(saved), Scope::Prefixes | Scope::Users) => {
@@ -215,7 +212,7 @@ impl Backups {
         // First, because a response has room for only some of the warnings.
         prefixes.warnings.splice(..0, pause_warning);
         let has_changed_prefixes = !is_check && prefixes.changes != NameChanges::default();
-        let reply = match self.restore_checked(authorized, path, backup, checked).await {
+        let reply = match self.restore_checked(authorized, path, backup).await {
             Err(failure) if has_changed_prefixes => return Err(errors::after_prefixes(failure.reply).into()),
             result => result?,
         };

@@ -116,7 +116,8 @@ fn read_backup(mut source: impl Read + Seek, found: &mut Found<'_>) -> Result<()
     let summary = vaylix_backup::check(&mut source, now_ms).map_err(|error| error.to_string())?.summary;
     source.rewind().map_err(|error| error.to_string())?;
     let mut outcome = Ok(());
-    let measured = vaylix_backup::entries(source, summary.header.version, |entry| {
+    let mut source = vaylix_backup::Measured::new(source);
+    let read = vaylix_backup::entries(&mut source, summary.header.version, |entry| {
         let vaylix_backup::Entry { key, value, expires_at_ms, .. } = entry;
         let Some(name) = key.strip_prefix(found.reading.strip.as_bytes()) else { return true };
         let entry = Entry { value: value.into_owned(), expires_at_ms };
@@ -139,8 +140,7 @@ fn read_backup(mut source: impl Read + Seek, found: &mut Found<'_>) -> Result<()
         outcome.is_ok()
     });
     outcome?;
-    match measured.map_err(|error| error.to_string())? {
-        Some((_, sha256)) if sha256 == summary.sha256 => Ok(()),
-        _ => Err("the file changed while it was being read".to_owned()),
-    }
+    read.map_err(|error| error.to_string())?;
+    let (_, sha256) = source.finish();
+    if sha256 == summary.sha256 { Ok(()) } else { Err("the file changed while it was being read".to_owned()) }
 }

@@ -22,6 +22,7 @@
 //!
 //! A lock per directory serializes steps 2 to 4 and the opening of a pair, so that no reader gets half a pair.
 
+mod checked;
 mod cleanup;
 mod error;
 mod last;
@@ -34,22 +35,24 @@ mod tests;
 mod writer;
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
+pub use checked::CheckedBackup;
 pub use error::BackupError;
 pub use listing::BackupFile;
 pub use reader::BackupReader;
 
 use crate::disk::{Operation, Probe, if_exists, resolve_path};
-use crate::dump::{self, Checked, Settings, Summary};
+use crate::dump::{self, Checked, DumpError, Settings, Summary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::state::StateView;
+use checked::LastCheck;
 use path::{BackupPath, Directory};
 use room::LogDisk;
 use writer::BackupWriter;
@@ -70,6 +73,7 @@ struct Inner {
     /// elsewhere: below a disk that is unmounted, nothing must be written.
     data: Mutex<Directory>,
     log_disk: LogDisk,
+    last_check: LastCheck,
 }
 
 impl BackupDir {
@@ -112,7 +116,15 @@ impl BackupDir {
         let data = Directory::open(data).map_err(data_failed)?;
         let log_disk = LogDisk::of(data.file()).map_err(data_failed)?;
         let data = Mutex::new(data);
-        let dir = Self(Arc::new(Inner { path, real_path, probe, lock: Mutex::default(), data, log_disk }));
+        let dir = Self(Arc::new(Inner {
+            path,
+            real_path,
+            probe,
+            lock: Mutex::default(),
+            data,
+            log_disk,
+            last_check: LastCheck::default(),
+        }));
         dir.0.root().and_then(|root| dir.0.lock_and_clean_up(&root)).map_err(failed)?;
         Ok(dir)
     }
@@ -149,7 +161,7 @@ impl BackupDir {
     }
 
     /// Copies a document from `source` and writes its manifest. Replaces a backup of that name. The document is checked
-    /// as a whole before it gets its name. Durable on return. `now_ms` (unix milliseconds) decides which entries are
+    /// while it arrives, and gets its name after that. Durable on return. `now_ms` (unix milliseconds) decides which entries are
     /// live. `may_publish` is asked last, because a transfer can outlast the permission for it.
     ///
     /// # Errors
@@ -167,8 +179,13 @@ impl BackupDir {
     ) -> Result<Checked, BackupError> {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
-        writer.fill(should_continue, |sink| io::copy(source, sink))?;
-        let checked = writer.open()?.check(now_ms, should_continue)?;
+        let check = writer.fill(should_continue, |sink| {
+            match self.0.last_check.check(Tee { source, sink }, now_ms) {
+                Err(DumpError::Io(error)) => Err(error),
+                check => Ok(check),
+            }
+        })??;
+        let checked = check.found.clone();
         if checked.summary.access.is_some() && !accepts_access {
             return Err(BackupError::HasAccess);
         }
@@ -193,7 +210,7 @@ impl BackupDir {
             return Err(BackupError::Rejected(path.to_owned()));
         }
         // Fails unless the name is that of a regular file.
-        drop(BackupReader::open(&location, path)?);
+        drop(BackupReader::open(&location, path, inner.last_check.clone())?);
         location.directory.remove(&location.manifest(), &inner.probe)?;
         location.directory.sync(&inner.probe)?;
         location.directory.remove(&location.name, &inner.probe)?;
@@ -211,7 +228,7 @@ impl BackupDir {
         if let Err(error) = cleanup::recover_interrupted(&location.directory, &inner.probe) {
             tracing::warn!(%error, "failed to remove incomplete backup; will retry");
         }
-        BackupReader::open(&location, path)
+        BackupReader::open(&location, path, inner.last_check.clone())
     }
 }
 
@@ -281,6 +298,20 @@ fn reject_data_directory(path: &Path, real_path: &Path, data: &Path) -> Result<(
     let message = "invalid storage operation: the backup directory contains the server's own files";
     Err(StorageError::invalid(message, path)
         .advise("choose a separate directory, for example `backups` in the data directory"))
+}
+
+/// Writes all that is read from it to `sink`.
+struct Tee<R, W> {
+    source: R,
+    sink: W,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.sink.write_all(&buffer[..count])?;
+        Ok(count)
+    }
 }
 
 /// The lock for publishing and opening pairs in a directory.

@@ -48,7 +48,7 @@ fn read(dir: &BackupDir, path: &str) -> Result<String, BackupError> {
     assert!(pair.has_manifest(), "{path} has no manifest");
     let checked = pair.check(NOW_MS, CONTINUE)?;
     let mut keys = Vec::new();
-    assert!(pair.entries(&checked, CONTINUE, |entry| {
+    assert!(checked.entries(CONTINUE, |entry| {
         keys.push(entry.key.to_string());
         true
     })?);
@@ -280,7 +280,7 @@ fn a_directory_that_is_swapped_for_a_link_leads_nowhere() {
             }
             if let Ok(pair) = dir.open("sub/x.json") {
                 let checked = pair.check(NOW_MS, CONTINUE).unwrap();
-                let is_complete = pair.entries(&checked, CONTINUE, |entry| {
+                let is_complete = checked.entries(CONTINUE, |entry| {
                     assert_eq!(entry.key, "inside".into());
                     true
                 });
@@ -323,7 +323,7 @@ fn a_document_that_changes_after_its_check_is_detected() {
     let checked = pair.check(NOW_MS, CONTINUE).unwrap();
     // Replaced by name: the one that was opened is still the one that was checked.
     write(&dir, "x.json", "two").unwrap();
-    assert!(pair.entries(&checked, CONTINUE, |entry| entry.key == "one".into()).unwrap());
+    assert!(checked.entries(CONTINUE, |entry| entry.key == "one".into()).unwrap());
 
     let pair = dir.open("x.json").unwrap();
     let checked = pair.check(NOW_MS, CONTINUE).unwrap();
@@ -339,11 +339,26 @@ fn a_document_that_changes_after_its_check_is_detected() {
     ] {
         assert_ne!(changed, original);
         fs::write(&path, &changed).unwrap();
-        assert!(matches!(pair.entries(&checked, CONTINUE, |_| true), Err(BackupError::Changed)), "{changed}");
+        assert!(matches!(checked.entries(CONTINUE, |_| true), Err(BackupError::Changed)), "{changed}");
     }
     fs::write(&path, &original).unwrap();
-    assert!(pair.entries(&checked, CONTINUE, |_| true).unwrap());
-    assert!(!pair.entries(&checked, CONTINUE, |_| false).unwrap(), "reading was cancelled");
+    assert!(checked.entries(CONTINUE, |_| true).unwrap());
+    assert!(!checked.entries(CONTINUE, |_| false).unwrap(), "reading was cancelled");
+}
+
+#[test]
+fn a_check_is_repeated_when_the_bytes_have_changed_or_an_entry_has_expired() {
+    let parent = scratch();
+    let dir = open(parent.path());
+    let document = r#"{"version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,"entries":[
+        {"key":"a","value_base64":"YQ==","version":1,"expires_at_ms":30},
+        {"key":"b","value_base64":"Yg==","version":1,"expires_at_ms":20}]}"#;
+    dir.receive("x.json", &mut document.as_bytes(), false, 10, CONTINUE, || true).unwrap();
+    let check = |now_ms| dir.open("x.json").unwrap().check(now_ms, CONTINUE);
+    assert_eq!(check(19).unwrap().checked().live_count_holds_ms, 10..20, "the check of the upload is used");
+    assert_eq!([20, 30, 19].map(|now_ms| check(now_ms).unwrap().checked().live_count), [1, 0, 2]);
+    fs::write(parent.path().join("x.json"), document.replace("Yg==", "Yw==")).unwrap();
+    assert!(matches!(check(19), Err(BackupError::Manifest(_))));
 }
 
 #[test]
@@ -424,7 +439,7 @@ fn a_wrong_manifest_is_an_error_and_a_missing_one_is_not() {
     let original = fs::read_to_string(&manifest).unwrap();
     let message = |content: &str, purpose| {
         fs::write(&manifest, content).unwrap();
-        let error = dir.open("x.json").unwrap().check(NOW_MS, CONTINUE).unwrap_err();
+        let error = dir.open("x.json").unwrap().check(NOW_MS, CONTINUE).map(drop).unwrap_err();
         assert_eq!(error.code(purpose), Code::BackupVerificationFailure);
         error.message(purpose)
     };

@@ -8,7 +8,6 @@ use rustix::io::Errno;
 
 use super::cleanup::Prepared;
 use super::path::BackupPath;
-use super::reader::BackupReader;
 use super::room::{LogDisk, WRITE_BYTES_MAX};
 use super::{BackupError, ContinueCheck, OptionalProbe, check_cancelled};
 use crate::disk::Operation;
@@ -72,12 +71,6 @@ impl<'a> BackupWriter<'a> {
         };
         let written = write(&mut sink).and_then(|result| sink.sync().map(|()| result));
         written.map_err(|error| if should_continue() { error.into() } else { BackupError::Stopped })
-    }
-
-    /// The document for reading, without a manifest.
-    pub(super) fn open(&self) -> io::Result<BackupReader> {
-        let document = self.location.directory.open_file(&self.prepared.document())?;
-        Ok(BackupReader { document: document.ok_or(Errno::LOOP)?, manifest: None })
     }
 
     /// Writes the manifest and gives both files their final names, durably. The caller holds the lock of the directory.

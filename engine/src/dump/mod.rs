@@ -74,7 +74,7 @@ pub fn entries(
     source: impl Read,
     version: u64,
     mut each: impl FnMut(RestoreEntry<'static>) -> bool,
-) -> Result<Option<(u64, String)>, DumpError> {
+) -> Result<bool, DumpError> {
     vaylix_backup::entries(source, version, |Entry { key, value, expires_at_ms, version }| {
         each(RestoreEntry { key: key.into_owned().into(), value, expires_at_ms, version })
     })

@@ -159,11 +159,11 @@ fn a_document_may_be_saved_as_on_windows() {
 
     let entries_of = |bytes: &[u8]| {
         let mut found = Vec::new();
-        let measured = entries(bytes, 2, |entry| {
+        let is_complete = entries(bytes, 2, |entry| {
             found.push(entry);
             true
         });
-        assert_eq!(measured.unwrap(), Some((bytes.len() as u64, hex(&Sha256::digest(bytes)))));
+        assert!(is_complete.unwrap());
         found
     };
     let plain = text("backup-v2.json");
@@ -171,6 +171,7 @@ fn a_document_may_be_saved_as_on_windows() {
     let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
     for bytes in [marked.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
         let summary = check(bytes.as_slice(), NOW_MS).unwrap().summary;
+        assert_eq!((summary.byte_len, &summary.sha256), (bytes.len() as u64, &hex(&Sha256::digest(&bytes))));
         assert_eq!(entries_of(&bytes), entries_of(plain.as_bytes()));
         let manifest = format!("\u{feff}{}", Manifest::of(&summary).to_json());
         Manifest::parse(manifest).unwrap().verify(&summary).unwrap();

@@ -91,15 +91,4 @@ impl DumpError {
             _ => format!("snapshot deserialization failed: {self}"),
         }
     }
-
-    /// Maps an error of the parser, by its category and by whether the parser was within the entries.
-    pub(super) fn from_json(error: serde_json::Error, among_entries: bool) -> Self {
-        if error.is_io() {
-            Self::Io(error.into())
-        } else if error.is_data() && among_entries {
-            Self::Entries(error)
-        } else {
-            Self::Document(error)
-        }
-    }
 }

@@ -37,6 +37,7 @@
 pub mod access;
 mod error;
 pub mod leases;
+mod lookahead;
 mod manifest;
 pub mod prefixes;
 mod read;
@@ -46,13 +47,14 @@ mod write;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 pub use access::Access;
 pub use error::{DumpError, Purpose};
 pub use manifest::{Manifest, ManifestError};
 pub use prefixes::{Prefix, Quota};
 pub use read::{Checked, check, entries};
+pub use source::Measured;
 pub use write::{estimated_byte_len, write};
 
 /// The document version that is written.
@@ -121,19 +123,6 @@ pub fn is_live(expires_at_ms: Option<u64>, now_ms: u64) -> bool {
     expires_at_ms.is_none_or(|at| at > now_ms)
 }
 
-/// An entry in a document of version 2. The order of the fields is the order of the members.
-#[derive(Serialize, Deserialize)]
-struct EntryV2<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-    #[serde(borrow)]
-    value_base64: Cow<'a, str>,
-    expires_at_ms: Option<u64>,
-    version: u64,
-}
-
 /// The properties of a document that its manifest records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
@@ -153,6 +142,19 @@ pub struct Summary {
     pub quotas: Vec<Quota>,
     /// The same for the leases of an import.
     pub etcd_leases: Option<Arc<leases::Leases>>,
+}
+
+/// Standard base64 with padding, with vector instructions if the CPU has them.
+fn base64() -> &'static impl base64::Engine {
+    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+    {
+        use base64::engine::{Simd, general_purpose};
+        static ENGINE: std::sync::LazyLock<Simd> =
+            std::sync::LazyLock::new(|| Simd::standard(general_purpose::PAD));
+        &*ENGINE
+    }
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    &base64::engine::general_purpose::STANDARD
 }
 
 /// Bytes in lower-case hexadecimal.

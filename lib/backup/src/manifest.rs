@@ -68,6 +68,14 @@ impl Manifest {
         self.created_at_ms
     }
 
+    /// Whether this is the manifest of a document with this length, number of entries and SHA-256.
+    #[must_use]
+    pub fn describes(&self, byte_len: u64, entry_count: u64, sha256: &str) -> bool {
+        self.manifest_version == VERSION
+            && self.hash_algorithm == ALGORITHM
+            && (self.byte_len, self.entry_count, &*self.sha256) == (byte_len, entry_count, sha256)
+    }
+
     /// The text of the manifest file.
     #[must_use]
     pub fn to_json(&self) -> String {

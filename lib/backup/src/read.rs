@@ -6,19 +6,19 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::io::{BufReader, Read};
+use std::io::Read;
 use std::ops::Range;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::leases::Leases;
-use super::source::{Budget, Source};
+use super::lookahead::Lookahead;
+use super::source::Measured;
 use super::{
-    Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Prefix, Quota, Summary, is_live, prefixes,
+    Access, DumpError, ENTRY_BYTES_MAX, Entry, Header, Prefix, Quota, Summary, base64, is_live, prefixes,
 };
 
 /// Deadlines that are dates of our time in seconds, and of the year 1970 in milliseconds.
@@ -33,6 +33,8 @@ pub struct Checked {
     pub summary: Summary,
     /// How many entries a restore would count: all that have not expired, repeated keys included.
     pub live_count: u64,
+    /// The times for which `live_count` holds, in unix milliseconds: until the next entry expires.
+    pub live_count_holds_ms: Range<u64>,
 }
 
 /// Reads a document and checks all of it. `now_ms` (unix milliseconds) decides which entries are live.
@@ -40,9 +42,13 @@ pub struct Checked {
 /// # Errors
 /// [`DumpError`], whose code depends on what the document was read for.
 pub fn check(mut source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
+    check_document(Measured::new(&mut source), now_ms)
+}
+
+fn check_document(mut source: Measured<&mut dyn Read>, now_ms: u64) -> Result<Checked, DumpError> {
     let (mut v1, mut v2) = (Findings::default(), Findings::default());
     let mut entry_count = 0;
-    let (members, (byte_len, sha256)) = read(&mut source, &mut |json, known| {
+    let members = read(&mut source, &mut |json, known| {
         entry_count += 1;
         // By the rules of both versions, while the version is unknown.
         for (version, findings) in [(1, &mut v1), (2, &mut v2)] {
@@ -78,6 +84,7 @@ pub fn check(mut source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
     {
         return Err(DumpError::DeadlineInSeconds { position, expires_at_ms });
     }
+    let (byte_len, sha256) = source.finish();
     let summary = Summary {
         header,
         entry_count,
@@ -88,12 +95,13 @@ pub fn check(mut source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
         quotas: members.quotas.unwrap_or_default(),
         etcd_leases: members.etcd_leases.map(Into::into),
     };
-    Ok(Checked { summary, live_count: count.live })
+    let live_count_holds_ms = now_ms..count.next_deadline_ms.unwrap_or(u64::MAX);
+    Ok(Checked { summary, live_count: count.live, live_count_holds_ms })
 }
 
 /// Passes the entries of a checked document to `each`, in their order, expired ones included, until it returns false.
-/// Returns the length of the document in bytes and its SHA-256, by which the caller verifies that the document has not
-/// changed since the check, or `None` when `each` returned false.
+/// Returns false if `each` did. The caller verifies that the document has not changed since the check, for example with
+/// [`Measured`].
 ///
 /// # Errors
 /// [`DumpError`] when the document has changed.
@@ -101,14 +109,14 @@ pub fn entries(
     mut source: impl Read,
     version: u64,
     mut each: impl FnMut(Entry<'static>) -> bool,
-) -> Result<Option<(u64, String)>, DumpError> {
+) -> Result<bool, DumpError> {
     let (mut position, mut continues) = (0, Ok(true));
     let result = read(&mut source, &mut |json, _| {
         position += 1;
         continues = entry(json, version, position).map(|entry| each(owned(entry)));
         matches!(continues, Ok(true))
     });
-    if continues? { result.map(|(_, measured)| Some(measured)) } else { Ok(None) }
+    if continues? { result.map(|_| true) } else { Ok(false) }
 }
 
 fn missing(member: &'static str) -> DumpError {
@@ -119,22 +127,23 @@ fn missing(member: &'static str) -> DumpError {
 /// Returning false ends the reading.
 type EntrySink<'a> = &'a mut dyn FnMut(&str, Option<u64>) -> bool;
 
-/// Parses the whole document. Returns its other members, and its length and SHA-256.
+/// Parses the whole document. Returns its other members.
 ///
 /// A generic source would compile the parser in the caller's crate, and release builds do not optimise the tools.
-fn read(source: &mut dyn Read, sink: EntrySink<'_>) -> Result<(DocumentHeader, (u64, String)), DumpError> {
-    let source = Source::new(source);
-    let mut visitor = DocumentVisitor { sink, budget: source.budget(), among_entries: false };
-    let mut reader = BufReader::new(source);
-    let mut parser = serde_json::Deserializer::from_reader(&mut reader);
-    let mut members = parser.deserialize_map(&mut visitor).and_then(|members| parser.end().map(|()| members));
-    let mut source = reader.into_inner();
-    if members.as_ref().is_err_and(|error| !error.is_io())
-        && let Err(error) = source.drain()
+fn read(source: &mut dyn Read, sink: EntrySink<'_>) -> Result<DocumentHeader, DumpError> {
+    let document = Lookahead::new(source);
+    let mut visitor = DocumentVisitor { sink, document: &document, among_entries: false };
+    let mut parser = serde_json::Deserializer::from_reader(&document);
+    let error = match parser.deserialize_map(&mut visitor).and_then(|members| parser.end().map(|()| members))
     {
-        members = Err(serde_json::Error::io(error));
-    }
-    Ok((members.map_err(|error| DumpError::from_json(error, visitor.among_entries))?, source.finish()))
+        Ok(members) => return Ok(members),
+        Err(error) if error.is_io() => return Err(DumpError::Io(error.into())),
+        Err(error) => error,
+    };
+    document.drain().map_err(DumpError::Io)?;
+    let kind =
+        if error.is_data() && visitor.among_entries { DumpError::Entries } else { DumpError::Document };
+    Err(kind(document.locate(error)))
 }
 
 /// The document without its entries.
@@ -169,13 +178,13 @@ enum Member {
     Unknown,
 }
 
-struct DocumentVisitor<'a> {
+struct DocumentVisitor<'a, 's> {
     sink: EntrySink<'a>,
-    budget: Budget,
+    document: &'a Lookahead<'s>,
     among_entries: bool,
 }
 
-impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
+impl<'de> Visitor<'de> for &mut DocumentVisitor<'_, '_> {
     type Value = DocumentHeader;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -225,7 +234,8 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                 Member::Entries => {
                     members.has_entries = true;
                     self.among_entries = true;
-                    let entries = Entries { sink: self.sink, budget: &self.budget, version: members.version };
+                    let entries =
+                        Entries { sink: self.sink, document: self.document, version: members.version };
                     map.next_value_seed(entries)?;
                     self.among_entries = false;
                 }
@@ -248,13 +258,13 @@ fn once<'de, T: Deserialize<'de>, A: MapAccess<'de>>(
 }
 
 /// The array of entries.
-struct Entries<'a> {
+struct Entries<'a, 's> {
     sink: EntrySink<'a>,
-    budget: &'a Budget,
+    document: &'a Lookahead<'s>,
     version: Option<u64>,
 }
 
-impl<'de> DeserializeSeed<'de> for Entries<'_> {
+impl<'de> DeserializeSeed<'de> for Entries<'_, '_> {
     type Value = ();
 
     fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -262,7 +272,7 @@ impl<'de> DeserializeSeed<'de> for Entries<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Entries<'_> {
+impl<'de> Visitor<'de> for Entries<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -272,10 +282,9 @@ impl<'de> Visitor<'de> for Entries<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         // The entries are read as raw JSON first: an invalid one must not hide an error in the document.
         while let Some(entry) = list.next_element::<Box<RawValue>>()? {
-            if !(self.sink)(entry.get(), self.version) {
+            if !self.document.take_entries(entry.get(), |json| (self.sink)(json, self.version)) {
                 return Err(A::Error::custom("reading stopped early"));
             }
-            self.budget.renew();
         }
         Ok(())
     }
@@ -285,6 +294,8 @@ impl<'de> Visitor<'de> for Entries<'_> {
 #[derive(Default)]
 struct Findings {
     live: u64,
+    /// The earliest deadline of a live entry.
+    next_deadline_ms: Option<u64>,
     /// The error in the first invalid entry.
     error: Option<DumpError>,
     /// Position and deadline of the first entry whose deadline seems to be in seconds.
@@ -295,7 +306,11 @@ impl Findings {
     fn add(&mut self, position: u64, entry: Result<Entry<'_>, DumpError>, now_ms: u64) {
         match entry {
             Ok(entry) => {
-                self.live += u64::from(is_live(entry.expires_at_ms, now_ms));
+                if is_live(entry.expires_at_ms, now_ms) {
+                    self.live += 1;
+                    self.next_deadline_ms =
+                        self.next_deadline_ms.into_iter().chain(entry.expires_at_ms).min();
+                }
                 let in_seconds = entry.expires_at_ms.filter(|at| SECONDS.contains(at));
                 self.in_seconds = self.in_seconds.or(in_seconds.map(|at| (position, at)));
             }
@@ -313,6 +328,16 @@ struct EntryV1<'a> {
     expires_at_ms: Option<u64>,
 }
 
+#[derive(Deserialize)]
+struct EntryV2<'a> {
+    key: Option<Cow<'a, str>>,
+    key_base64: Option<String>,
+    #[serde(borrow)]
+    value_base64: Cow<'a, str>,
+    expires_at_ms: Option<u64>,
+    version: u64,
+}
+
 fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, DumpError> {
     let malformed = |error| DumpError::Entry { position, error };
     let entry = if document_version == 1 {
@@ -325,7 +350,7 @@ fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, 
         let key = match (key, key_base64) {
             (Some(text), None) => bytes_of(text),
             (None, Some(encoded)) => {
-                STANDARD.decode(encoded).map_err(|error| DumpError::Base64 { position, error })?.into()
+                base64().decode(encoded).map_err(|error| DumpError::Base64 { position, error })?.into()
             }
             (None, None) => return Err(malformed(serde_json::Error::missing_field("key"))),
             (Some(_), Some(_)) => return Err(invalid("an entry has both key and key_base64")),
@@ -333,7 +358,7 @@ fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, 
         if expires_at_ms.is_some() && str::from_utf8(&key).is_err() {
             return Err(invalid("a key that is not UTF-8 cannot expire"));
         }
-        let value = STANDARD.decode(&*value_base64).map_err(|error| DumpError::Base64 { position, error })?;
+        let value = base64().decode(&*value_base64).map_err(|error| DumpError::Base64 { position, error })?;
         Entry { key, value: value.into(), expires_at_ms, version: version.max(1) }
     };
     check_size(entry, position)

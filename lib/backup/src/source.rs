@@ -1,11 +1,9 @@
 //! Reads the bytes of a document for the parser: counts and hashes them, converts them to UTF-8, and limits
 //! them.
 
-use std::cell::Cell;
 use std::io::{self, BufReader, Read};
-use std::rc::Rc;
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use vaylix_settings::Utf8Reader;
 
 use super::hex;
@@ -18,10 +16,23 @@ pub(super) const BYTES_AT_ONCE_MAX: u64 = 256 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// A reader that counts and hashes the bytes as they are in the file.
-struct Measured<R> {
+pub struct Measured<R> {
     inner: R,
-    hash: Sha256,
+    hash: Context,
     byte_len: u64,
+}
+
+impl<R> Measured<R> {
+    /// A reader for a source that is at its beginning.
+    pub fn new(inner: R) -> Self {
+        Self { inner, hash: Context::new(&SHA256), byte_len: 0 }
+    }
+
+    /// The number of bytes that were read, and their SHA-256 in lower-case hexadecimal.
+    #[must_use]
+    pub fn finish(self) -> (u64, String) {
+        (self.byte_len, hex(self.hash.finish().as_ref()))
+    }
 }
 
 impl<R: Read> Read for Measured<R> {
@@ -35,53 +46,30 @@ impl<R: Read> Read for Measured<R> {
 
 /// A reader that returns UTF-8, also of what editors of Windows save, and rejects everything else.
 pub(super) struct Source<R> {
-    inner: Utf8Reader<BufReader<Measured<R>>>,
+    inner: Utf8Reader<BufReader<R>>,
     /// The first bytes of a character that is not complete yet.
     partial_character: Vec<u8>,
-    budget: Budget,
-}
-
-/// How many bytes the parser may still read before it must have completed an entry. Clones share it.
-#[derive(Clone)]
-pub(super) struct Budget(Rc<Cell<u64>>);
-
-impl Budget {
-    /// Resets the budget, after a complete entry.
-    pub(super) fn renew(&self) {
-        self.0.set(BYTES_AT_ONCE_MAX);
-    }
-
-    fn take(&self, bytes: u64) -> io::Result<()> {
-        let left = self.0.get().checked_sub(bytes);
-        self.0.set(left.ok_or_else(|| io::Error::other("an entry of the document is too large"))?);
-        Ok(())
-    }
+    /// How many bytes the parser may still read before it must have completed an entry.
+    budget_bytes: u64,
 }
 
 impl<R: Read> Source<R> {
     pub(super) fn new(inner: R) -> Self {
-        let budget = Budget(Rc::new(Cell::new(BYTES_AT_ONCE_MAX)));
-        let measured = Measured { inner, hash: Sha256::new(), byte_len: 0 };
-        let inner = Utf8Reader::new(BufReader::with_capacity(BUFFER_BYTES, measured));
-        Self { inner, partial_character: Vec::new(), budget }
+        let inner = Utf8Reader::new(BufReader::with_capacity(BUFFER_BYTES, inner));
+        Self { inner, partial_character: Vec::new(), budget_bytes: BYTES_AT_ONCE_MAX }
     }
 
-    pub(super) fn budget(&self) -> Budget {
-        self.budget.clone()
-    }
-
-    /// The number of bytes and their SHA-256 in lower-case hexadecimal.
-    pub(super) fn finish(self) -> (u64, String) {
-        let Measured { hash, byte_len, .. } = self.inner.into_inner().into_inner();
-        (byte_len, hex(&hash.finalize()))
+    /// Resets the budget, after a complete entry.
+    pub(super) fn renew_budget(&mut self) {
+        self.budget_bytes = BYTES_AT_ONCE_MAX;
     }
 
     /// Checks that the rest of the document is UTF-8 as well.
     pub(super) fn drain(&mut self) -> io::Result<()> {
         let mut buffer = vec![0; 64 << 10];
-        self.budget.renew();
+        self.renew_budget();
         while self.read(&mut buffer)? > 0 {
-            self.budget.renew();
+            self.renew_budget();
         }
         Ok(())
     }
@@ -117,7 +105,8 @@ impl<R: Read> Read for Source<R> {
         if count == 0 && !self.partial_character.is_empty() && !buffer.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "stream did not contain valid UTF-8"));
         }
-        self.budget.take(count as u64)?;
+        let left = self.budget_bytes.checked_sub(count as u64);
+        self.budget_bytes = left.ok_or_else(|| io::Error::other("an entry of the document is too large"))?;
         Ok(count)
     }
 }
@@ -154,7 +143,7 @@ mod tests {
             [(BYTES_AT_ONCE_MAX - BYTES, false), (BYTES_AT_ONCE_MAX - BYTES + 1, true)]
         {
             let mut source = Source::new(io::repeat(b'x').take(BYTES));
-            source.budget.take(taken).unwrap();
+            source.budget_bytes -= taken;
             let read = io::copy(&mut source, &mut io::sink());
             assert_eq!(read.is_err(), is_too_much, "{taken}");
         }

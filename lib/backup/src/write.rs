@@ -3,10 +3,9 @@
 use std::io::{self, BufWriter, Write};
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ring::digest::{Context, SHA256};
 
-use super::{Entry, Header, SOURCE_ENGINE_VERSION, Settings, Summary, VERSION, hex};
+use super::{Entry, Header, SOURCE_ENGINE_VERSION, Settings, Summary, VERSION, base64, hex};
 
 /// The size of writes to the sink.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -116,7 +115,7 @@ fn write_entry(entry: &Entry<'_>, scratch: &mut [u8], sink: &mut impl Write) -> 
 fn write_base64(bytes: &[u8], scratch: &mut [u8], sink: &mut impl Write) -> io::Result<()> {
     sink.write_all(b"\"")?;
     for piece in bytes.chunks(BASE64_PIECE_BYTES) {
-        let len = STANDARD.encode_slice(piece, scratch).map_err(io::Error::other)?;
+        let len = base64().encode_slice(piece, scratch).map_err(io::Error::other)?;
         sink.write_all(&scratch[..len])?;
     }
     sink.write_all(b"\"")
@@ -144,6 +143,8 @@ impl<W: Write> Write for HashingWriter<'_, W> {
 
 #[cfg(test)]
 mod tests {
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     #[test]

@@ -209,12 +209,27 @@ fn check_file(file: &Path) -> Result<(Checked, String), Error> {
 
 /// Refuses a file that differs from the manifest beside it.
 pub(super) fn check_manifest(file: &Path) -> Result<(), Error> {
-    // The manifest of a link such as `latest.json` lies beside its target.
-    let files = [Some(file.to_owned()), file.canonicalize().ok()].into_iter().flatten();
-    match files.filter(|file| file.is_file()).find(|file| manifest_of(file).exists()) {
-        Some(file) => check_file(&file).map(drop),
-        None => Ok(()),
+    with_manifest(file).map_or(Ok(()), |file| check_file(&file).map(drop))
+}
+
+/// As [`check_manifest`], for a file that a node has just read. It is read again only to explain a difference.
+fn check_manifest_of_upload(file: &Path, uploaded: Option<&BackupSummary>) -> Result<(), Error> {
+    let Some(file) = with_manifest(file) else { return Ok(()) };
+    let path = manifest_of(&file);
+    let manifest = Manifest::parse(std::fs::read(&path).map_err(file_error(&path))?);
+    if let (Ok(manifest), Some(found)) = (manifest, uploaded)
+        && manifest.describes(found.size_bytes, found.entry_count, &found.sha256)
+    {
+        return Ok(());
     }
+    check_file(&file)?;
+    Err(Error::file(&file, "the file changed while it was being read"))
+}
+
+/// The path of a file beside which a manifest lies. That of a link such as `latest.json` lies beside its target.
+fn with_manifest(file: &Path) -> Option<PathBuf> {
+    let files = [Some(file.to_owned()), file.canonicalize().ok()].into_iter().flatten();
+    files.filter(|file| file.is_file()).find(|file| manifest_of(file).exists())
 }
 
 fn manifest_of(file: &Path) -> PathBuf {
@@ -240,7 +255,7 @@ fn refuse_compressed(file: &Path) -> Result<(), Error> {
 }
 
 pub(super) fn verify_file(file: &Path, ui: Ui) -> Result<(), Error> {
-    let (Checked { summary: found, live_count }, note) = check_file(file)?;
+    let (Checked { summary: found, live_count, .. }, note) = check_file(file)?;
     let backup = BackupSummary {
         version: found.header.version,
         created_at_ms: found.header.created_at_ms,
@@ -310,7 +325,6 @@ async fn list(mut session: Session) -> Result<(), Error> {
 
 async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupRequest) -> Result<(), Error> {
     let (name, done) = (message.name.clone(), if message.validate_only { "checked" } else { "restored" });
-    check_manifest(file)?;
     if file.is_file()
         && std::fs::File::open(file).is_ok_and(|file| vaylix_etcd_snapshot::Snapshot::open(file).is_ok())
     {
@@ -321,13 +335,23 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     }
     let content = local(file)?;
     let mut interrupted = std::pin::pin!(interruption::catch()?);
-    tokio::select! {
-        uploaded = upload(&mut session.client, content, &name) => drop(uploaded?),
+    let uploaded = tokio::select! {
+        uploaded = upload(&mut session.client, content, &name) => uploaded,
         () = &mut interrupted => return Err(Error::Local("interrupted; nothing was restored".to_owned())),
-    }
+    };
+    let uploaded = match uploaded {
+        Ok(uploaded) => uploaded,
+        // A file that differs from its manifest is the more useful explanation.
+        Err(refusal @ Error::Refused(_)) => return check_manifest(file).and(Err(refusal)),
+        Err(error) => return Err(error),
+    };
     let label = file.display().to_string();
+    let restoring = async {
+        check_manifest_of_upload(file, uploaded.backup.as_ref())?;
+        restore(&mut session, &label, message).await
+    };
     let restored = tokio::select! {
-        restored = restore(&mut session, &label, message) => restored,
+        restored = restoring => restored,
         () = interrupted => {
             Err(Error::Local("interrupted; if you already confirmed the restore, it may still complete".to_owned()))
         }
