@@ -406,7 +406,9 @@ impl AppliedState {
     pub(crate) fn is_snapshot_due(&self) -> bool {
         // Small entries can be costly, and each start applies them again.
         let is_slow = self.slow_apply_ms.load(Ordering::Relaxed) >= SLOW_APPLY_MS_MAX;
-        self.log_bytes_since_snapshot() >= self.due_log_bytes() || is_slow && self.log_bytes_max != u64::MAX
+        // A snapshot cannot shrink the log of a restore in progress: it would only write the staged keys again.
+        let log_bytes = self.log_bytes_since_snapshot().saturating_sub(self.reader.staged_bytes());
+        log_bytes >= self.due_log_bytes() || is_slow && self.log_bytes_max != u64::MAX
     }
 
     /// How much the writing of a snapshot is throttled, from 1 to 0: less, the more the log has grown beyond the size

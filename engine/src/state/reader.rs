@@ -40,6 +40,7 @@ pub(super) struct Shared {
     pub(super) rebuilt_revision: AtomicU64,
     /// The earliest deadline of all entries; `u64::MAX` if none has one.
     pub(super) first_deadline_ms: AtomicU64,
+    staged_bytes: AtomicU64,
 }
 
 impl Shared {
@@ -55,6 +56,7 @@ impl Shared {
             revision: AtomicU64::new(view.revision),
             rebuilt_revision: AtomicU64::new(view.rebuilt_revision()),
             first_deadline_ms: AtomicU64::new(view.first_deadline_ms().unwrap_or(u64::MAX)),
+            staged_bytes: AtomicU64::new(view.staged_bytes()),
             view: Mutex::new(view),
         }
     }
@@ -73,6 +75,7 @@ impl Shared {
         self.access_revision.store(view.access_revision, Ordering::Release);
         self.level.store(view.level.get(), Ordering::Release);
         self.revision.store(view.revision, Ordering::Release);
+        self.staged_bytes.store(view.staged_bytes(), Ordering::Release);
         // The old value is freed after the lock is released.
         let _old = std::mem::replace(&mut *self.usage.lock(), usage_of(view));
     }
@@ -139,6 +142,12 @@ impl Reader {
     #[must_use]
     pub fn access_revision(&self) -> u64 {
         self.0.access_revision.load(Ordering::Acquire)
+    }
+
+    /// The memory of the keys that a restore in progress has staged; 0 if there is none.
+    #[must_use]
+    pub fn staged_bytes(&self) -> u64 {
+        self.0.staged_bytes.load(Ordering::Acquire)
     }
 
     /// The feature level.

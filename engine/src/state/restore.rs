@@ -9,7 +9,9 @@ use super::entry::{Attributes, Entry};
 use super::execute::FIRST_VERSION;
 use super::keyspace::Keyspace;
 use super::outcome::ApplyError;
+use super::view::StateView;
 use crate::op::RestoreEntry;
+use crate::quotas::KEY_OVERHEAD_BYTES;
 
 /// A restore without progress for this long is discarded.
 const IDLE_MS_MAX: u64 = 10 * 60 * 1000;
@@ -60,6 +62,15 @@ impl StagedRestore {
     /// Whether it has made no progress for so long that it is abandoned.
     pub(super) fn is_abandoned(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.touched_ms) > IDLE_MS_MAX
+    }
+}
+
+impl StateView {
+    /// The memory of the staged keys, counted as by [`key_bytes`](Self::key_bytes). O(1).
+    pub(super) fn staged_bytes(&self) -> u64 {
+        let Some(staged) = &self.staged else { return 0 };
+        let size = staged.keys.tree().size();
+        size.bytes as u64 + size.keys as u64 * KEY_OVERHEAD_BYTES
     }
 }
 

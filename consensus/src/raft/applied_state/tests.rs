@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use openraft::{CommittedLeaderId, Membership};
 use tempfile::TempDir;
-use vaylix_engine::op::When;
+use vaylix_engine::op::{RestoreEntry, When};
 use vaylix_engine::state::Mark;
 
 use super::*;
@@ -197,6 +197,25 @@ fn a_received_state_that_does_not_fit_replaces_nothing() {
     assert!(wrong.applied_state.quarantine.is_imposed());
     assert_ne!(wrong.root().digest(), before, "it has gone on with its own");
     assert_eq!(wrong.applied_state.quarantine.counts().repaired, 0);
+}
+
+#[test]
+fn no_snapshot_is_due_for_the_log_of_a_restore_until_that_has_ended() {
+    let value = [0; 2000];
+    let staged = || {
+        let entry = RestoreEntry { key: "k".into(), value: (&value).into(), expires_at_ms: None, version: 1 };
+        Op::RestorePart { restore: 1, part: 0, entries: vec![entry] }
+    };
+    let abandon = Op::RestorePart { restore: 2, part: 0, entries: Vec::new() };
+    for end in [Op::RestoreCommit { restore: 1, parts: 1 }, abandon] {
+        let mut node = TestNode::new();
+        node.applied_state.log_bytes_max = 1000;
+        node.apply(&[bootstrap(), entry(1, vec![staged()])]);
+        assert!(node.applied_state.log_bytes_since_snapshot() > 1000);
+        assert!(!node.applied_state.is_snapshot_due());
+        node.apply(&[entry(2, vec![end])]);
+        assert!(node.applied_state.is_snapshot_due());
+    }
 }
 
 #[test]
