@@ -3,15 +3,16 @@
 //! The leader encodes its current state, compresses it and sends it in chunks; the follower checks and stores
 //! them as they arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The
 //! follower acknowledges each chunk with the offset that it expects next, so a chunk that was lost with its
-//! connection is sent again and the transfer continues there. If the follower does not respond for so long
+//! connection, or has overtaken another, is sent again. On a distant link several chunks are in flight. If the follower does not respond for so long
 //! that the leader gives up, the leader offers the same state again, for some minutes, and the follower says
 //! how much of it it has. The same state has the same bytes, so only the rest is sent. The follower passes
 //! the state to openraft only when it is complete and has the length that the leader reports. It is stored
 //! durably, in one step, before openraft deletes the log that it covers or conflicts with. After a crash in
 //! between, the next start does that (`conflicting_log`).
 //!
-//! The follower then frees its own state, and loads the stored one: it needs the memory of one state. Only a
-//! [repair](super::state_repair) decodes the state beside the present one.
+//! The follower then frees its own state, and loads the stored one: it needs the memory of one state. An empty
+//! node decodes the state while it arrives instead. Only a [repair](super::state_repair) decodes the state beside
+//! the present one.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, Read, Write};
@@ -20,6 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
 use openraft::error::{Fatal, NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use openraft::{Snapshot, Vote};
@@ -39,12 +42,16 @@ use crate::BoxFuture;
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
     SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,
+    SNAPSHOT_WINDOW_CHUNKS_MAX,
 };
 use crate::throttle;
 use crate::transport::{self, Peer, PeerCall, PeerTransport, refused};
 
 /// A fast level: the data is mostly text and small numbers.
 const ZSTD_LEVEL: i32 = 1;
+
+/// Bytes of an image that the follower decompresses at once.
+const IMAGE_BUFFER_BYTES: usize = 128 << 10;
 
 /// The snapshot that is being received, if there is one.
 pub(super) struct SnapshotReceiver {
@@ -121,8 +128,9 @@ struct PartialSnapshot {
 
 /// What a complete transfer has left.
 enum Received {
-    /// The snapshot on disk: the received one, or a later one that was there before.
-    Stored(Meta),
+    /// The snapshot on disk: the received one, or a later one that was there before. With its state, if that has
+    /// been decoded already.
+    Stored(Meta, Box<Image>),
     /// The state for a repair.
     State(Box<StateView>),
 }
@@ -182,7 +190,9 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
         }
         InstallSnapshotRequest::End { id, len, .. } => match current.take_if(|partial| partial.id == id) {
             Some(partial) if partial.offset == len => match finish(cluster, partial).await? {
-                Received::Stored(meta) => install(cluster, meta, vote).await?,
+                Received::Stored(meta, snapshot) => {
+                    install(cluster, Snapshot { meta, snapshot }, vote).await?
+                }
                 Received::State(root) => {
                     let repaired = state_repair::install_state(cluster, *root).await;
                     repaired.map_err(|obstacle| refused(format!("state repair failed: {obstacle}")))?;
@@ -209,19 +219,37 @@ fn begin(cluster: &Cluster, id: u64, meta: Meta, is_repair: bool) -> PartialSnap
             check_end(source, root.applied(), &meta)?;
             return Ok(Received::State(Box::new(root)));
         }
-        let stored = applied_state.store_received(&meta, |sink| copy_checked(&mut source, sink, &meta))?;
+        let is_empty = applied_state.applied_record_index() == 0;
+        let mut root = None;
+        let stored = applied_state.store_received(&meta, |sink| {
+            root = copy_checked(&mut source, sink, &meta, is_empty)?;
+            Ok(())
+        })?;
         // If the snapshot on disk was as new, nothing has been read yet.
         io::copy(&mut source, &mut io::sink())?;
-        Ok(Received::Stored(stored.meta))
+        Ok(Received::Stored(stored.meta, Box::new(Image(root))))
     });
     PartialSnapshot { id, is_repair, offset: 0, chunks, reading }
 }
 
-/// Copies the image of a state, and fails unless it is whole and ends where `meta` says.
-fn copy_checked(source: &mut dyn Read, sink: &mut dyn Write, meta: &Meta) -> io::Result<()> {
-    let mut copy = BufReader::new(Tee { source, sink, written: Ok(()) });
-    let checked = StateView::check(&mut copy).map_err(io::Error::other);
-    let checked = checked.and_then(|applied| check_end(&mut copy, applied, meta));
+/// Copies the image of a state, and fails unless it is whole and ends where `meta` says. With `keeps_state`, returns
+/// the state.
+fn copy_checked(
+    source: &mut dyn Read,
+    sink: &mut dyn Write,
+    meta: &Meta,
+    keeps_state: bool,
+) -> io::Result<Option<StateView>> {
+    let mut copy = BufReader::with_capacity(IMAGE_BUFFER_BYTES, Tee { source, sink, written: Ok(()) });
+    let read = if keeps_state {
+        StateView::decode(&mut copy).map(|root| (root.applied(), Some(root)))
+    } else {
+        StateView::check(&mut copy).map(|applied| (applied, None))
+    };
+    let checked = read.map_err(io::Error::other).and_then(|(applied, root)| {
+        check_end(&mut copy, applied, meta)?;
+        Ok(root)
+    });
     copy.into_inner().written.and(checked)
 }
 
@@ -270,17 +298,16 @@ async fn finish(cluster: &Cluster, partial: PartialSnapshot) -> Result<Received,
 /// Has openraft install the snapshot on disk.
 async fn install(
     cluster: &Cluster,
-    meta: Meta,
+    snapshot: Snapshot<TypeConfig>,
     vote: Vote<u64>,
 ) -> Result<InstallSnapshotResponse, ErrorReply> {
-    let last = codec::record_index(meta.last_log_id);
+    let last = codec::record_index(snapshot.meta.last_log_id);
     if has_fault!(cluster.0.leadership_state, SnapshotNotInstalled) {
         return Err(refused("the node has crashed".to_owned()));
     }
     cluster.0.applied_state.apply_pause.end("the leader has sent a snapshot");
     cluster.0.leadership_state.incoming_snapshot.expect(last);
     tracing::info!(index = last, "installing a snapshot from the leader");
-    let snapshot = Snapshot { meta, snapshot: Box::new(Image(None)) };
     match cluster.0.raft.install_full_snapshot(vote, snapshot).await {
         Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
         Ok(_) => Ok(InstallSnapshotResponse::Installed),
@@ -370,28 +397,19 @@ pub(crate) async fn send(
         }
         _ => return Err(broken("the peer did not accept the snapshot")),
     }
-    let (chunks, mut ready) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
+    let (chunks, ready) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
     let encoding = tokio::spawn(throttle::run("vaylix-send", move |_| {
         let mut sink =
             zstd::stream::write::Encoder::new(ChunkWriter { chunk: Vec::new(), chunks }, ZSTD_LEVEL)?;
         root.encode(&mut sink)?;
         sink.finish()?.flush()
     }));
-    let mut offset = 0;
-    while let Some(bytes) = ready.recv().await {
-        let next = offset + bytes.len() as u64;
-        if next <= acked {
-            offset = next;
-            continue;
-        }
-        match sender.send(&InstallSnapshotRequest::Part { id, vote, offset, bytes }).await? {
-            InstallSnapshotResponse::Next(expected) if expected == next => offset = next,
-            InstallSnapshotResponse::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
-            _ => return Err(broken("the peer expects another snapshot")),
-        }
-    }
+    let len = match sender.send_parts(id, vote, ready, acked).await? {
+        Parts::Sent { len } => len,
+        Parts::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
+    };
     encoding.await.map_err(broken)?.flatten().map_err(broken)?;
-    match sender.send(&InstallSnapshotRequest::End { id, vote, len: offset }).await? {
+    match sender.send(&InstallSnapshotRequest::End { id, vote, len }).await? {
         InstallSnapshotResponse::Installed => Ok(SnapshotResponse::new(vote)),
         InstallSnapshotResponse::HigherVote(vote) => Ok(SnapshotResponse::new(vote)),
         _ => Err(broken("the peer did not install the snapshot")),
@@ -411,17 +429,77 @@ struct SnapshotSender<'a> {
     peer: &'a Peer,
 }
 
+/// How the sending of all parts has ended.
+enum Parts {
+    /// The peer has all `len` bytes.
+    Sent {
+        len: u64,
+    },
+    HigherVote(Vote<u64>),
+}
+
+/// A message with a chunk, which is kept until the peer has acknowledged it.
+struct Part {
+    body: Bytes,
+    /// The offset after the chunk.
+    end: u64,
+    /// Whether the peer had all earlier chunks when this one was sent.
+    is_next: bool,
+}
+
 impl SnapshotSender<'_> {
-    /// Sends one message, and repeats it while the peer does not respond, for up to [`SNAPSHOT_IDLE_MAX`].
-    async fn send(&self, request: &InstallSnapshotRequest) -> Result<InstallSnapshotResponse, SendError> {
-        let body = encode(request);
-        // The time to install a snapshot grows with its size.
-        let wait = match request {
-            InstallSnapshotRequest::End { .. } => INSTALL_TIME_MAX,
-            InstallSnapshotRequest::Begin { .. } | InstallSnapshotRequest::Part { .. } => {
-                SNAPSHOT_CHUNK_TIME_MAX
-            }
+    /// Sends the chunks that follow the first `acked` bytes.
+    async fn send_parts(
+        &self,
+        id: u64,
+        vote: Vote<u64>,
+        mut chunks: mpsc::Receiver<Vec<u8>>,
+        acked: u64,
+    ) -> Result<Parts, SendError> {
+        let send = |part: Part| async move {
+            let sent_at = Instant::now();
+            let response = self.call(part.body.clone(), SNAPSHOT_CHUNK_TIME_MAX).await;
+            (part, response, sent_at.elapsed())
         };
+        let mut in_flight = FuturesOrdered::new();
+        let mut window = Window::default();
+        let mut len = 0;
+        let mut has_more = true;
+        loop {
+            tokio::select! {
+                biased;
+                chunk = chunks.recv(), if has_more && in_flight.len() < window.chunks => match chunk {
+                    Some(bytes) => {
+                        let offset = len;
+                        len += bytes.len() as u64;
+                        if len > acked {
+                            let body = encode(&InstallSnapshotRequest::Part { id, vote, offset, bytes });
+                            in_flight.push_back(send(Part { body, end: len, is_next: in_flight.is_empty() }));
+                        }
+                    }
+                    None => has_more = false,
+                },
+                Some((part, response, took)) = in_flight.next() => match response? {
+                    InstallSnapshotResponse::Next(expected) if expected >= part.end => window.record(took),
+                    InstallSnapshotResponse::Next(_) if !part.is_next => {
+                        in_flight.push_front(send(Part { is_next: true, ..part }));
+                    }
+                    InstallSnapshotResponse::HigherVote(vote) => return Ok(Parts::HigherVote(vote)),
+                    _ => return Err(broken("the peer expects another snapshot")),
+                },
+                else => return Ok(Parts::Sent { len }),
+            }
+        }
+    }
+
+    async fn send(&self, request: &InstallSnapshotRequest) -> Result<InstallSnapshotResponse, SendError> {
+        // The time to install a snapshot grows with its size.
+        let is_end = matches!(request, InstallSnapshotRequest::End { .. });
+        self.call(encode(request), if is_end { INSTALL_TIME_MAX } else { SNAPSHOT_CHUNK_TIME_MAX }).await
+    }
+
+    /// Sends one message, and repeats it while the peer does not respond within `wait`, for up to [`SNAPSHOT_IDLE_MAX`].
+    async fn call(&self, body: Bytes, wait: Duration) -> Result<InstallSnapshotResponse, SendError> {
         let deadline = Instant::now() + SNAPSHOT_IDLE_MAX;
         loop {
             let call = self.transport.call(self.peer, PeerCall::Snapshot, body.clone(), wait);
@@ -439,10 +517,57 @@ impl SnapshotSender<'_> {
     }
 }
 
+/// How many chunks may be in flight. One more is allowed for as long as that does not slow the responses down: a
+/// slower response shows that chunks queue, at the link or at the peer, where they would delay heartbeats and appends.
+struct Window {
+    chunks: usize,
+    /// The fastest response so far.
+    fastest: Duration,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { chunks: 1, fastest: Duration::MAX }
+    }
+}
+
+impl Window {
+    fn record(&mut self, took: Duration) {
+        self.fastest = self.fastest.min(took);
+        let has_room = took <= self.fastest * 3 / 2 && took < SNAPSHOT_CHUNK_TIME_MAX / 4;
+        let chunks = if has_room { self.chunks + 1 } else { self.chunks - 1 };
+        self.chunks = chunks.clamp(1, SNAPSHOT_WINDOW_CHUNKS_MAX);
+    }
+}
+
 fn broken(why: impl ToString) -> SendError {
     StreamingError::Network(NetworkError::new(&io::Error::other(why.to_string())))
 }
 
 fn unreachable(error: &transport::Unreachable) -> SendError {
     StreamingError::Unreachable(Unreachable::new(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The window after many responses on a link where a chunk takes `transfer`, besides the `round_trip`.
+    fn window_on(round_trip: Duration, transfer: Duration) -> usize {
+        let mut window = Window::default();
+        for _ in 0..100 {
+            let queued = transfer * u32::try_from(window.chunks).unwrap();
+            window.record(queued.max(round_trip + transfer));
+        }
+        window.chunks
+    }
+
+    #[test]
+    fn the_window_fills_a_distant_link_and_builds_no_queue_on_a_slow_one() {
+        let ms = Duration::from_millis;
+        assert_eq!(window_on(ms(200), ms(1)), SNAPSHOT_WINDOW_CHUNKS_MAX);
+        assert!((6..=10).contains(&window_on(ms(50), ms(10))));
+        assert!(window_on(ms(1), ms(100)) <= 2);
+        assert_eq!(window_on(ms(1), ms(3000)), 1);
+    }
 }
