@@ -718,6 +718,25 @@ impl Node {
         }
     }
 
+    /// Returns when the quorum does not need this node, or when waiting cannot save the quorum. The result says why. The
+    /// node keeps serving meanwhile, and logs what it waits for. The caller must shut the node down afterwards, even if
+    /// it drops the wait.
+    pub fn wait_until_dispensable(&self) -> BoxFuture<'_, &'static str> {
+        Box::pin(async move {
+            match &self.0.cluster {
+                Some(cluster) => cluster.wait_until_dispensable().await,
+                None => "this node is standalone",
+            }
+        })
+    }
+
+    /// From now on, members in [`Node::wait_until_dispensable`] do not rely on this node.
+    pub fn announce_shutdown(&self) {
+        if let Some(cluster) = &self.0.cluster {
+            cluster.announce_shutdown();
+        }
+    }
+
     /// Pauses this follower: it stores the log without applying it. The pause ends with
     /// [`Node::resume_replication`], with a restart, or when it would harm the cluster.
     ///

@@ -23,6 +23,7 @@ mod options;
 mod own_files;
 mod package_secrets;
 mod settings_file;
+mod shutdown_wait;
 mod signals;
 mod startup;
 mod tls;

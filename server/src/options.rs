@@ -418,6 +418,11 @@ pub(crate) struct Options {
     #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
     pub(crate) cluster_rejoin_after_damage: bool,
 
+    /// After SIGTERM, keep serving for up to this many seconds while the quorum needs this node (0: do not
+    /// wait). SIGINT ends the wait.
+    #[arg(long, default_value_t = 0, help_heading = CLUSTER, value_parser = any::<u64>(Seconds))]
+    pub(crate) shutdown_wait_seconds: u64,
+
     /// The data directory in the settings file, which an option or a variable may have overridden.
     #[arg(skip)]
     pub(crate) data_dir_in_file: Option<PathBuf>,

@@ -7,6 +7,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tracing::info;
 
+/// The name of the signal by which a supervisor stops the server.
+pub(crate) const SIGTERM: &str = "SIGTERM";
+
 /// The signal handlers, registered before the server is ready so that no signal is missed.
 pub(crate) struct Signals {
     interrupt: Signal,
@@ -30,13 +33,17 @@ impl Signals {
         })
     }
 
-    /// Returns when the server must stop; SIGINT and SIGTERM mean the same. SIGHUP makes another task reload the
-    /// certificates.
+    /// Returns on SIGINT. A supervisor may repeat its SIGTERM.
+    pub(crate) async fn wait_for_interrupt(&mut self) {
+        while self.wait_for_stop().await == SIGTERM {}
+    }
+
+    /// Returns on SIGINT or SIGTERM, with the name of the signal. SIGHUP makes another task reload the certificates.
     pub(crate) async fn wait_for_stop(&mut self) -> &'static str {
         loop {
             tokio::select! {
                 _ = self.interrupt.recv() => return "SIGINT",
-                _ = self.terminate.recv() => return "SIGTERM",
+                _ = self.terminate.recv() => return SIGTERM,
                 _ = self.hangup.recv() => match &self.reload {
                     Some(reload) => reload.notify_one(),
                     None => info!("SIGHUP ignored: there are no certificates to reload"),

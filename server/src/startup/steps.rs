@@ -29,7 +29,8 @@ use crate::error::ServerError;
 use crate::kek::KekSource;
 use crate::listeners::Listeners;
 use crate::options::Options;
-use crate::signals::Signals;
+use crate::shutdown_wait::ShutdownWait;
+use crate::signals::{SIGTERM, Signals};
 use crate::{administrator, archive, etcd, open_files, openfeature, package_secrets, tls};
 
 /// How long a leader waits for the transfer of its leadership before it stops.
@@ -76,6 +77,7 @@ pub(crate) async fn serve(
 struct Bound {
     config: Config,
     signals: Signals,
+    shutdown_wait: Option<ShutdownWait>,
     archive: archive::Setup,
     socket: Socket,
     address: SocketAddr,
@@ -116,6 +118,8 @@ impl Bound {
         let reload = Arc::new(Notify::new());
         let signals = Signals::register(tls::is_on(&config.options).then(|| Arc::clone(&reload)))
             .map_err(ServerError::Runtime)?;
+        let shutdown_wait =
+            ShutdownWait::start(config.options.shutdown_wait_seconds).map_err(ServerError::Runtime)?;
         let kek = KekSource::current(config.options.kek_file.as_deref()).read()?;
         let archive = archive::Setup::open(&config.options.archive)?;
         // The port is bound before any file is created, so that an accidental second start changes nothing. Connections are
@@ -167,6 +171,7 @@ impl Bound {
         let bound = Self {
             config,
             signals,
+            shutdown_wait,
             archive,
             socket,
             address,
@@ -219,7 +224,7 @@ impl Bound {
         let access = self.open_access(&node, audit).await?;
         let gateway = &access.gateway;
         let tls = self.tls();
-        let Self { config, mut signals, mut archive, lifecycle, mut listeners, .. } = self;
+        let Self { config, mut signals, shutdown_wait, mut archive, lifecycle, mut listeners, .. } = self;
         let archiver = archive.start(&node, &access.archive)?;
         let accepts_default_credentials =
             access.users.accepts_default_credentials().await.map_err(|e| ServerError::Open(e.into()))?;
@@ -264,13 +269,23 @@ impl Bound {
         let stopping_node = node.clone();
         let (refused, mut refusal) = oneshot::channel();
         let stop = async move {
+            let signalled = async {
+                let signal = signals.wait_for_stop().await;
+                info!(signal, "shutdown signal received");
+                if let Some(wait) = &shutdown_wait
+                    && signal == SIGTERM
+                {
+                    wait.run(&stopping_node, &mut signals).await;
+                }
+            };
             tokio::select! {
-                signal = signals.wait_for_stop() => info!(signal, "shutdown signal received"),
+                () = signalled => {}
                 // The receiver outlives this future.
                 refusal = archive.refusal() => drop(refused.send(refusal)),
             }
             // First of all, so that load balancers send no more clients.
             lifecycle.stop();
+            stopping_node.announce_shutdown();
             transfer_leadership(&stopping_node).await;
             // Before the connections between the nodes end: a follower needs them to answer its calls.
             etcd_listener.stop().await;

@@ -20,6 +20,7 @@ mod membership;
 mod programming;
 mod readiness;
 mod setup;
+mod shutdown;
 mod support;
 mod theft;
 mod time;

@@ -29,6 +29,9 @@ const FREE_BYTES_MIN: u64 = 4 << 20;
 /// A voter is current if it has applied all but this many of the committed entries.
 const LAG_ENTRIES_MAX: u64 = 2 * WINDOW_ENTRIES_MAX as u64;
 
+/// The reason of a quarantined node not to lead.
+pub(super) const STATE_DIVERGED: &str = "state_diverged";
+
 /// The latest reports of the other voters to this leader. Voters that did not answer are absent.
 #[derive(Default)]
 pub(super) struct VoterReports(Mutex<BTreeMap<u64, NodeInfo>>);
@@ -41,7 +44,7 @@ impl Cluster {
     /// Why another node should lead rather than this one.
     pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
         if self.is_quarantined() {
-            Some("state_diverged")
+            Some(STATE_DIVERGED)
         } else if self.is_drained() {
             Some("drained")
         } else {

@@ -15,6 +15,7 @@
 //! | `membership_change` | membership changes |
 //! | `leadership_transfer` | leadership transfer |
 //! | `handover` | a leader that is not ready hands over to a voter that is |
+//! | `departure` | a node that is asked to shut down waits while the quorum needs it |
 //! | `stall` | a node that is behind and applies nothing sends its clients to other nodes |
 //! | `reachability` | a follower checks that it can connect to its leader |
 //! | `old_copy` | a node on an old copy of its data exits |
@@ -78,6 +79,7 @@ mod append_queue;
 mod applied_everywhere;
 mod bootstrap;
 mod commit_notifier;
+mod departure;
 mod disk_speed;
 mod election;
 mod error;
@@ -184,6 +186,8 @@ pub(crate) struct Inner {
     queue: Arc<Queue>,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
+    /// See [`NodeInfo::departure`].
+    departure: parking_lot::Mutex<Option<departure::Departure>>,
     forwarding: forwarding::Forwarding,
     /// See [`NodeInfo::called_by`].
     survivor: OnceLock<String>,
@@ -255,6 +259,7 @@ impl Cluster {
             snapshot_receiver: snapshot_transfer::SnapshotReceiver::default(),
             repair_lock: Arc::default(),
             drained: AtomicBool::new(false),
+            departure: parking_lot::Mutex::default(),
             forwarding: forwarding::Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
             acked_heartbeats,
@@ -635,6 +640,8 @@ impl Cluster {
             is_short_of_space: self.0.is_short_of_space.load(Ordering::Acquire),
             fill: *self.0.fill.lock(),
             applied_index: Some(self.0.applied_state.applied_record_index()),
+            is_catching_up: !self.0.leadership_state.is_caught_up(),
+            departure: *self.0.departure.lock(),
             archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

@@ -11,6 +11,7 @@ use vaylix_proto::ErrorReply;
 
 use super::super::Member;
 use super::super::applied_state::Meta;
+use super::departure::Departure;
 use crate::identity::NodeId;
 use crate::status::{Fill, LeaderReport, MemberReport};
 use crate::transport::{Peer, refused};
@@ -148,6 +149,12 @@ pub(super) struct NodeInfo {
     /// The last entry that the node has applied. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) applied_index: Option<u64>,
+    /// Whether the node has yet to apply what was acknowledged before its start. Releases up to 0.14 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_catching_up: bool,
+    /// Set once the node is asked to shut down. Releases up to 0.14 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) departure: Option<Departure>,
     /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) archive: Option<String>,

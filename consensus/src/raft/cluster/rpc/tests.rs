@@ -40,6 +40,8 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
     let listed = MemberEntry { node: 1, member: member("n1"), voter: true };
     let info = NodeInfo {
         applied_index: None,
+        is_catching_up: false,
+        departure: None,
         name: "n1".into(),
         node: 1,
         cluster: [7; 16],

@@ -1,0 +1,182 @@
+//! A node that is asked to shut down can wait until the quorum no longer needs it.
+//!
+//! The node decides by itself, from the [`NodeInfo`] of the members, so a change of leader loses nothing. Two nodes
+//! never take the same spare vote: each first reports [`Departure::Leaving`], and then queries the members again. The
+//! later of the two finds the earlier one leaving or gone. If both see each other, both retry after a random time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::handover::STATE_DIVERGED;
+use super::rpc::{MemberEntry, NodeInfo};
+use super::{Cluster, PHASE_LAG_ENTRIES};
+use crate::host;
+use crate::readiness::Obstacle;
+
+/// The time between two decisions is at least this, and less than twice this.
+const RETRY_INTERVAL_MS: u64 = 200;
+
+/// How long all running members must be stopping. Each of them sees the others within this time, so none is left
+/// to wait for [`QUORUM_LOST_TIME`].
+const ALL_STOPPING_TIME: Duration = Duration::from_secs(2);
+
+/// How long the quorum must be lost. An election or a broken connection must not end the wait.
+const QUORUM_LOST_TIME: Duration = Duration::from_secs(10);
+
+/// How often an unchanged reason for the wait is logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How far a node is on its way to shutting down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Departure {
+    /// The node keeps serving, and other nodes can rely on its vote.
+    Waiting,
+    /// The node may stop at any moment.
+    Leaving,
+}
+
+/// Whether a node may shut down.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The node may stop, for this reason, once such verdicts have lasted this long.
+    Stop { reason: &'static str, after: Duration },
+    /// The quorum needs the node. The text says why other voters do not count.
+    Needed(String),
+}
+
+impl Cluster {
+    /// Tells the members that they cannot rely on this node any more.
+    pub(crate) fn announce_shutdown(&self) {
+        self.set_departure(Departure::Leaving);
+    }
+
+    /// Returns when this node may shut down, with the reason.
+    pub(crate) async fn wait_until_dispensable(&self) -> &'static str {
+        let mut stop_at: Option<Instant> = None;
+        let mut logged: Option<(String, Instant)> = None;
+        self.set_departure(Departure::Waiting);
+        loop {
+            let mut verdict = self.query_verdict().await;
+            if matches!(verdict, Verdict::Stop { after: Duration::ZERO, .. }) {
+                self.set_departure(Departure::Leaving);
+                verdict = self.query_verdict().await;
+            }
+            let now = Instant::now();
+            match verdict {
+                Verdict::Stop { reason, after } => {
+                    let due = stop_at.map_or(now + after, |earlier| earlier.min(now + after));
+                    if due <= now {
+                        return reason;
+                    }
+                    stop_at = Some(due);
+                }
+                Verdict::Needed(faults) => {
+                    stop_at = None;
+                    if logged.as_ref().is_none_or(|(text, at)| *text != faults || now >= *at + LOG_INTERVAL) {
+                        tracing::warn!("waiting to shut down: the quorum needs this node ({faults})");
+                        logged = Some((faults, now));
+                    }
+                }
+            }
+            self.set_departure(Departure::Waiting);
+            let jitter_ms = host::random().map_or(0, |bits| bits % RETRY_INTERVAL_MS);
+            sleep(Duration::from_millis(RETRY_INTERVAL_MS + jitter_ms)).await;
+        }
+    }
+
+    fn set_departure(&self, departure: Departure) {
+        *self.0.departure.lock() = Some(departure);
+    }
+
+    async fn query_verdict(&self) -> Verdict {
+        // A removed node still has the membership from before its removal.
+        let members = if self.0.leadership_state.is_removed() { Vec::new() } else { self.members() };
+        let mut queries = JoinSet::new();
+        for node in members.iter().map(|listed| listed.node) {
+            let cluster = self.clone();
+            queries.spawn(async move { cluster.query_member(node).await });
+        }
+        let reports = queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect();
+        decide(self.id(), &members, &reports, |nodes| self.is_quorum(nodes))
+    }
+}
+
+/// Decides whether the node `own` may shut down. `reports` has the members that responded, including that node.
+fn decide(
+    own: u64,
+    members: &[MemberEntry],
+    reports: &BTreeMap<u64, NodeInfo>,
+    is_quorum: impl Fn(&BTreeSet<u64>) -> bool,
+) -> Verdict {
+    let stop = |reason, after| Verdict::Stop { reason, after };
+    let (own_entry, others): (Vec<_>, Vec<_>) =
+        members.iter().filter(|listed| listed.voter).partition(|listed| listed.node == own);
+    if own_entry.is_empty() {
+        return stop("this node is not a voter", Duration::ZERO);
+    }
+    if !is_quorum(&others.iter().map(|listed| listed.node).collect()) {
+        return stop("the cluster has too few voters to ever spare one", Duration::ZERO);
+    }
+
+    let newest_index = reports.values().filter_map(|info| info.applied_index).max().unwrap_or(0);
+    let mut reliable = BTreeSet::new();
+    let mut faults = Vec::new();
+    for listed in others {
+        match fault(reports.get(&listed.node), newest_index) {
+            Some(fault) => faults.push(format!("{} {fault}", listed.member.name_or_id(listed.node))),
+            None => {
+                reliable.insert(listed.node);
+            }
+        }
+    }
+    if is_quorum(&reliable) {
+        return stop("the other voters have a quorum", Duration::ZERO);
+    }
+
+    // A node that hears no other member may only have lost its connections.
+    if reports.len() > 1 && reports.values().all(|info| info.departure.is_some()) {
+        return stop("all running members are shutting down", ALL_STOPPING_TIME);
+    }
+    let stores_entries = |info: &&NodeInfo| {
+        !has_obstacle(info, Obstacle::DiskFull) && !has_obstacle(info, Obstacle::DiskFailing)
+    };
+    let storing = reports.values().filter(stores_entries).map(|info| info.node).collect();
+    if !is_quorum(&storing) || reports.values().all(|info| info.leader.is_none()) {
+        return stop("the quorum is lost already", QUORUM_LOST_TIME);
+    }
+    faults.sort();
+    Verdict::Needed(faults.join(", "))
+}
+
+/// Why the quorum cannot rely on a voter with this report. A voter that is drained or cannot write its audit log still
+/// stores entries and votes.
+fn fault(report: Option<&NodeInfo>, newest_index: u64) -> Option<&'static str> {
+    let Some(info) = report else { return Some("does not respond") };
+    let lags = info.applied_index.is_some_and(|index| index + PHASE_LAG_ENTRIES < newest_index);
+    if info.departure == Some(Departure::Leaving) {
+        Some("is shutting down")
+    } else if info.has_bad_disk {
+        Some("has a bad disk")
+    } else if info.reason_not_to_lead.as_deref() == Some(STATE_DIVERGED) {
+        Some("has a diverged state")
+    } else if has_obstacle(info, Obstacle::Stalled) {
+        Some("is stalled")
+    } else if info.leader.is_none() {
+        Some("has no leader")
+    } else if info.is_catching_up || lags || has_obstacle(info, Obstacle::NoVote) {
+        Some("is catching up")
+    } else {
+        None
+    }
+}
+
+fn has_obstacle(info: &NodeInfo, obstacle: Obstacle) -> bool {
+    info.reason_not_to_lead.as_deref() == Some(obstacle.name())
+}
+
+#[cfg(test)]
+mod tests;
