@@ -98,9 +98,10 @@ pub(crate) async fn observe(mut request: Request, mut incoming: Incoming, outgoi
                 let header = request.header(revision.max(told));
                 outgoing.send(&LeaderResponse { header, kv: Some(key_value(new.clone())) }).await?;
             }
-            let Some(KeyEvent { is_delete, current, .. }) = changes.next(&request).await? else { break };
+            let Some(event) = changes.next(&request).await? else { break };
+            let current = event.current();
             match leader.as_ref().is_none_or(|leader| leader.key == current.key) {
-                true if is_delete => break,
+                true if event.is_delete() => break,
                 true => leader = Some(current),
                 false => {}
             }
@@ -164,7 +165,7 @@ async fn wait_for_turn(request: &mut Request, key: Bytes, created: u64) -> Resul
             };
         let spans = [key.clone(), before].map(|key| Span { key, end: Bytes::new() });
         let mut changes = Changes::after(request, revision, spans).await?;
-        while changes.next(request).await?.is_some_and(|event| !event.is_delete) {}
+        while changes.next(request).await?.is_some_and(|event| !event.is_delete()) {}
     }
 }
 
@@ -193,6 +194,7 @@ impl Drop for Withdrawal {
 /// The events of some keys.
 struct Changes {
     watches: SpanWatches,
+    notices: std::vec::IntoIter<Notice>,
     events: std::vec::IntoIter<KeyEvent>,
 }
 
@@ -205,7 +207,7 @@ impl Changes {
                 .create(id, Subject { span, start: revision.cast_signed() + 1, ..Subject::default() })
                 .await?;
         }
-        Ok(Self { watches, events: Vec::new().into_iter() })
+        Ok(Self { watches, notices: Vec::new().into_iter(), events: Vec::new().into_iter() })
     }
 
     /// The next event; none if some are missing, or may not be read.
@@ -215,7 +217,10 @@ impl Changes {
                 return Ok(Some(event));
             }
             request.caller.check_login()?;
-            match self.watches.next()? {
+            if self.notices.len() == 0 {
+                self.notices = self.watches.next()?.into_iter();
+            }
+            match self.notices.next() {
                 Some(Notice::Events { events, .. }) => self.events = events.into_iter(),
                 Some(_) => return Ok(None),
                 None if self.watches.is_busy() => tokio::task::yield_now().await,

@@ -14,6 +14,7 @@
 //! | `status` | etcd's errors |
 //! | `checks` | etcd's requests about keys as those of the engine, if they are valid |
 //! | `kv`, `watch`, `lease`, `cluster`, `concurrency` | the services |
+//! | `watch_batch` | the responses of many watches in one write |
 //! | `range_stream`, `snapshot`, `maintenance` | further calls of the services KV and Maintenance |
 //! | `health`, `metrics` | what probes and Prometheus ask |
 //! | `limits` | every limit |
@@ -40,6 +41,7 @@ mod routes;
 mod snapshot;
 mod status;
 mod watch;
+mod watch_batch;
 
 pub use limits::{
     BRANCH_LEN_DEFAULT, BRANCH_LEN_MAX, KEY_BYTES_DEFAULT, VALUE_BYTES_DEFAULT, connections_within,

@@ -59,10 +59,7 @@ impl Form {
             serde_json::to_writer(&mut bytes, message).map_err(internal)?;
             bytes.extend(after.bytes());
         }
-        Ok(match room {
-            Some(room) => Bytes::from_owner(Large { bytes, _room: room }),
-            None => bytes.into(),
-        })
+        Ok(holding(room, bytes))
     }
 
     /// The response with the one message of a call.
@@ -101,15 +98,15 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    /// The response of the stream. In JSON it waits for the first message if it `may_wait`: a refusal then has
-    /// its status of HTTP, as in etcd.
+    /// The response of the stream. It waits for the first message if it `may_wait`, as in etcd: the head then
+    /// leaves in the same write, and a refusal in JSON has its status of HTTP.
     pub(crate) async fn into_response(self, may_wait: bool) -> Response<Body> {
         let Self { form, mut receiver } = self;
         let mut messages = stream::poll_fn(move |context| receiver.poll_recv(context));
-        if form == Form::Grpc {
-            return grpc::stream(messages.map_err(|status| grpc_status(&status)));
-        }
         let first = if may_wait { messages.next().await } else { None };
+        if form == Form::Grpc {
+            return grpc::stream(stream::iter(first).chain(messages).map_err(|status| grpc_status(&status)));
+        }
         let status =
             if let Some(Err(refusal)) = &first { grpc::http_status(refusal.code) } else { StatusCode::OK };
         let lines = stream::iter(first).chain(messages).map(|message| message.unwrap_or_else(error_line));
@@ -134,6 +131,20 @@ impl Outgoing {
         Ok(())
     }
 
+    /// Whether [`send_encoded`](Self::send_encoded) can be used.
+    pub(crate) fn is_grpc(&self) -> bool {
+        self.form == Form::Grpc
+    }
+
+    /// As [`send`](Self::send), for `count` messages of gRPC with their prefixes.
+    pub(crate) async fn send_encoded(&self, messages: Vec<u8>, count: usize) -> Result<()> {
+        let place = self.sender.reserve().await.map_err(|_| Status::STOPPED)?;
+        self.room.shared.metrics.count_sent(messages.len() - count * grpc::PREFIX_LEN);
+        let room = self.room.for_message(Use::Response, messages.len()).await;
+        place.send(Ok(holding(room, messages)));
+        Ok(())
+    }
+
     /// Waits for the same, so that the next message need not be in memory meanwhile.
     pub(crate) async fn wait_until_taken(&self) -> Result<()> {
         self.sender.reserve().await.map(drop).map_err(|_| Status::STOPPED)
@@ -148,6 +159,13 @@ impl Outgoing {
             },
             () = self.sender.closed() => {}
         }
+    }
+}
+
+fn holding(room: Option<Taken>, bytes: Vec<u8>) -> Bytes {
+    match room {
+        Some(room) => Bytes::from_owner(Large { bytes, _room: room }),
+        None => bytes.into(),
     }
 }
 

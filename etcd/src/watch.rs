@@ -12,14 +12,13 @@ use vaylix_etcd_proto::etcdserverpb::watch_create_request::FilterType;
 use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use vaylix_etcd_proto::mvccpb::Event;
-use vaylix_etcd_proto::mvccpb::event::EventType;
 
 use crate::incoming::Incoming;
-use crate::kv::key_value;
 use crate::limits::{NOTIFY_EVERY, PROGRESS_POLL, VALUE_BYTES_DEFAULT};
 use crate::outgoing::Outgoing;
 use crate::request::{Origin, Request};
 use crate::status::{Code, Result, Status};
+use crate::watch_batch::{Batch, event};
 
 /// The id in a response that is about no single watch.
 pub(crate) const NO_WATCH: i64 = -1;
@@ -30,6 +29,9 @@ const ANY_ID: i64 = 0;
 /// The size of a fragment, unless one event is larger.
 const FRAGMENT_BYTES: usize = VALUE_BYTES_DEFAULT;
 
+/// Larger events are sent on their own, which waits for their memory before it encodes them.
+const BATCHED_BYTES_MAX: usize = 64 * 1024;
+
 pub(crate) async fn watch(
     Request { origin, caller, .. }: Request,
     incoming: Incoming,
@@ -37,7 +39,14 @@ pub(crate) async fn watch(
 ) -> Result<()> {
     caller.begin_stream();
     let watches = origin.shared.etcd.watches(caller, origin.needs_leader);
-    let mut stream = Stream { origin: &origin, outgoing, watches, next_id: 0, fragmented: HashSet::new() };
+    let mut stream = Stream {
+        origin: &origin,
+        outgoing,
+        watches,
+        batch: Batch::default(),
+        next_id: 0,
+        fragmented: HashSet::new(),
+    };
     match serve(&mut stream, incoming).await {
         // Go's client gives up after any other code. With this one it opens a new stream, which needs a login.
         Err(_) if stream.watches.is_terminated() => {
@@ -71,7 +80,10 @@ async fn serve(stream: &mut Stream<'_>, mut incoming: Incoming) -> Result<()> {
                 return Err(Status::STOPPED);
             }
         }
-        if !stream.send_next().await? && stream.watches.is_busy() {
+        let has_sent = stream.send_next().await?;
+        if !stream.watches.is_busy() {
+            stream.batch.forget_events();
+        } else if !has_sent {
             tokio::task::yield_now().await;
         }
     }
@@ -81,6 +93,7 @@ struct Stream<'a> {
     origin: &'a Origin,
     outgoing: &'a Outgoing,
     watches: SpanWatches,
+    batch: Batch,
     next_id: i64,
     /// The watches that take a revision in several responses.
     fragmented: HashSet<i64>,
@@ -151,12 +164,31 @@ impl Stream<'_> {
         }
     }
 
-    /// Sends the next notice. Returns whether there was one.
+    /// Sends the next notices. Returns whether there were any.
     async fn send_next(&mut self) -> Result<bool> {
-        let response = match self.watches.next()? {
-            None => return Ok(false),
-            Some(Notice::Events { id, revision, events }) => {
-                let mut events: Vec<_> = events.into_iter().map(event).collect();
+        let notices = self.watches.next()?;
+        let has_any = !notices.is_empty();
+        let is_small =
+            |events: &[KeyEvent]| events.iter().map(KeyEvent::bytes).sum::<usize>() <= BATCHED_BYTES_MAX;
+        for notice in notices {
+            match notice {
+                Notice::Events { id, revision, events } if self.outgoing.is_grpc() && is_small(&events) => {
+                    self.batch.push(&self.response(id, revision), &events)?;
+                }
+                notice => {
+                    self.batch.send(self.outgoing).await?;
+                    self.send(notice).await?;
+                }
+            }
+        }
+        self.batch.send(self.outgoing).await?;
+        Ok(has_any)
+    }
+
+    async fn send(&mut self, notice: Notice) -> Result<()> {
+        let response = match notice {
+            Notice::Events { id, revision, events } => {
+                let mut events: Vec<_> = events.into_iter().map(|one| event(&one)).collect();
                 while let Some(len) = self.fragmented.contains(&id).then(|| fragment_len(&events)).flatten() {
                     let rest = events.split_off(len);
                     self.outgoing
@@ -166,16 +198,15 @@ impl Stream<'_> {
                 }
                 WatchResponse { events, ..self.response(id, revision) }
             }
-            Some(Notice::Progress(revision)) => self.response(NO_WATCH, revision),
-            Some(Notice::Compacted { id, floor }) => {
+            Notice::Progress(revision) => self.response(NO_WATCH, revision),
+            Notice::Compacted { id, floor } => {
                 WatchResponse { compact_revision: floor.cast_signed(), ..self.ended(id) }
             }
-            Some(Notice::Denied(id)) => {
+            Notice::Denied(id) => {
                 WatchResponse { cancel_reason: Status::DENIED.as_reason(), ..self.ended(id) }
             }
         };
-        self.outgoing.send(&response).await?;
-        Ok(true)
+        self.outgoing.send(&response).await
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
@@ -200,9 +231,4 @@ fn fragment_len(events: &[Event]) -> Option<usize> {
         bytes > FRAGMENT_BYTES
     };
     Some(events.iter().position(is_beyond)?.max(1)).filter(|len| *len < events.len())
-}
-
-fn event(KeyEvent { is_delete, current, previous }: KeyEvent) -> Event {
-    let kind = if is_delete { EventType::Delete } else { EventType::Put };
-    Event { r#type: kind.into(), kv: Some(key_value(current)), prev_kv: previous.map(key_value) }
 }

@@ -9,6 +9,7 @@ use vaylix_consensus::{Config, Node};
 
 use super::*;
 use crate::core::request::tests::{connection, settings};
+use crate::core::watch::tests::take_costs;
 
 thread_local! {
     static STEPS: Cell<usize> = const { Cell::new(0) };
@@ -49,6 +50,10 @@ impl Fixture {
     }
 
     async fn put(&self, key: &str, lease: u64) -> u64 {
+        self.put_bytes(key.to_owned().into(), lease).await
+    }
+
+    async fn put_bytes(&self, key: Bytes, lease: u64) -> u64 {
         let put =
             Put { key: key.into(), value: Some(Bytes::new()), lease: Some(lease), returns_previous: false };
         self.change(Change::Txn(Txn::of(Step::Put(put)))).await
@@ -85,16 +90,23 @@ fn one(key: &str) -> Span {
     Span { key: key.to_owned().into(), end: Bytes::new() }
 }
 
-async fn next_notice(watches: &mut SpanWatches) -> Notice {
+/// The next `count` notices.
+async fn notices(watches: &mut SpanWatches, count: usize) -> Vec<Notice> {
     let next = async {
-        loop {
-            if let Some(notice) = watches.next().unwrap() {
-                return notice;
-            }
+        let mut notices = watches.next().unwrap();
+        while notices.len() < count {
             poll_fn(|context| watches.poll_ready(context)).await;
+            notices.extend(watches.next().unwrap());
         }
+        notices
     };
     tokio::time::timeout(Duration::from_secs(60), next).await.unwrap()
+}
+
+/// The id of the watch, and the revisions of the events.
+fn events_of(notice: &Notice) -> (i64, Vec<u64>) {
+    let Notice::Events { id, events, .. } = notice else { panic!("{notice:?}") };
+    (*id, events.iter().map(|event| event.current().modified).collect())
 }
 
 #[tokio::test]
@@ -104,18 +116,96 @@ async fn neither_a_new_watch_nor_an_event_looks_at_the_other_watches_of_a_stream
     let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
     for id in 0..WATCHES {
         watches.create(id, Subject { span: one(&format!("k/{id}")), ..Subject::default() }).await.unwrap();
-        assert!(watches.next().unwrap().is_none());
+        assert!(watches.next().unwrap().is_empty());
     }
     for id in (0..WATCHES).step_by(100) {
-        fixture.put(&format!("k/{id}"), 0).await;
-        assert!(matches!(next_notice(&mut watches).await, Notice::Events { id: of, .. } if of == id));
+        let revision = fixture.put(&format!("k/{id}"), 0).await;
+        assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (id, vec![revision]));
     }
     assert!((1000..2000).contains(&STEPS.get()), "{}", STEPS.get());
 
     let revision = fixture.put("k/7", 0).await;
     watches.request_progress();
-    assert!(matches!(next_notice(&mut watches).await, Notice::Events { id: 7, .. }));
-    assert!(matches!(next_notice(&mut watches).await, Notice::Progress(at) if at == revision));
+    let both = notices(&mut watches, 2).await;
+    assert!(matches!(both[..], [Notice::Events { id: 7, .. }, Notice::Progress(at)] if at == revision));
+    fixture.access.gateway.close().await;
+}
+
+#[tokio::test]
+async fn a_write_costs_only_the_watches_that_it_matches_for_any_key_or_range() {
+    const WATCHES: i64 = 1000;
+    let fixture = Fixture::open().await;
+    let gateway = &fixture.access.gateway;
+    let key = |start: &[u8], id: i64| Bytes::from([start, &id.to_be_bytes()].concat());
+    let span_of = |id: i64| match id % 5 {
+        0 => Span { key: key(b"\xfe", id), end: Bytes::new() },
+        1 => Span { key: key(b"*", id), end: Bytes::new() },
+        2 => Span { key: key(b"?", id), end: key(b"?", id + 1) },
+        // Nested ranges without a common prefix, and ranges without an end. No write is in those.
+        3 => Span { key: key(b"a", id), end: key(b"z", WATCHES - id) },
+        _ => Span { key: key(b"\xff", id), ..Span::all() },
+    };
+    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    for id in 0..WATCHES {
+        watches.create(id, Subject { span: span_of(id), ..Subject::default() }).await.unwrap();
+        assert!(watches.next().unwrap().is_empty());
+    }
+    take_costs(gateway).await;
+
+    // The stream reads only after all writes, so each watch has the events of others between its own.
+    let mut expected = [0, 101, 202, 505, 606, 997].map(|id| (id, Vec::new()));
+    for _ in 0..3 {
+        for (id, revisions) in &mut expected {
+            revisions.push(fixture.put_bytes(span_of(*id).key, 0).await);
+        }
+    }
+    let of_hub = take_costs(gateway).await;
+    assert!(of_hub.examined < 18 * 100, "{of_hub:?}");
+    assert_eq!(notices(&mut watches, 6).await.iter().map(events_of).collect::<Vec<_>>(), expected);
+    let of_stream = take_costs(gateway).await;
+    assert_eq!((of_stream.turns, of_stream.events_read), (6, 18));
+    gateway.close().await;
+}
+
+#[tokio::test]
+async fn a_watch_that_is_far_behind_gets_all_its_events() {
+    let fixture = Fixture::open().await;
+    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    watches.create(0, Subject { span: one("watched"), ..Subject::default() }).await.unwrap();
+    assert!(watches.next().unwrap().is_empty());
+    let mut revisions = Vec::new();
+    // More separate events than a slot can mark.
+    for _ in 0..40 {
+        revisions.push(fixture.put("watched", 0).await);
+        fixture.put("other", 0).await;
+    }
+    assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, revisions));
+    fixture.access.gateway.close().await;
+}
+
+#[tokio::test]
+async fn an_idle_watch_outlives_the_history_and_reports_the_present_revision() {
+    let fixture = Fixture::open().await;
+    let history = fixture.access.gateway.reader.history();
+    history.set_bytes_max(2048);
+    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    let span = Span { key: Bytes::from_static(b"\xff"), ..Span::all() };
+    let mut present = 0;
+    let created = watches.create(0, Subject { span, notifies: true, ..Subject::default() }).await.unwrap();
+    assert!(watches.next().unwrap().is_empty());
+    while history.extent().floor <= created + 1 {
+        present = fixture.put("other", 0).await;
+    }
+    watches.notify(false);
+    let progress = notices(&mut watches, 1).await;
+    assert!(
+        matches!(&progress[..], [Notice::Events { revision, events, .. }] if *revision == present && events.is_empty())
+    );
+    while history.extent().floor <= present + 1 {
+        fixture.put("other", 0).await;
+    }
+    let revision = fixture.put_bytes(Bytes::from_static(b"\xff\xff"), 0).await;
+    assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, vec![revision]));
     fixture.access.gateway.close().await;
 }
 

@@ -1,5 +1,5 @@
 //! The watches of one etcd stream. A watch is a position in the history: it sends no state, and ends at a
-//! gap. The [hub](crate::core::watch::hub) wakes a watch by the common prefix of its keys.
+//! gap. The [hub](crate::core::watch::hub) wakes a watch when a key in its span changes.
 //!
 //! - **A notice has whole revisions**, and each watch gets them in order.
 //! - **Progress is exact.** A request notes the revision of the history. All watches then read up to that
@@ -16,15 +16,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::etcd::{KeyValue, Span};
-use vaylix_engine::key::text_start;
-use vaylix_engine::state::{Event, History};
-use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
+use vaylix_engine::state::{Entry, Event, History};
+use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::{self, allows};
 use super::{Change, Error, Etcd, LeaderCall, conclude};
 use crate::core::request::events::StreamAudit;
-use crate::core::watch::hub::{Interest, Signal, Slot};
-use crate::core::watch::{EVENTS_AT_ONCE, TURN_WORK, usage};
+use crate::core::watch::slot::{Interest, Signal, Slot};
+use crate::core::watch::{TURN_WORK, usage};
 use crate::core::{Caller, Gateway, Keys, Metric, Operation, errors};
 
 /// The most watches of one stream. Go's client puts all watches of a program on one stream.
@@ -35,6 +34,9 @@ const NOTICE_BYTES: usize = 1024 * 1024;
 
 /// Replaces [`NOTICE_BYTES`] for a client that accepts fragments, which keep each message short.
 const FRAGMENTED_NOTICE_BYTES: usize = 16 * NOTICE_BYTES;
+
+/// [`SpanWatches::next`] adds no further notice to those of this size.
+const BATCH_BYTES: usize = 48 * 1024;
 
 /// The events of one revision that a watch collects while the memory is full.
 const FOUND_WITHOUT_MEMORY_MAX: usize = 4096;
@@ -61,15 +63,61 @@ pub struct Subject {
     pub takes_fragments: bool,
 }
 
-/// The change of a key.
+/// The change of a key, as one watch shows it. It shares its keys and values with the history.
 #[derive(Clone, Debug)]
 pub struct KeyEvent {
-    /// Whether the key is gone. It then has only its name and the revision of the change.
-    pub is_delete: bool,
-    /// The key after the change.
-    pub current: KeyValue,
+    id: EventId,
+    revision: u64,
+    base_revision: u64,
+    /// The entry after the change, or before it if the key is gone.
+    entry: Entry,
+    is_delete: bool,
+    previous: Option<Entry>,
+}
+
+/// On one node, events with the same id have the same content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct EventId {
+    position: u64,
+    has_previous: bool,
+}
+
+impl KeyEvent {
+    /// See [`EventId`].
+    #[must_use]
+    pub fn id(&self) -> EventId {
+        self.id
+    }
+
+    /// Whether the key is gone.
+    #[must_use]
+    pub fn is_delete(&self) -> bool {
+        self.is_delete
+    }
+
+    /// The key after the change. If it is gone, it has only its name and the revision of the change.
+    #[must_use]
+    pub fn current(&self) -> KeyValue {
+        if self.is_delete {
+            let key = Bytes::copy_from_slice(self.entry.key_bytes());
+            return KeyValue { key, modified: self.revision, ..KeyValue::default() };
+        }
+        KeyValue::of(&self.entry, self.base_revision)
+    }
+
     /// The key before the change, if it existed and the watch asks for it.
-    pub previous: Option<KeyValue>,
+    #[must_use]
+    pub fn previous(&self) -> Option<KeyValue> {
+        self.previous.as_ref().map(|entry| KeyValue::of(entry, self.base_revision))
+    }
+
+    /// Its approximate size in a response.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let current = if self.is_delete { 0 } else { self.entry.value().len() };
+        let previous = self.previous.as_ref().map_or(0, |entry| entry.value().len());
+        EVENT_OVERHEAD_BYTES + 2 * self.entry.key_bytes().len() + current + previous
+    }
 }
 
 /// What a stream has to send.
@@ -106,7 +154,7 @@ pub struct SpanWatches {
     each: BTreeMap<i64, Watch>,
     /// The watches that this round has yet to visit, in order; none between two rounds.
     round: Option<VecDeque<i64>>,
-    /// The watches that the next round visits, besides those that the hub has marked.
+    /// The watches that the next round visits, besides those that the hub has woken.
     pending: BTreeSet<i64>,
     /// Whether a watch has had more to read in this round.
     is_unfinished: bool,
@@ -118,7 +166,7 @@ pub struct SpanWatches {
     /// The access revision at which the rights were checked.
     checked: u64,
     /// Notices that are ready to be sent, in order.
-    decided: VecDeque<Notice>,
+    decided: Vec<Notice>,
     /// Whether the stream ends when the node has no leader.
     needs_leader: bool,
 }
@@ -139,7 +187,7 @@ struct Watch {
     /// Whether the watch must read on without a wake-up: the hub reports only new events.
     is_reading: bool,
     /// Matching events that are not sent yet. Their last revision may be incomplete.
-    found: Vec<Event>,
+    found: Vec<KeyEvent>,
     found_bytes: usize,
     /// Whether the watch has sent no event since the last [`SpanWatches::notify`].
     is_quiet: bool,
@@ -148,7 +196,7 @@ struct Watch {
 
 /// How a turn of a watch has ended.
 enum Turn {
-    Send(u64, Vec<Event>),
+    Send(u64, Vec<KeyEvent>),
     /// The watch has more to read.
     Again,
     Done,
@@ -173,7 +221,7 @@ impl Etcd {
             requests: 0,
             target: None,
             checked: 0,
-            decided: VecDeque::new(),
+            decided: Vec::new(),
             needs_leader,
         }
     }
@@ -208,7 +256,7 @@ impl SpanWatches {
             // The events of the present revision are gone, as after `clear`. A client that reads and then
             // watches from that revision would fail again and again, until the next write.
             let is_stuck =
-                matches!(self.decided.back(), Some(Notice::Compacted { floor, .. }) if *floor > revision);
+                matches!(self.decided.last(), Some(Notice::Compacted { floor, .. }) if *floor > revision);
             if is_stuck
                 && let Err(error) =
                     self.etcd.call(&mut self.caller, &LeaderCall::Change(Change::Pass(revision))).await
@@ -245,20 +293,21 @@ impl SpanWatches {
         // The base revision has no events to hide.
         let shown_from = if hidden > base_revision { revision.min(hidden + 1) } else { 0 };
         let floor = floor(history, base_revision).max(root.compacted()).max(shown_from);
+        // The request's buffer may be much larger than the keys in it.
+        let subject = Subject { span: copied(&subject.span), ..subject };
         let interest = Interest {
-            user: identity.user(),
-            pattern: pattern(&subject.span),
-            key_bytes: subject.span.key.len() + subject.span.end.len(),
-            tag: Some(id),
+            user: identity.user().clone(),
+            span: subject.span.clone(),
+            filter: None,
+            tag: id,
+            signal: Arc::clone(&self.signal),
         };
-        // The watch registers before it looks up its position, so that it misses no event.
-        let slot = gateway.watches.add(interest, &self.signal, usage::allowance(gateway))?;
+        let slot = gateway.watches.add(interest, history, usage::allowance(gateway))?;
         let after = start.saturating_sub(1).max(base_revision).min(revision);
         match history.position_after(after).ok().filter(|_| start >= floor) {
             Some(position) => {
                 let watch = Watch {
-                    // The request's buffer may be much larger than the keys in it.
-                    subject: Subject { span: copied(&subject.span), ..subject },
+                    subject,
                     audit,
                     slot,
                     base_revision,
@@ -273,17 +322,14 @@ impl SpanWatches {
                     must_notify: false,
                 };
                 self.each.insert(id, watch);
-                self.pending.insert(id);
                 self.is_due = true;
                 // The progress target may be below the start of this watch.
                 self.target = None;
             }
             None => {
                 gateway.watches.remove(&slot);
-                self.decided.push_back(Notice::Compacted {
-                    id,
-                    floor: floor.max(self::floor(history, base_revision)),
-                });
+                self.decided
+                    .push(Notice::Compacted { id, floor: floor.max(self::floor(history, base_revision)) });
             }
         }
         Ok(revision)
@@ -291,7 +337,6 @@ impl SpanWatches {
 
     /// Ends a watch. Returns whether there was one.
     pub fn cancel(&mut self, id: i64) -> bool {
-        self.decided.retain(|notice| !matches!(notice, Notice::Events { id: of, .. } if *of == id));
         self.pending.remove(&id);
         self.each.remove(&id).map(|watch| self.caller.gateway.watches.remove(&watch.slot)).is_some()
     }
@@ -319,35 +364,39 @@ impl SpanWatches {
         }
     }
 
-    /// Ready when [`next`](Self::next) may have a notice.
+    /// Ready when [`next`](Self::next) may have notices.
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.is_due |= self.signal.poll(context).is_ready();
         if self.is_busy() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Whether there is more to do. Other tasks should run first if [`next`](Self::next) has had no notice.
+    /// Whether there is more to do. Other tasks should run first if [`next`](Self::next) has had no notices.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.is_due || self.round.is_some() || self.target.is_some() || !self.decided.is_empty()
     }
 
-    /// The next notice. After `None`, wait for [`poll_ready`](Self::poll_ready).
+    /// The next notices, in order. They must be sent before the stream takes another request. If there are none,
+    /// wait for [`poll_ready`](Self::poll_ready).
     ///
     /// # Errors
     /// Why the stream ends: `SRV-007` when the login has ended, `SRV-037` without a leader, `SRV-036` if a
     /// large revision finds no memory now.
-    #[expect(clippy::should_implement_trait, reason = "it can fail, and `None` is no end")]
-    pub fn next(&mut self) -> Result<Option<Notice>, ErrorReply> {
+    #[expect(clippy::should_implement_trait, reason = "it can fail, and has no end")]
+    pub fn next(&mut self) -> Result<Vec<Notice>, ErrorReply> {
         let gateway = self.caller.gateway.clone();
         let mut work = 0;
-        self.check(&gateway)?;
-        while self.decided.is_empty() && work < TURN_WORK {
+        let mut bytes = 0;
+        while work < TURN_WORK && bytes < BATCH_BYTES {
             if self.round.is_none() && !self.begin_round(gateway.reader.history()) {
                 break;
             }
             let Some(id) = self.round.as_mut().and_then(VecDeque::pop_front) else {
                 self.end_round();
-                continue;
+                if self.decided.is_empty() {
+                    continue;
+                }
+                break;
             };
             let Some(watch) = self.each.get_mut(&id) else { continue };
             let turn = watch.take_turn(&gateway, self.target, &mut work);
@@ -362,29 +411,27 @@ impl SpanWatches {
                 return Err(errors::outcome_unknown());
             }
             self.is_unfinished |= watch.is_reading && !matches!(turn, Turn::Done);
-            let (base_revision, with_previous) = (watch.base_revision, watch.subject.with_previous);
             match turn {
                 Turn::Send(revision, events) => {
-                    self.check(&gateway)?;
-                    if self.contains(id) {
-                        gateway.counters().add(Metric::WatchChanges, events.len() as u64);
-                        let events = events
-                            .iter()
-                            .map(|event| key_event(event, base_revision, with_previous))
-                            .collect();
-                        self.decided.push_back(Notice::Events { id, revision, events });
-                    }
+                    bytes += events.iter().map(KeyEvent::bytes).sum::<usize>().max(EVENT_OVERHEAD_BYTES);
+                    self.decided.push(Notice::Events { id, revision, events });
                 }
                 Turn::Lost => {
                     self.cancel(id);
                     gateway.counters().increment(Metric::WatchResyncs);
                     let floor = gateway.reader.history().extent().floor + 1;
-                    self.decided.push_back(Notice::Compacted { id, floor });
+                    self.decided.push(Notice::Compacted { id, floor });
                 }
                 Turn::Again | Turn::Done => {}
             }
         }
-        Ok(self.decided.pop_front())
+        self.check(&gateway)?;
+        let event_count = |notice: &Notice| match notice {
+            Notice::Events { events, .. } => events.len() as u64,
+            _ => 0,
+        };
+        gateway.counters().add(Metric::WatchChanges, self.decided.iter().map(event_count).sum());
+        Ok(std::mem::take(&mut self.decided))
     }
 
     /// Returns whether there is something to do.
@@ -399,7 +446,7 @@ impl SpanWatches {
         }
         self.is_unfinished = false;
         let mut due = std::mem::take(&mut self.pending);
-        due.extend(self.signal.take_marked());
+        due.extend(self.signal.take_woken());
         self.round = Some(match self.target {
             Some(_) => self.each.keys().copied().collect(),
             None => due.into_iter().collect(),
@@ -416,7 +463,7 @@ impl SpanWatches {
             self.requests -= 1;
             // The watches have stopped at that revision.
             self.is_due = true;
-            self.decided.push_back(Notice::Progress(revision));
+            self.decided.push(Notice::Progress(revision));
         }
     }
 
@@ -441,10 +488,13 @@ impl SpanWatches {
                 .each
                 .iter()
                 .filter(|(_, watch)| !allows(&identity, Permission::Read, &watch.subject.span));
-            for id in denied.map(|(id, _)| *id).collect::<Vec<_>>() {
-                self.cancel(id);
-                self.decided.push_back(Notice::Denied(id));
+            let denied: BTreeSet<_> = denied.map(|(id, _)| *id).collect();
+            for id in &denied {
+                self.cancel(*id);
             }
+            self.decided.retain(|notice| !matches!(notice, Notice::Events { id, .. } if denied.contains(id)));
+            // In front, because a progress notification does not hold for these watches.
+            self.decided.splice(..0, denied.into_iter().map(Notice::Denied));
             let audited = gateway.audited_prefixes();
             for watch in self.each.values_mut() {
                 watch.audit.update(self.caller.client.info(), &audited, Keys::Span(&watch.subject.span));
@@ -468,33 +518,22 @@ impl Watch {
         *work += 1;
         #[cfg(test)]
         crate::etcd::tests::count_steps(1);
-        // `examined` is read first: every matching event before it has marked the slot. Each turn clears the
-        // mark, because the hub wakes no stream for a slot that is marked already.
-        let (examined, due) = (gateway.watches.examined(), self.slot.take_due());
-        if !self.is_reading {
-            if due.is_none() && target.is_none() && !self.must_notify {
-                return Turn::Done;
-            }
-            self.position = self.position.max(due.unwrap_or(examined));
-            self.is_reading = true;
-        }
-        let mut is_full = false;
+        let unread = gateway.watches.unread(&self.slot, self.position);
+        self.is_reading = true;
         let bytes_max = if self.subject.takes_fragments { FRAGMENTED_NOTICE_BYTES } else { NOTICE_BYTES };
-        let read = gateway.reader.history().read(self.position, EVENTS_AT_ONCE, |event| {
+        let read = unread.read(gateway.reader.history(), self.position, |position, event| {
             *work += 1;
             if target.is_some_and(|target| event.revision > target) {
                 return false;
             }
             if self.matches(event) {
-                let bytes = self.bytes_of(event);
+                let event = self.shown(position, event);
                 let is_next = self.found.last().is_some_and(|last| last.revision < event.revision);
-                is_full = is_next && self.found_bytes + bytes > bytes_max;
-                if is_full {
+                if is_next && self.found_bytes + event.bytes() > bytes_max {
                     return false;
                 }
-                self.found_bytes += bytes;
-                let previous = event.previous.clone().filter(|_| event.revision > self.hidden);
-                self.found.push(Event { previous, current: event.current.clone(), ..*event });
+                self.found_bytes += event.bytes();
+                self.found.push(event);
             }
             true
         });
@@ -513,9 +552,9 @@ impl Watch {
         let is_done = stretch.is_end || Some(complete) == target;
         let whole = self.found.partition_point(|event| event.revision <= complete);
         if whole > 0 {
-            let events: Vec<_> = self.found.drain(..whole).collect();
-            self.found_bytes = self.found.iter().map(|event| self.bytes_of(event)).sum();
-            self.found.shrink_to_fit();
+            let rest = self.found.split_off(whole);
+            let events = std::mem::replace(&mut self.found, rest);
+            self.found_bytes = self.found.iter().map(KeyEvent::bytes).sum();
             (self.is_quiet, self.must_notify) = (false, false);
             return Turn::Send(complete, events);
         }
@@ -533,10 +572,17 @@ impl Watch {
         event.revision >= self.start && !is_skipped && self.subject.span.contains(event.entry().key_bytes())
     }
 
-    fn bytes_of(&self, event: &Event) -> usize {
-        let previous = event.previous.as_ref().filter(|_| self.subject.with_previous);
-        let values: usize = event.current.iter().chain(previous).map(|entry| entry.value().len()).sum();
-        EVENT_OVERHEAD_BYTES + 2 * event.entry().key_bytes().len() + values
+    fn shown(&self, position: u64, event: &Event) -> KeyEvent {
+        let shows_previous = self.subject.with_previous && event.revision > self.hidden;
+        let previous = if shows_previous { event.previous.clone() } else { None };
+        KeyEvent {
+            id: EventId { position, has_previous: previous.is_some() },
+            revision: event.revision,
+            base_revision: self.base_revision,
+            entry: event.entry().clone(),
+            is_delete: event.current.is_none(),
+            previous,
+        }
     }
 }
 
@@ -546,31 +592,6 @@ fn floor(history: &History, base_revision: u64) -> u64 {
     if lost > base_revision { lost + 1 } else { base_revision }
 }
 
-/// A pattern that matches at least the keys of the span.
-fn pattern(span: &Span) -> Text {
-    let prefix = text_start(span.prefix());
-    let literal = prefix.split(['*', '?']).next().unwrap_or_default();
-    if span.is_one() && literal.len() == span.key.len() {
-        literal.into()
-    } else {
-        format!("{literal}*").into()
-    }
-}
-
 fn copied(span: &Span) -> Span {
     Span { key: Bytes::copy_from_slice(&span.key), end: Bytes::copy_from_slice(&span.end) }
-}
-
-fn key_event(event: &Event, base_revision: u64, with_previous: bool) -> KeyEvent {
-    let shown = |entry| KeyValue::of(entry, base_revision);
-    let gone = || KeyValue {
-        key: Bytes::copy_from_slice(event.entry().key_bytes()),
-        modified: event.revision,
-        ..KeyValue::default()
-    };
-    KeyEvent {
-        is_delete: event.current.is_none(),
-        current: event.current.as_ref().map_or_else(gone, shown),
-        previous: event.previous.as_ref().filter(|_| with_previous).map(shown),
-    }
 }

@@ -98,8 +98,8 @@ fn waiters_for_a_lock_are_counted_and_limited() {
 fn the_watches_of_all_listeners_take_a_quarter_of_the_memory_at_most() {
     // The pages of a debug build count too, and must not make the memory high.
     const LIMIT: usize = 256 << 20;
-    const KEY_BYTES: usize = 8000;
-    let (server, address) = start(&["--memory-limit-bytes", &LIMIT.to_string(), "--max-key-bytes", "8192"]);
+    const KEY_BYTES: usize = 16_000;
+    let (server, address) = start(&["--memory-limit-bytes", &LIMIT.to_string(), "--max-key-bytes", "16384"]);
     let before = server.allocated_bytes().unwrap();
     let mut stream = http::connect(address).unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
@@ -117,7 +117,7 @@ fn the_watches_of_all_listeners_take_a_quarter_of_the_memory_at_most() {
     };
     let (count, refusal) = (0..).find_map(|number| Some((number, watch(number)?))).unwrap();
     assert!(refusal.contains("--memory-limit-bytes"), "{refusal}");
-    assert_eq!(count, LIMIT / 4 / (1024 + 2 * KEY_BYTES + 1024));
+    assert_eq!(count, LIMIT / 4 / (1024 + KEY_BYTES));
     let grown = usize::try_from(server.allocated_bytes().unwrap() - before).unwrap();
     assert!(grown < LIMIT / 3, "{grown}");
 

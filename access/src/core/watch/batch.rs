@@ -8,7 +8,8 @@ use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{Entry, Event, History};
 use vaylix_proto::watch::{Cause, PushFrame, ResyncReason, WatchOptions};
 
-use super::{EVENTS_AT_ONCE, FRAME_BYTES, TURN_WORK};
+use super::slot::Unread;
+use super::{FRAME_BYTES, TURN_WORK};
 
 /// Matching events that go into one frame.
 pub(super) struct Batch {
@@ -45,6 +46,7 @@ impl BatchReader {
     pub(super) fn read(
         &mut self,
         history: &History,
+        unread: &Unread,
         pattern: Pattern<'_>,
         options: WatchOptions,
         frame_len_max: usize,
@@ -53,7 +55,7 @@ impl BatchReader {
         let bytes_max = FRAME_BYTES.min(frame_len_max.saturating_sub(PushFrame::OVERHEAD_BYTES));
         let (cost, mut work, mut is_full) = (pattern.cost(), 0, false);
         let stretch = loop {
-            let stretch = history.read(self.position, EVENTS_AT_ONCE, |event| {
+            let stretch = unread.read(history, self.position, |_, event| {
                 if work >= TURN_WORK {
                     return false;
                 }

@@ -8,14 +8,14 @@ use std::sync::{Arc, Weak};
 
 use vaylix_engine::Key;
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::state::{Entry, Event, History, StateView};
+use vaylix_engine::state::{Entry, Event, StateView};
 use vaylix_proto::watch::{Change, Push, PushFrame, ResyncReason, WatchOptions, WatchedKey};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::batch::BatchReader;
-use super::hub::Slot;
+use super::slot::Slot;
 use super::transfers::{TRANSFER_TIME_MAX, TransferPermit};
-use super::{FRAME_BYTES, TURN_WORK};
+use super::{FRAME_BYTES, TURN_WORK, token_prefix};
 use crate::core::{Gateway, errors};
 
 /// What a watch does next.
@@ -31,6 +31,7 @@ pub(super) enum Next {
 pub(super) struct WatchCursor {
     options: WatchOptions,
     has_absolute_expiry: bool,
+    pub(super) pattern: Text,
     pub(super) slot: Arc<Slot>,
     /// Identifies the cluster in resume tokens.
     cluster: Text,
@@ -58,8 +59,6 @@ enum Stage {
     },
     Following {
         reader: BatchReader,
-        /// Matching events may follow the reader's position although the slot is not marked.
-        is_behind: bool,
         /// The last frame had only a part of its last revision.
         is_within_revision: bool,
     },
@@ -86,7 +85,7 @@ struct Page {
 impl Stage {
     fn following(position: u64, has_resumed: bool) -> Self {
         let reader = BatchReader::new(position, has_resumed);
-        Self::Following { reader, is_behind: true, is_within_revision: false }
+        Self::Following { reader, is_within_revision: false }
     }
 }
 
@@ -96,11 +95,12 @@ impl WatchCursor {
     pub(super) fn new(
         options: WatchOptions,
         has_absolute_expiry: bool,
+        pattern: Text,
         slot: Arc<Slot>,
-        cluster: Text,
         after: Option<Result<u64, ResyncReason>>,
-        history: &History,
+        gateway: &Gateway,
     ) -> Self {
+        let history = gateway.reader.history();
         let has_resumed = after.is_some();
         let after = match after {
             None if options.skip_state => Some(Ok(history.end().revision)),
@@ -114,12 +114,13 @@ impl WatchCursor {
         Self {
             options,
             has_absolute_expiry,
+            pattern,
             slot,
-            cluster,
+            cluster: token_prefix(gateway),
             stage,
             needs_token: options.skip_state,
             has_sent_frame: false,
-            progress: 0,
+            progress: gateway.watches.progress(),
         }
     }
 
@@ -223,7 +224,7 @@ impl WatchCursor {
         frame_len_max: usize,
         spent: &mut usize,
     ) -> Result<Page, ErrorReply> {
-        let (pattern, origin_ms) = (Pattern::new(&self.slot.pattern), self.expiry_origin_ms(gateway));
+        let (pattern, origin_ms) = (Pattern::new(&self.pattern), self.expiry_origin_ms(gateway));
         let (prefix, cost) = (pattern.literal_prefix(), pattern.cost());
         let entries = view.under(prefix, after);
         let entries = entries.take(if pattern.is_literal() { 1 } else { usize::MAX });
@@ -262,32 +263,17 @@ impl WatchCursor {
         frame_len_max: usize,
         spent: &mut usize,
     ) -> Result<Result<Next, ResyncReason>, ErrorReply> {
-        let Stage::Following { reader, is_behind, is_within_revision } = &mut self.stage else {
+        let Stage::Following { reader, is_within_revision } = &mut self.stage else {
             return Ok(Ok(Next::Again));
         };
         let history = gateway.reader.history();
-        // Read `examined` first: every matching event before it has already marked the slot.
-        let examined = gateway.watches.examined();
-        let due = self.slot.take_due();
-        if !*is_behind {
-            reader.position = reader.position.max(due.unwrap_or(examined));
-            if due.is_none() {
-                return Ok(self.wait(gateway));
-            }
-        }
-        *is_behind = true;
-        let batch = match reader.read(
-            history,
-            Pattern::new(&self.slot.pattern),
-            self.options,
-            frame_len_max,
-            spent,
-        ) {
+        let unread = gateway.watches.unread(&self.slot, reader.position);
+        let pattern = Pattern::new(&self.pattern);
+        let batch = match reader.read(history, &unread, pattern, self.options, frame_len_max, spent) {
             Ok(Some(batch)) => batch,
             Ok(None) => return Ok(Ok(Next::Again)),
             Err(reason) => return Ok(Err(reason)),
         };
-        *is_behind = !batch.is_end;
         let must_end_revision = std::mem::replace(is_within_revision, batch.continued);
         let needs_token = std::mem::take(&mut self.needs_token);
         if batch.events.is_empty() && !must_end_revision {
@@ -298,7 +284,7 @@ impl WatchCursor {
                     batch.complete,
                 )));
             }
-            return Ok(Ok(if batch.is_end { Next::Wait } else { Next::Again }));
+            return Ok(Ok(if batch.is_end { self.wait(gateway, batch.complete) } else { Next::Again }));
         }
         let origin_ms = self.expiry_origin_ms(gateway);
         let change = |event: &Event| change(self.options, event, origin_ms);
@@ -313,18 +299,12 @@ impl WatchCursor {
     }
 
     /// Sends a progress notification if one is due, unless the watch has sent a frame in this period.
-    fn wait(&mut self, gateway: &Gateway) -> Result<Next, ResyncReason> {
-        let Stage::Following { reader, .. } = &self.stage else { return Ok(Next::Again) };
+    fn wait(&mut self, gateway: &Gateway, complete: u64) -> Next {
         let due = gateway.watches.progress();
-        if self.progress == due {
-            return Ok(Next::Wait);
+        if std::mem::replace(&mut self.progress, due) == due || std::mem::take(&mut self.has_sent_frame) {
+            return Next::Wait;
         }
-        self.progress = due;
-        if std::mem::take(&mut self.has_sent_frame) {
-            return Ok(Next::Wait);
-        }
-        let complete = gateway.reader.history().read(reader.position, 0, |_| true)?.complete;
-        Ok(Next::Send(Push::Progress { token: self.token(complete) }, complete))
+        Next::Send(Push::Progress { token: self.token(complete) }, complete)
     }
 }
 

@@ -1,25 +1,23 @@
 //! Who watches what, and who has to be woken.
 //!
-//! One task follows the history of the state. For each event it finds the watches that the key can matter to, by the literal
-//! prefixes of their patterns, and wakes their clients only: waking all of them for every write would take longer than the write.
-//! Writers never wait for it.
-//!
-//! A watch that is idle has no work at all. Its slot holds the number of the first event that it has to look at.
+//! One task follows the history of the state. It looks the keys of new events up in an [index](super::index) of
+//! the watched spans, marks the events in the [slots](super::slot) of the watches that they match, and wakes
+//! only those. So a write costs an idle watch nothing. Writers never wait for the hub.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::key::text_start;
 use vaylix_engine::state::{Entry, History, HistoryEnd, HistoryExtent};
 use vaylix_proto::{ErrorReply, Text};
 
+use super::index::SpanIndex;
+use super::slot::{Interest, Signal, Slot, Unread};
 use super::transfers::Transfers;
 use super::usage::{Allowance, Usage, bytes_of_watch};
 use super::{EVENTS_AT_ONCE, TURN_WORK};
@@ -56,113 +54,8 @@ const COVERED_TICKS: usize = 16;
 /// watch, whose own task does the rest: costly patterns of one user must not delay the watches of others.
 const MATCH_WORK_MAX: usize = 8;
 
-/// Hashing this many bytes of a prefix counts as examining one key.
-const PREFIX_BYTES_PER_KEY: usize = 128;
-
-/// The hub indexes at most this many bytes of a watch's prefix. It hashes a key once for each prefix length
-/// in use, so the work per key is quadratic in this limit.
-const INDEXED_BYTES_MAX: usize = 1024;
-
-/// The value of [`Slot::due`] while no event is due.
-const NONE: u64 = u64::MAX;
-
-/// Wakes the task of a client.
-#[derive(Default)]
-pub(crate) struct Signal {
-    is_set: AtomicBool,
-    waker: Mutex<Option<Waker>>,
-    /// The [tags](Interest::tag) of the slots that have become due, each once until its watch looks at it.
-    marked: Mutex<Vec<i64>>,
-}
-
-impl Signal {
-    pub(crate) fn set(&self) {
-        if !self.is_set.swap(true, Ordering::AcqRel)
-            && let Some(waker) = self.waker.lock().take()
-        {
-            waker.wake();
-        }
-    }
-
-    /// The tags of the slots that have become due since the last call.
-    pub(crate) fn take_marked(&self) -> Vec<i64> {
-        std::mem::take(&mut self.marked.lock())
-    }
-
-    /// Ready if the signal was set since the last `Ready`.
-    pub(crate) fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.is_set.swap(false, Ordering::AcqRel) {
-            return Poll::Ready(());
-        }
-        *self.waker.lock() = Some(context.waker().clone());
-        // The signal may have been set before the waker was stored.
-        if self.is_set.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending }
-    }
-}
-
-/// What a new watch tells the hub.
-pub(crate) struct Interest<'a> {
-    pub(crate) user: &'a Text,
-    /// Must not be a slice of a larger buffer, which the watch would keep alive.
-    pub(crate) pattern: Text,
-    /// The bytes of keys that the watch holds in addition to its pattern.
-    pub(crate) key_bytes: usize,
-    /// Tells a client with many watches which one is due, so that it need not poll all.
-    pub(crate) tag: Option<i64>,
-}
-
-/// What the hub knows of a watch.
-pub(crate) struct Slot {
-    pub(crate) id: u64,
-    pub(crate) user: Text,
-    pub(crate) pattern: Text,
-    tag: Option<i64>,
-    /// The memory of the watch.
-    bytes: usize,
-    /// The number of the first event that may match and that the watch has not looked at.
-    due: AtomicU64,
-    /// Whether the watch waits for a permit to transfer the state.
-    pub(crate) is_queued: AtomicBool,
-    pub(crate) signal: Arc<Signal>,
-}
-
-impl Slot {
-    /// Marks the first of these events that may match; each comes with its number. Returns the work done.
-    fn examine(&self, events: &[(u64, &Entry)]) -> usize {
-        // The watch reads on to the end of the history anyway.
-        if self.due.load(Ordering::Acquire) != NONE {
-            return 1;
-        }
-        let pattern = Pattern::new(&self.pattern);
-        let (cost, mut work) = (pattern.cost(), 0);
-        let first = events.iter().find(|(_, entry)| {
-            work += cost(entry.key_bytes().len());
-            work > MATCH_WORK_MAX || pattern.matches_bytes(entry.key_bytes())
-        });
-        if let Some((position, _)) = first {
-            self.mark(*position);
-        }
-        work
-    }
-
-    /// Marks the event at `position` as due, unless an earlier event is due already.
-    fn mark(&self, position: u64) {
-        if self.due.fetch_min(position, Ordering::AcqRel) == NONE {
-            if let Some(tag) = self.tag {
-                self.signal.marked.lock().push(tag);
-            }
-            self.signal.set();
-        }
-    }
-
-    /// Takes the number of the first due event. The watch must then read to the end of the history.
-    pub(crate) fn take_due(&self) -> Option<u64> {
-        match self.due.swap(NONE, Ordering::AcqRel) {
-            NONE => None,
-            due => Some(due),
-        }
-    }
-}
+/// Comparing this many bytes of a key counts as examining one key.
+const BYTES_PER_KEY: usize = 128;
 
 /// The watches of a node.
 #[derive(Default)]
@@ -186,16 +79,10 @@ pub(crate) struct Hub {
 #[derive(Default)]
 struct Registry {
     last_id: u64,
-    /// By the literal prefix of their patterns.
-    by_prefix: HashMap<Text, HashMap<u64, Arc<Slot>>>,
-    /// The number of prefixes in `by_prefix`, by their length in bytes.
-    prefix_lens: BTreeMap<usize, usize>,
+    slots: SpanIndex<Arc<Slot>>,
     clients: HashMap<u64, Arc<Signal>>,
     usage: Usage,
 }
-
-/// The watches with one prefix, and the events whose keys have it, each with its number.
-type Candidates<'e> = (Vec<Arc<Slot>>, Vec<(u64, &'e Entry)>);
 
 impl Hub {
     pub(crate) fn add_client(&self, signal: &Arc<Signal>) -> u64 {
@@ -210,58 +97,40 @@ impl Hub {
         self.registry.lock().clients.remove(&id);
     }
 
-    /// From now on, events that match the pattern wake the client.
+    /// From now on, matching events wake the watch. It reads all earlier events that it needs, so it must look
+    /// up its position after this call.
     pub(crate) fn add(
         &self,
-        Interest { user, pattern, key_bytes, tag }: Interest<'_>,
-        signal: &Arc<Signal>,
+        interest: Interest,
+        history: &History,
         allowance: Allowance,
     ) -> Result<Arc<Slot>, ErrorReply> {
-        let prefix = indexed_prefix(&pattern);
-        let bytes = bytes_of_watch(key_bytes + pattern.len() + prefix.len());
         let mut registry = self.registry.lock();
-        registry.usage.add(user, bytes, allowance)?;
+        registry.usage.add(&interest.user, bytes_of_watch(&interest), allowance)?;
         registry.last_id += 1;
-        let id = registry.last_id;
-        let slot = Arc::new(Slot {
-            id,
-            user: user.clone(),
-            pattern: pattern.clone(),
-            tag,
-            bytes,
-            due: AtomicU64::new(NONE),
-            is_queued: AtomicBool::new(false),
-            signal: Arc::clone(signal),
-        });
-        let Registry { by_prefix, prefix_lens, .. } = &mut *registry;
-        let watches = by_prefix.entry(Text::from(prefix)).or_insert_with(|| {
-            *prefix_lens.entry(prefix.len()).or_default() += 1;
-            HashMap::new()
-        });
-        watches.insert(id, Arc::clone(&slot));
+        let slot = Arc::new(Slot::new(registry.last_id, interest));
+        // Under the lock: the hub looks all later events up in an index that has the slot.
+        slot.mark(0..history.end().position);
+        registry.slots.insert(slot.interest.span.clone(), slot.id, Arc::clone(&slot));
         self.open.fetch_add(1, Ordering::AcqRel);
         Ok(slot)
     }
 
     pub(crate) fn remove(&self, slot: &Slot) {
         self.transfers.leave(slot);
-        let prefix = indexed_prefix(&slot.pattern);
         let mut registry = self.registry.lock();
-        let Registry { by_prefix, prefix_lens, usage, .. } = &mut *registry;
-        let Some(watches) = by_prefix.get_mut(prefix) else { return };
-        if watches.remove(&slot.id).is_some() {
+        if registry.slots.remove(&slot.interest.span, slot.id) {
             self.open.fetch_sub(1, Ordering::AcqRel);
-            usage.remove(&slot.user, slot.bytes);
+            registry.usage.remove(&slot.interest.user, bytes_of_watch(&slot.interest));
         }
-        if watches.is_empty() {
-            by_prefix.remove(prefix);
-            if let Some(count) = prefix_lens.get_mut(&prefix.len()) {
-                *count -= 1;
-                if *count == 0 {
-                    prefix_lens.remove(&prefix.len());
-                }
-            }
-        }
+    }
+
+    /// What a watch has to read from `position` on; it must never go back before that. Only later marks wake
+    /// the watch again, so it must read on until it reaches the end of the history.
+    pub(crate) fn unread(&self, slot: &Slot, position: u64) -> Unread {
+        #[cfg(test)]
+        super::tests::count(|costs| costs.turns += 1);
+        slot.unread(position, self.examined())
     }
 
     pub(crate) fn open(&self) -> usize {
@@ -274,7 +143,7 @@ impl Hub {
     }
 
     /// The number of the first event that was not looked up: every earlier one has marked the watches that it matters to.
-    pub(crate) fn examined(&self) -> u64 {
+    pub(super) fn examined(&self) -> u64 {
         self.examined.load(Ordering::Acquire)
     }
 
@@ -302,41 +171,50 @@ impl Hub {
         if self.skip_without_watches(history) {
             return;
         }
+        let mut work = 0;
         loop {
-            let (position, mut entries) = (self.examined(), Vec::new());
+            let position = self.examined();
+            let mut entries = Vec::new();
             let stretch = history.read(position, EVENTS_AT_ONCE, |event| {
+                if work >= TURN_WORK {
+                    return false;
+                }
+                work += comparison_cost(event.entry());
                 entries.push(event.entry().clone());
                 true
             });
             match stretch {
                 Ok(stretch) => {
-                    let (next, candidates) = self.registry.lock().look_up(&entries, position);
-                    let mut work = 0;
-                    for (slots, events) in &candidates {
-                        for slot in slots {
-                            work += slot.examine(events);
-                            if work >= TURN_WORK {
-                                work = 0;
-                                tokio::task::yield_now().await;
-                            }
-                        }
-                    }
-                    let is_whole = next == position + entries.len() as u64;
-                    self.examined.store(if is_whole { stretch.next } else { next }, Ordering::Release);
-                    if is_whole && stretch.is_end {
+                    self.mark_matches(&entries, position, &mut work).await;
+                    self.examined.store(stretch.next, Ordering::Release);
+                    if stretch.is_end {
                         return;
                     }
                 }
                 Err(_) => {
                     // Each watch finds out for itself what it has missed.
                     let end = history.end().position;
-                    let registry = self.registry.lock();
-                    registry.by_prefix.values().flat_map(HashMap::values).for_each(|slot| slot.mark(0));
-                    drop(registry);
+                    let slots = self.registry.lock().slots.clone();
+                    slots.values().for_each(|slot| slot.mark(position..end));
                     self.examined.store(end.max(position), Ordering::Release);
+                    work = TURN_WORK;
                 }
             }
-            tokio::task::yield_now().await;
+            end_long_turn(&mut work).await;
+        }
+    }
+
+    /// Marks the events of these entries for the watches that they match. `first` is the number of the first.
+    async fn mark_matches(&self, entries: &[Entry], first: u64, work: &mut usize) {
+        let Some(step_cost) = entries.iter().map(comparison_cost).max() else { return };
+        let mut events: Vec<_> = entries.iter().map(Entry::key_bytes).zip(first..).collect();
+        events.sort_unstable();
+        let slots = self.registry.lock().slots.clone();
+        for (slot, events) in slots.search(&events) {
+            #[cfg(test)]
+            super::tests::count(|costs| costs.examined += 1);
+            *work += step_cost + mark_in_span(slot, events);
+            end_long_turn(work).await;
         }
     }
 
@@ -344,7 +222,7 @@ impl Hub {
     /// that it finds after it was added.
     fn skip_without_watches(&self, history: &History) -> bool {
         let registry = self.registry.lock();
-        let has_none = registry.by_prefix.is_empty();
+        let has_none = registry.slots.is_empty();
         if has_none {
             self.examined.store(history.end().position, Ordering::Release);
         }
@@ -364,37 +242,38 @@ impl Hub {
     }
 }
 
-impl Registry {
-    /// Finds the watches whose prefix matches the key of an event, for one turn of work. `first` is the
-    /// number of the first event. Also returns the number of the first event that was not looked up.
-    fn look_up<'e>(&self, entries: &'e [Entry], first: u64) -> (u64, Vec<Candidates<'e>>) {
-        let mut found = HashMap::<&str, Candidates<'e>>::new();
-        let (mut next, mut work) = (first, 0);
-        for entry in entries {
-            if work >= TURN_WORK {
-                break;
-            }
-            // The prefixes are text.
-            let key = text_start(entry.key_bytes());
-            for len in self.prefix_lens.range(..=key.len()).map(|(len, _)| *len) {
-                work += 1 + len / PREFIX_BYTES_PER_KEY;
-                if let Some((prefix, slots)) =
-                    key.get(..len).and_then(|prefix| self.by_prefix.get_key_value(prefix))
-                {
-                    let new = || (slots.values().cloned().collect(), Vec::new());
-                    found.entry(prefix).or_insert_with(new).1.push((next, entry));
-                }
-            }
-            next += 1;
-        }
-        (next, found.into_values().collect())
+/// Marks the range from the first to the last of these keys that may match; each comes with the number of its
+/// event. Returns the work of matching the watch's pattern.
+fn mark_in_span(slot: &Slot, events: &[(&[u8], u64)]) -> usize {
+    if events.is_empty() {
+        return 0;
     }
+    let filter = slot.interest.filter.as_deref().map(Pattern::new).map(|pattern| (pattern, pattern.cost()));
+    let mut work = 0;
+    let matching = events.iter().filter(|(key, _)| match &filter {
+        Some((pattern, cost)) if work <= MATCH_WORK_MAX => {
+            work += cost(key.len());
+            work > MATCH_WORK_MAX || pattern.matches_bytes(key)
+        }
+        _ => true,
+    });
+    let ranges = matching.map(|&(_, position)| position..position + 1);
+    if let Some(range) = ranges.reduce(|all, one| all.start.min(one.start)..all.end.max(one.end)) {
+        slot.mark(range);
+    }
+    work
 }
 
-/// The part of a pattern by which the hub finds its watch.
-fn indexed_prefix(pattern: &str) -> &str {
-    let prefix = Pattern::new(pattern).literal_prefix();
-    &prefix[..prefix.floor_char_boundary(INDEXED_BYTES_MAX)]
+fn comparison_cost(entry: &Entry) -> usize {
+    1 + entry.key_bytes().len() / BYTES_PER_KEY
+}
+
+/// Lets other tasks run once `work` has reached that of a turn.
+async fn end_long_turn(work: &mut usize) {
+    if *work >= TURN_WORK {
+        *work = 0;
+        tokio::task::yield_now().await;
+    }
 }
 
 /// What the hub has to remember between two checks.

@@ -1,6 +1,6 @@
 //! Watches: a client gets the keys that match a pattern, and then every change of them.
 //!
-//! - [`hub`] wakes the clients that an event matters to.
+//! - [`hub`] finds the watches that an event matches in its [`index`], and wakes them through their [`slot`]s.
 //! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and
 //!   [`transfers`] lets it hold a large state.
 //! - [`usage`] limits the watches of each user, in number and in bytes.
@@ -15,14 +15,23 @@
 mod batch;
 mod cursor;
 pub(crate) mod hub;
+mod index;
+pub(crate) mod slot;
+#[cfg(test)]
+pub(crate) mod tests;
 mod transfers;
 pub(crate) mod usage;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
+use vaylix_engine::etcd::Span;
+use vaylix_engine::glob::Pattern;
+use vaylix_engine::key::end_of;
 use vaylix_engine::state::SystemRecords;
 use vaylix_proto::error::WireError;
 use vaylix_proto::request::RequestId;
@@ -30,7 +39,7 @@ use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
 use vaylix_proto::{Command, ErrorReply, Permission, Reply, Text};
 
 use self::cursor::{Next, WatchCursor};
-use self::hub::{Interest, Signal};
+use self::slot::{Interest, Signal};
 use crate::core::convert::hex;
 use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::core::request::events::StreamAudit;
@@ -46,7 +55,7 @@ const WATCHES_MAX: usize = 1024;
 const FRAME_BYTES: usize = 64 * 1024;
 
 /// Events that are read under one lock of the history.
-pub(crate) const EVENTS_AT_ONCE: usize = 256;
+const EVENTS_AT_ONCE: usize = 256;
 
 /// Keys and events that a task examines before other tasks run, by the cost of their patterns.
 pub(crate) const TURN_WORK: usize = 2048;
@@ -57,9 +66,15 @@ pub struct Watches {
     info: Arc<ClientInfo>,
     signal: Arc<Signal>,
     client: u64,
-    each: Vec<Watch>,
-    /// The watch whose turn is next.
-    turn: usize,
+    /// By their [tags](Interest::tag).
+    each: BTreeMap<i64, Watch>,
+    last_tag: i64,
+    /// The watches that may have something to do. All others wait until they are woken.
+    ready: BTreeSet<i64>,
+    /// The watch that has had the last turn.
+    turn: i64,
+    /// The hub's progress counter when all watches were last made ready.
+    progress: u64,
     /// The hub's check counter when the rights were last checked.
     checks: u64,
     is_busy: bool,
@@ -91,8 +106,11 @@ impl Gateway {
             info: Arc::clone(client.info()),
             signal,
             client: client_id,
-            each: Vec::new(),
+            each: BTreeMap::new(),
+            last_tag: 0,
+            ready: BTreeSet::new(),
             turn: 0,
+            progress: 0,
             checks: 0,
             is_busy: false,
             spent: 0,
@@ -157,6 +175,17 @@ async fn check_revisions(gateway: &Gateway) -> Result<(), ErrorReply> {
     }
 }
 
+/// The keys with the literal prefix of a pattern, or its only key.
+fn span_of(text: &Text) -> Span {
+    let pattern = Pattern::new(text);
+    let prefix = pattern.literal_prefix();
+    let key = text.as_bytes().slice(..prefix.len());
+    if pattern.is_literal() {
+        return Span { key, end: Bytes::new() };
+    }
+    end_of(prefix).map_or_else(Span::all, |end| Span { key, end: end.into() })
+}
+
 impl Watches {
     /// Makes `expires_in_ms` of keys count from 1970 instead of from now. The time that is left does not tell when a key
     /// expires: it is 0 for every time in the past.
@@ -200,7 +229,7 @@ impl Watches {
                 "a connection can have at most {WATCHES_MAX} watches"
             )));
         }
-        if self.each.iter().any(|watch| watch.id == id) {
+        if self.each.values().any(|watch| watch.id == id) {
             return Err(WireError::StateViolation("a watch with this request id is already open").into());
         }
         if self.gateway.reader.history().bytes_max() == 0 {
@@ -224,35 +253,41 @@ impl Watches {
             let is_allowed = |revision: &u64| could_read_since(&self.gateway, *revision, identity, &pattern);
             after.and_then(|revision| Some(revision).filter(is_allowed).ok_or(ResyncReason::HistoryLost))
         });
-        let interest = Interest { user: identity.user(), pattern: pattern.clone(), key_bytes: 0, tag: None };
-        // Register the watch before it finds its position in the history, so that it misses no event.
-        let slot = match self.gateway.watches.add(interest, &self.signal, usage::allowance(&self.gateway)) {
+        self.last_tag += 1;
+        let interest = Interest {
+            user: identity.user().clone(),
+            span: span_of(&pattern),
+            filter: (!Pattern::new(&pattern).is_prefix()).then(|| pattern.clone()),
+            tag: self.last_tag,
+            signal: Arc::clone(&self.signal),
+        };
+        let history = self.gateway.reader.history();
+        let slot = match self.gateway.watches.add(interest, history, usage::allowance(&self.gateway)) {
             // A resumed watch fitted on another node. After `SRV-012` its client keeps its keys and retries.
             Err(refusal) if after.is_some() => return Err(errors::busy(format_args!("{}", refusal.message))),
             added => added?,
         };
-        let history = self.gateway.reader.history();
         history.suspend(false);
-        let (cluster, is_absolute) = (token_prefix(&self.gateway), self.has_absolute_expiry);
-        let cursor = WatchCursor::new(options, is_absolute, slot, cluster, after, history);
         audit.update(&self.info, &self.gateway.audited_prefixes(), Keys::Matching(&pattern));
-        self.each.push(Watch { id, authorized, cursor, terminations, changes: 0, audit });
+        let cursor = WatchCursor::new(options, self.has_absolute_expiry, pattern, slot, after, &self.gateway);
+        self.each.insert(self.last_tag, Watch { id, authorized, cursor, terminations, changes: 0, audit });
         self.info.set_watches(self.each.len());
-        self.signal.set();
         Ok(Reply::Ok)
     }
 
     /// Ends the watch of this request. Returns whether there was one.
     fn end(&mut self, id: &RequestId) -> bool {
-        let Some(at) = self.each.iter().position(|watch| watch.id == *id) else { return false };
-        self.remove(at);
-        true
+        let tag = self.each.iter().find(|(_, watch)| watch.id == *id).map(|(tag, _)| *tag);
+        tag.and_then(|tag| self.remove(tag)).is_some()
     }
 
-    fn remove(&mut self, at: usize) {
-        let watch = self.each.swap_remove(at);
+    /// Returns the id of the watch's request.
+    fn remove(&mut self, tag: i64) -> Option<RequestId> {
+        let watch = self.each.remove(&tag)?;
+        let id = watch.id;
         watch.close(&self.gateway, &self.info);
         self.info.set_watches(self.each.len());
+        Some(id)
     }
 
     /// Whether the client has no open watch.
@@ -277,22 +312,30 @@ impl Watches {
             self.checks = checks.wrapping_sub(1);
             return Some(ended);
         }
-        for _ in 0..self.each.len() {
+        self.ready.extend(self.signal.take_woken());
+        let progress = self.gateway.watches.progress();
+        if std::mem::replace(&mut self.progress, progress) != progress {
+            self.ready.extend(self.each.keys());
+        }
+        for _ in 0..self.ready.len() {
             if self.spent >= TURN_WORK {
                 self.is_busy = true;
                 break;
             }
-            self.turn = (self.turn + 1) % self.each.len();
-            let Some(watch) = self.each.get_mut(self.turn) else { break };
+            let Some(&tag) = self.ready.range(self.turn + 1..).next().or(self.ready.first()) else { break };
+            self.turn = tag;
+            let Some(watch) = self.each.get_mut(&tag) else {
+                self.ready.remove(&tag);
+                continue;
+            };
             match watch.next(&self.gateway, frame_len_max, &mut self.spent) {
                 Ok(Next::Send(push, revision)) => {
-                    self.count(&push);
-                    let id = self.each.get(self.turn).map(|watch| watch.id).unwrap_or_default();
-                    return Some(PushFrame { id, revision, content: Ok(push) });
+                    watch.count(&self.gateway, &push);
+                    return Some(PushFrame { id: watch.id, revision, content: Ok(push) });
                 }
                 Ok(Next::Again) => self.is_busy = true,
-                Ok(Next::Wait) => {}
-                Err(reason) => return Some(self.finish(self.turn, reason)),
+                Ok(Next::Wait) => drop(self.ready.remove(&tag)),
+                Err(reason) => return self.finish(tag, reason),
             }
         }
         self.spent = 0;
@@ -334,46 +377,30 @@ impl Watches {
         let terminations = self.info.terminations();
         let gateway = &self.gateway;
         let audited = gateway.audited_prefixes();
-        let (at, reason) = self.each.iter_mut().enumerate().find_map(|(at, watch)| {
+        let (tag, reason) = self.each.iter_mut().find_map(|(tag, watch)| {
             let reason = match &obstacle {
                 Some(reason) => Some(reason.clone()),
                 None if watch.terminations != terminations => Some(errors::login_required()),
                 None => gateway.reauthorize(&mut watch.authorized).err(),
             };
             if reason.is_none() {
-                watch.audit.update(&self.info, &audited, Keys::Matching(&watch.cursor.slot.pattern));
+                watch.audit.update(&self.info, &audited, Keys::Matching(&watch.cursor.pattern));
             }
-            Some((at, reason?))
+            Some((*tag, reason?))
         })?;
-        Some(self.finish(at, reason))
+        self.finish(tag, reason)
     }
 
     /// Ends a watch, and tells the client why.
-    fn finish(&mut self, at: usize, reason: ErrorReply) -> PushFrame {
-        let id = self.each.get(at).map(|watch| watch.id).unwrap_or_default();
-        self.remove(at);
-        PushFrame { id, revision: 0, content: Err(reason) }
-    }
-
-    fn count(&mut self, push: &Push) {
-        let counters = self.gateway.counters();
-        match push {
-            Push::Changes { changes, .. } => {
-                counters.add(Metric::WatchChanges, changes.len() as u64);
-                if let Some(watch) = self.each.get_mut(self.turn) {
-                    watch.changes += changes.len() as u64;
-                }
-            }
-            Push::Resync(_) => counters.increment(Metric::WatchResyncs),
-            _ => {}
-        }
+    fn finish(&mut self, tag: i64, reason: ErrorReply) -> Option<PushFrame> {
+        Some(PushFrame { id: self.remove(tag)?, revision: 0, content: Err(reason) })
     }
 }
 
 impl Drop for Watches {
     fn drop(&mut self) {
         self.gateway.watches.remove_client(self.client);
-        for watch in self.each.drain(..) {
+        for watch in std::mem::take(&mut self.each).into_values() {
             watch.close(&self.gateway, &self.info);
         }
     }
@@ -392,8 +419,19 @@ impl Watch {
         Ok(next)
     }
 
+    fn count(&mut self, gateway: &Gateway, push: &Push) {
+        match push {
+            Push::Changes { changes, .. } => {
+                gateway.counters().add(Metric::WatchChanges, changes.len() as u64);
+                self.changes += changes.len() as u64;
+            }
+            Push::Resync(_) => gateway.counters().increment(Metric::WatchResyncs),
+            _ => {}
+        }
+    }
+
     fn close(self, gateway: &Gateway, info: &Arc<ClientInfo>) {
         gateway.watches.remove(&self.cursor.slot);
-        info.record_watch_end(self.id, &self.cursor.slot.pattern, self.changes);
+        info.record_watch_end(self.id, &self.cursor.pattern, self.changes);
     }
 }

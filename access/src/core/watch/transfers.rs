@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use vaylix_engine::state::StateView;
 use vaylix_proto::Text;
 
-use super::hub::Slot;
+use super::slot::Slot;
 use crate::core::Gateway;
 
 /// How long a client may take to read the state.
@@ -54,7 +54,7 @@ impl Transfers {
 
     /// Removes an ending watch from the queue.
     pub(super) fn leave(&self, slot: &Slot) {
-        if let Some(queue) = self.0.lock().waiting.get_mut(&slot.user) {
+        if let Some(queue) = self.0.lock().waiting.get_mut(&slot.interest.user) {
             queue.remove(&slot.id);
         }
     }
@@ -68,7 +68,7 @@ impl Transfers {
         waiting.retain(|user, queue| {
             for (_, slot) in std::iter::from_fn(|| queue.pop_first()).take(room(running, user, share)) {
                 slot.is_queued.store(false, Ordering::Release);
-                slot.signal.set();
+                slot.wake();
             }
             !queue.is_empty()
         });
@@ -91,7 +91,7 @@ impl TransferPermit {
             return None;
         }
         let mut permits = gateway.watches.transfers.0.lock();
-        let user = slot.user.clone();
+        let user = slot.interest.user.clone();
         if room(&permits.running, &user, gateway.limits().transfers_per_user_max) == 0 {
             slot.is_queued.store(true, Ordering::Release);
             permits.waiting.entry(user).or_default().insert(slot.id, Arc::clone(slot));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use vaylix_proto::{ErrorReply, Text};
 
+use super::slot::Interest;
 use crate::core::limits::memory::MemoryLevel;
 use crate::core::{Gateway, errors};
 
@@ -43,9 +44,9 @@ pub(crate) fn allowance(gateway: &Gateway) -> Allowance {
     }
 }
 
-/// The memory of a watch that holds `text_bytes` of keys and patterns.
-pub(crate) fn bytes_of_watch(text_bytes: usize) -> usize {
-    WATCH_BYTES + text_bytes
+/// The memory of a watch.
+pub(super) fn bytes_of_watch(Interest { span, filter, .. }: &Interest) -> usize {
+    WATCH_BYTES + span.key.len() + span.end.len() + filter.as_ref().map_or(0, |filter| filter.len())
 }
 
 #[derive(Clone, Copy, Default)]
