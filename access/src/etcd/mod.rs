@@ -200,7 +200,8 @@ impl Etcd {
         })
     }
 
-    /// The state for a read that begins now, if the user has the rights for it.
+    /// The state for a read that begins now, if the user has the rights for it. A view is large, so it is boxed:
+    /// each future that holds it would copy it.
     async fn authorized_view(
         &self,
         caller: &mut Caller,
@@ -208,9 +209,9 @@ impl Etcd {
         txn: &Txn,
         is_local: bool,
         context: &mut RequestContext,
-    ) -> Result<StateView, ErrorReply> {
+    ) -> Result<Box<StateView>, ErrorReply> {
         // The view comes first: `etcdctl endpoint health` takes a denial as proof that a majority answers.
-        let root = self.state_for_read(is_local).await?;
+        let root = Box::new(self.state_for_read(is_local).await?);
         // The state that the read has waited for may have other rules.
         self.gateway.check_operation(&mut caller.client, operation)?;
         rights::authorize_txn(caller, txn, context)?;
@@ -408,7 +409,7 @@ impl Etcd {
     async fn read_txn<T: Send + 'static>(
         &self,
         Reading { read, bytes_max }: Reading<T>,
-        root: StateView,
+        root: Box<StateView>,
         txn: Txn,
         turn: BoxFuture<'_, ()>,
     ) -> Outcome<T> {

@@ -197,7 +197,7 @@ impl StateView {
         view.key_history = image.key_history(&view, key_mode)?;
         let has_staged = image.flag("invalid flag of the prepared restore")?;
         let (staged, staged_counted) = has_staged.then(|| image.staged(key_mode)).transpose()?.unzip();
-        view.staged = staged;
+        view.staged = staged.map(Box::new);
         if format != FORMAT_1 {
             let has_checkpoint = image.flag("invalid flag of the digest checkpoint")?;
             if format == FORMAT_2 {

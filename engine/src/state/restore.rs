@@ -76,13 +76,13 @@ impl StateView {
 
 /// Stages a part and returns how many entries were counted so far. Part 0 replaces any other staged restore.
 pub(super) fn add_part(
-    staged: &mut Option<StagedRestore>,
+    staged: &mut Option<Box<StagedRestore>>,
     (restore, part): (u64, u32),
     entries: &[RestoreEntry<'_>],
     now_ms: u64,
 ) -> Result<u64, ApplyError> {
     if part == 0 {
-        *staged = Some(StagedRestore::new(restore, now_ms));
+        *staged = Some(Box::new(StagedRestore::new(restore, now_ms)));
     }
     let current = staged.as_mut().filter(|staged| staged.has_parts(restore, part));
     let current = current.ok_or(ApplyError::RestoreInterrupted)?;

@@ -73,7 +73,8 @@ pub struct StateView {
     pub(super) system_sum: Sum,
     pub(super) applied: Option<Sequence>,
     pub(super) access_revision: u64,
-    pub(super) staged: Option<StagedRestore>,
+    /// Boxed, because views are moved often and seldom have one.
+    pub(super) staged: Option<Box<StagedRestore>>,
     /// The last digest checkpoint.
     pub(super) checkpoint: Option<Mark>,
     pub(super) level: FeatureLevel,
