@@ -5,9 +5,13 @@ use std::time::Duration;
 /// The maximum number of commands in one log entry.
 pub const BATCH_COMMANDS_MAX: usize = 1_024;
 
-/// Estimated bytes of one log entry at which a batch is full. One write and sync of a few hundred KiB still
-/// costs about as much as one of 4 KiB; beyond that the disk decides. A single larger command goes alone.
-pub const BATCH_BYTES_MAX: usize = 256 * 1024;
+/// Estimated bytes of one log entry at which a batch is full. Several large values fit, and share a sync. A single
+/// larger command goes alone.
+pub const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// A command that frees space joins a batch only up to this size, so that a full disk has space for the entry in the
+/// log's reserve.
+pub const FREEING_BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum number of commands of one caller that wait as one job. Callers take turns by jobs.
 pub const BURST_COMMANDS_MAX: usize = 32;
@@ -65,7 +69,7 @@ const _: () = assert!(
 );
 
 /// Bytes of an entry that is applied on an asynchronous task; larger ones go to a thread of their own.
-pub const APPLY_INLINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
+pub const APPLY_INLINE_BYTES_MAX: usize = 512 * 1024;
 
 /// Operations of an entry that is applied on an asynchronous task. More take longer than the hand-over to
 /// another thread, and sessions read their next requests meanwhile.

@@ -18,6 +18,10 @@ use crate::raft::raft_status::EntryOutcome;
 /// together.
 const WINDOW_WORK_MAX: usize = WORK_MAX / 10;
 
+/// Nothing is proposed ahead once the entries in flight have this size together: a slow link must deliver them
+/// before they time out.
+const WINDOW_BYTES_MAX: u64 = 8 << 20;
+
 /// An entry that has been proposed.
 pub(crate) struct InFlight {
     /// Empty once the callers have been told that the outcome is unknown.
@@ -82,7 +86,9 @@ impl Window {
         let newest = self.0.back()?;
         let turn = newest.proposed_at + newest.interval?;
         let work: usize = self.0.iter().map(|entry| entry.work).sum();
-        let has_room = self.0.len() < WINDOW_ENTRIES_MAX && work < WINDOW_WORK_MAX;
+        let has_room = self.0.len() < WINDOW_ENTRIES_MAX
+            && work < WINDOW_WORK_MAX
+            && self.record_bytes() < WINDOW_BYTES_MAX;
         (has_room && !self.is_stuck()).then_some((turn, newest.leadership))
     }
 }

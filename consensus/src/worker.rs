@@ -57,7 +57,9 @@ use crate::error::ProposeError;
 use crate::fair_queue::FairQueue;
 use crate::job::{Job, commands};
 use crate::leadership::LeaderId;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
+use crate::limits::{
+    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, FREEING_BATCH_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX,
+};
 use crate::pace::{INTERVAL_MIN, Pace};
 use crate::parts::Parts;
 use crate::queue::Jobs;
@@ -248,7 +250,8 @@ impl Worker {
         let mut batch = Vec::new();
         let (mut bytes, mut count) = (0, 0);
         let fits = |job: &Job, bytes: usize, count: usize| {
-            count == 0 || bytes + job.bytes <= BATCH_BYTES_MAX && count + job.commands() <= BATCH_COMMANDS_MAX
+            let bytes_max = if job.frees_space() { FREEING_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX };
+            count == 0 || bytes + job.bytes <= bytes_max && count + job.commands() <= BATCH_COMMANDS_MAX
         };
         let (mut costly_work, mut other_work) = (0, 0);
         while let Some(next) = waiting.peek() {

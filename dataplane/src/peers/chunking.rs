@@ -3,6 +3,8 @@
 //! A chunk begins with one byte, 1 when another chunk of the same message follows and 0 when it is the last. The next
 //! bytes of the message follow. The chunks of a message have the same id and come one after the other.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
@@ -15,17 +17,26 @@ use super::MESSAGE_BYTES_MAX;
 
 /// Bytes of a message in one chunk.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Smaller chunks are not worth compressing between machines that are near each other.
-const COMPRESSION_THRESHOLD_BYTES: usize = 256 << 10;
+/// For a distant peer, chunks of this size are compressed. For a nearby one only full chunks are: a batch is smaller,
+/// and its writes would wait longer for the compression than for the link.
+const DISTANT_COMPRESSION_BYTES_MIN: usize = 256 << 10;
+const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(5);
 
 const LAST: u8 = 0;
 const MORE: u8 = 1;
 
 const _: () = assert!(CHUNK_BYTES + 64 < FRAME_LEN_MAX as usize, "a chunk fits in a frame");
 
-/// An encoder for chunks.
+/// An encoder for the chunks of responses and of the handshake.
 pub(super) fn encoder(compression: Compression) -> FrameEncoder {
-    FrameEncoder::new(compression, COMPRESSION_THRESHOLD_BYTES, FRAME_LEN_MAX)
+    request_encoder(compression, Duration::ZERO)
+}
+
+/// An encoder for the chunks of requests to a peer with this round trip time.
+pub(super) fn request_encoder(compression: Compression, round_trip: Duration) -> FrameEncoder {
+    let threshold_bytes =
+        if round_trip >= DISTANT_ROUND_TRIP_MIN { DISTANT_COMPRESSION_BYTES_MIN } else { CHUNK_BYTES };
+    FrameEncoder::new(compression, threshold_bytes, FRAME_LEN_MAX)
 }
 
 /// Splits a message into chunks.
@@ -137,6 +148,19 @@ mod tests {
             }
             assert_eq!(whole, Some(message));
         }
+    }
+
+    #[test]
+    fn a_batch_is_compressed_only_for_a_distant_peer() {
+        let is_compressed = |len, round_trip| {
+            let mut encoder = request_encoder(Compression::Zstd, round_trip);
+            let (mut out, chunk) = (BytesMut::new(), (LAST, vec![0; len].into()));
+            put_request(&mut encoder, &mut out, [0; 16], Opcode::ReplicationAppend, &chunk).unwrap();
+            out.len() < len
+        };
+        assert!(!is_compressed(CHUNK_BYTES / 2, Duration::ZERO));
+        assert!(is_compressed(CHUNK_BYTES / 2, DISTANT_ROUND_TRIP_MIN));
+        assert!(is_compressed(CHUNK_BYTES, Duration::ZERO));
     }
 
     #[test]

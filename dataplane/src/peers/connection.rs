@@ -79,14 +79,16 @@ impl PeerConnection {
 
         let was_member = local.identity().cluster().is_some();
         let mut initiator = Initiator::new(secret, local, peer.node, channel).map_err(Unreachable::new)?;
+        let begun = Instant::now();
         let challenge = exchange(&mut stream, &mut input, 1, initiator.init.clone()).await?;
+        let round_trip = begun.elapsed();
         let proof = initiator.sign(challenge).map_err(Unreachable::new)?;
         let counter_proof = exchange(&mut stream, &mut input, 2, proof).await?;
         initiator.verify(local, counter_proof).map_err(Unreachable::from)?;
 
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
         let last_received = Arc::new(Mutex::new(Instant::now()));
-        let encoder = chunking::encoder(agreement.compression);
+        let encoder = chunking::request_encoder(agreement.compression, round_trip);
         let task = tokio::spawn(run(stream, input, encoder, receiver, channel, Arc::clone(&last_received)))
             .abort_handle();
         Ok(Self { calls, last_received, was_member, task })

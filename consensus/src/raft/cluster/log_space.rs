@@ -11,7 +11,7 @@ use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
 
 use super::super::{TypeConfig, codec};
 use super::Cluster;
-use crate::limits::BATCH_BYTES_MAX;
+use crate::limits::FREEING_BATCH_BYTES_MAX;
 use crate::snapshots::LOG_BYTES_MIN;
 
 /// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
@@ -33,7 +33,7 @@ pub(super) async fn trim(
         let mut lack = allocate(wal, bytes, Purpose::Write).await;
         // A leader with a full disk sends deletes, and needs this node for them.
         if lack.is_some()
-            && (shortage.is_none() && bytes <= BATCH_BYTES_MAX as u64 || !can_free_space(cluster))
+            && (shortage.is_none() && bytes <= FREEING_BATCH_BYTES_MAX as u64 || !can_free_space(cluster))
         {
             lack = allocate(wal, bytes, Purpose::Free).await;
         }
