@@ -16,9 +16,10 @@
 //! If it is not started as root, because the orchestrator does not allow that, it creates the directories if it can and
 //! changes no owners. Errors are one line, `[vaylix-init] …`, on standard error, with status 1.
 //!
-//! The command `kubernetes-setup` is built in: it is the [Job of the Helm chart](kubernetes).
+//! Two commands are built in: [`kubernetes-setup`](kubernetes), the Job of the Helm chart, and [`interrupt`].
 
 mod identity;
+mod interrupt;
 mod kubernetes;
 mod ownership;
 
@@ -56,15 +57,17 @@ enum Error {
     Exec { program: OsString, source: io::Error },
     #[error("cannot set up the release: {0}")]
     Setup(io::Error),
+    #[error("cannot interrupt the server: {0}")]
+    Interrupt(io::Error),
 }
 
 fn main() -> ExitCode {
     let command: Vec<_> = std::env::args_os().skip(1).collect();
-    let result = if command.first().is_some_and(|program| program == kubernetes::COMMAND) {
-        kubernetes::Setup::parse_from(command).run().map_err(Error::Setup)
-    } else {
+    let result = match command.first().and_then(|program| program.to_str()) {
+        Some(kubernetes::COMMAND) => kubernetes::Setup::parse_from(&command).run().map_err(Error::Setup),
+        Some(interrupt::COMMAND) if command.len() == 1 => interrupt::run().map_err(Error::Interrupt),
         // Returns only on failure.
-        run(command).map(drop)
+        _ => run(command).map(drop),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
     // Standard error may be gone; the exit status still reports the failure.

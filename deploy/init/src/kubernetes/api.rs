@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
-use vaylix_settings::timestamp::now_ms;
-use vaylix_tls::ClientFiles;
+
+use super::trust;
 
 /// Where the kubelet mounts the credentials of the service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -23,7 +23,7 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 /// More than the API server stores for one object.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-type BoxError = Box<dyn StdError + Send + Sync>;
+pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// An object in the namespace of the pod.
 #[derive(Clone, Copy)]
@@ -89,8 +89,7 @@ impl Object<'_> {
 async fn send(request: Request<String>) -> Result<(StatusCode, Value), BoxError> {
     let host = variable("KUBERNETES_SERVICE_HOST")?;
     let port: u16 = variable("KUBERNETES_SERVICE_PORT")?.parse()?;
-    let files = ClientFiles { ca: Some(Path::new(ACCOUNT_DIR).join("ca.crt")), identity: None };
-    let connector = TlsConnector::from(Arc::new(files.config(now_ms())?));
+    let connector = TlsConnector::from(Arc::new(trust::config(&Path::new(ACCOUNT_DIR).join("ca.crt"))?));
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     let stream = connector.connect(ServerName::try_from(host)?, stream).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

@@ -9,6 +9,7 @@
 
 mod api;
 mod secret;
+mod trust;
 
 use std::io::{self, Write as _};
 use std::time::Duration;
@@ -48,11 +49,14 @@ enum Obstacle {
     Randomness(#[from] getrandom::Error),
     #[error(
         "the Secret {name} lacks {key}, and generating a new value would split the cluster. Restore that Secret. To \
-         rotate the cluster secret, list the new key last in clusterSecretKeys"
+         rotate the cluster secret, list the new key last in clusterSecretKeys. To generate new secrets, \
+         uninstall and reinstall the release"
     )]
     LostSecret { name: String, key: String },
     #[error("the Secret {0} was not created by this chart, and lacks keys. Add them, or set existingSecret")]
     ForeignSecret(String),
+    #[error("cannot write the log: {0}")]
+    Log(#[from] io::Error),
     #[error("waiting for the first ready pod")]
     NoReadyPod,
 }
@@ -120,6 +124,13 @@ impl Setup {
             };
         }
         object.merge(&contents.patch(&secret)?).await?;
+        if let Some(key) = contents.missing_signing_key(&secret) {
+            writeln!(
+                io::stdout(),
+                "generated {key} in the Secret {name}: back it up. If you reuse earlier volumes, restore their \
+                 Secret instead, or application URLs with the automatic CA will stop working"
+            )?;
+        }
         Ok(())
     }
 }
