@@ -97,6 +97,13 @@ def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
         assert may_read_secret == (expected == {"Job"} and "existingSecret" not in values), values
 
 
+def the_servers_anti_affinity_does_not_concern_the_setup_job() -> None:
+    values: Object = {"affinity": {"nodeAffinity": {"a": 1}, "podAntiAffinity": {"b": 1}}}
+    values["podLabels"] = {"team": "shop"}
+    job = helm("template db --show-only templates/setup.yaml", values).succeeded()
+    assert "nodeAffinity" in job and "podAntiAffinity" not in job and "team" not in job, job
+
+
 def a_setting_overrides_a_default() -> None:
     variable = "VAYLIX_CLUSTER_REJOIN_AFTER_DAMAGE"
     cases: list[tuple[Object, str]] = [
@@ -124,6 +131,7 @@ if __name__ == "__main__":
         a_render_has_no_hook,
         a_render_is_deterministic,
         the_setup_job_is_rendered_only_where_it_has_work_and_can_run,
+        the_servers_anti_affinity_does_not_concern_the_setup_job,
         a_setting_overrides_a_default,
         each_section_with_commands_has_a_scenario,
     ):

@@ -57,6 +57,7 @@ def describe(namespace: str) -> str:
     queries = (
         "events --types=Warning | tail",
         "logs --selector=app.kubernetes.io/name=vaylix --prefix --ignore-errors --tail=8",
+        "logs --selector=app.kubernetes.io/name=vaylix-setup --prefix --ignore-errors",
         "get pods",
     )
     return "".join(try_shell(f"kubectl --namespace={namespace} {query}").output for query in queries)

@@ -79,7 +79,11 @@ spec:
             # A pod that the quorum needs keeps serving after it is deleted.
             - name: VAYLIX_SHUTDOWN_WAIT_SECONDS
               value: "86400"
-            # [::] takes IPv4 and IPv6.
+            # [::] takes IPv4 and IPv6. Images before 0.15 default to IPv4.
+            - name: VAYLIX_BIND
+              value: "[::]"
+            - name: VAYLIX_ADMIN_BIND
+              value: "[::]"
             - name: VAYLIX_METRICS_BIND
               value: "[::]:9176"
             - name: VAYLIX_LOG_FORMAT

@@ -1,6 +1,6 @@
 """A pod that waits for the quorum does not keep an operator from stopping it, or the whole cluster."""
 
-from commands import eventually, retry, shell
+from commands import eventually, retry, shell, try_shell
 from kubectl import NAMESPACE, get
 from manual import section
 from release import Release
@@ -13,7 +13,10 @@ def main() -> None:
     with section("Rollouts") as take:
         retry(take("logs"))
         repair = take("delete pod vaylix-0")
-        shell(take("--now"))
+        waiting = get("pod vaylix-2")["metadata"]["uid"]
+        # The command may end with its container, before it has a status.
+        try_shell(take("interrupt"))
+        eventually("the pod is replaced", lambda: release.uids().get(2) not in (None, waiting))
         shell(repair)
     release.wait_for_rollout()
 
