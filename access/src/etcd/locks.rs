@@ -86,7 +86,7 @@ impl Etcd {
                 let known = contender.newest_scan();
                 let root = self.authorized_view(caller, &operation, &read, false, &mut context).await?;
                 let revision = root.revision();
-                Ok((contender.turn(root, known).await?, revision))
+                Ok((contender.turn(*root, known).await?, revision))
             };
             let outcome = outcome.await;
             conclude(context, outcome)
