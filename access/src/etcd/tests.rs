@@ -168,7 +168,7 @@ async fn a_write_costs_only_the_watches_that_it_matches_for_any_key_or_range() {
 }
 
 #[tokio::test]
-async fn a_watch_that_is_far_behind_gets_all_its_events() {
+async fn a_watch_that_is_far_behind_gets_all_its_events_and_can_then_be_idle() {
     let fixture = Fixture::open().await;
     let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
     watches.create(0, Subject { span: one("watched"), ..Subject::default() }).await.unwrap();
@@ -180,6 +180,16 @@ async fn a_watch_that_is_far_behind_gets_all_its_events() {
         fixture.put("other", 0).await;
     }
     assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, revisions));
+
+    let history = fixture.access.gateway.reader.history();
+    history.set_bytes_max(2048);
+    let idle_since = fixture.put("other", 0).await;
+    while history.extent().floor <= idle_since {
+        fixture.put("other", 0).await;
+    }
+    let revision = fixture.put("watched", 0).await;
+    take_costs(&fixture.access.gateway).await;
+    assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, vec![revision]));
     fixture.access.gateway.close().await;
 }
 

@@ -518,7 +518,7 @@ impl Watch {
         *work += 1;
         #[cfg(test)]
         crate::etcd::tests::count_steps(1);
-        let unread = gateway.watches.unread(&self.slot, self.position);
+        let unread = gateway.watches.unread(&self.slot);
         self.is_reading = true;
         let bytes_max = if self.subject.takes_fragments { FRAGMENTED_NOTICE_BYTES } else { NOTICE_BYTES };
         let read = unread.read(gateway.reader.history(), self.position, |position, event| {
@@ -546,6 +546,7 @@ impl Watch {
             return Turn::Again;
         };
         self.position = stretch.next;
+        self.slot.advance(self.position);
         self.is_reading = !stretch.is_end;
         let complete = target.map_or(stretch.complete, |target| stretch.complete.min(target));
         self.complete = self.complete.max(complete);

@@ -267,9 +267,11 @@ impl WatchCursor {
             return Ok(Ok(Next::Again));
         };
         let history = gateway.reader.history();
-        let unread = gateway.watches.unread(&self.slot, reader.position);
+        let unread = gateway.watches.unread(&self.slot);
         let pattern = Pattern::new(&self.pattern);
-        let batch = match reader.read(history, &unread, pattern, self.options, frame_len_max, spent) {
+        let read = reader.read(history, &unread, pattern, self.options, frame_len_max, spent);
+        self.slot.advance(reader.position);
+        let batch = match read {
             Ok(Some(batch)) => batch,
             Ok(None) => return Ok(Ok(Next::Again)),
             Err(reason) => return Ok(Err(reason)),

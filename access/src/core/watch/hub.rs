@@ -111,6 +111,8 @@ impl Hub {
         let slot = Arc::new(Slot::new(registry.last_id, interest));
         // Under the lock: the hub looks all later events up in an index that has the slot.
         slot.mark(0..history.end().position);
+        // The history may be empty, and an empty mark wakes no one.
+        slot.wake();
         registry.slots.insert(slot.interest.span.clone(), slot.id, Arc::clone(&slot));
         self.open.fetch_add(1, Ordering::AcqRel);
         Ok(slot)
@@ -125,12 +127,12 @@ impl Hub {
         }
     }
 
-    /// What a watch has to read from `position` on; it must never go back before that. Only later marks wake
-    /// the watch again, so it must read on until it reaches the end of the history.
-    pub(crate) fn unread(&self, slot: &Slot, position: u64) -> Unread {
+    /// What a watch has to read. Only later marks wake it again, so it must read on until it reaches the end of
+    /// the history.
+    pub(crate) fn unread(&self, slot: &Slot) -> Unread {
         #[cfg(test)]
         super::tests::count(|costs| costs.turns += 1);
-        slot.unread(position, self.examined())
+        slot.unread(self.examined())
     }
 
     pub(crate) fn open(&self) -> usize {

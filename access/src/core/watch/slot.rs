@@ -76,7 +76,9 @@ pub(crate) struct Slot {
 
 #[derive(Default)]
 struct Marks {
-    /// The numbers of the events that may match, in ascending order.
+    /// The watch has read all that it needs before this event.
+    position: u64,
+    /// The numbers of the events that may match, in ascending order. All ranges end after `position`.
     ranges: SmallVec<[Range<u64>; 2]>,
     /// Whether the watch has been woken since it last took its marks.
     is_woken: bool,
@@ -90,6 +92,9 @@ impl Slot {
     /// Makes the watch read the events with these numbers. Marks come in the order of the history.
     pub(super) fn mark(&self, events: Range<u64>) {
         let mut marks = self.marks.lock();
+        if events.end <= marks.position {
+            return;
+        }
         let is_full = marks.ranges.len() == RANGES_MAX;
         match marks.ranges.last_mut() {
             Some(last) if is_full || events.start <= last.end => last.end = last.end.max(events.end),
@@ -108,11 +113,18 @@ impl Slot {
     }
 
     /// See [`Hub::unread`](super::Hub::unread). `examined` must have been read before this call.
-    pub(super) fn unread(&self, position: u64, examined: u64) -> Unread {
+    pub(super) fn unread(&self, examined: u64) -> Unread {
         let mut marks = self.marks.lock();
         marks.is_woken = false;
-        marks.ranges.retain(|range| range.end > position);
         Unread { marked: marks.ranges.iter().cloned().collect(), examined }
+    }
+
+    /// Drops the marks before `position`, to which the watch has read. An old range that grew would cover a
+    /// time in which the watch was idle, and the history may no longer have those events.
+    pub(crate) fn advance(&self, position: u64) {
+        let mut marks = self.marks.lock();
+        marks.position = position;
+        marks.ranges.retain(|range| range.end > position);
     }
 }
 
