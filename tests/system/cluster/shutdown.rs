@@ -34,8 +34,10 @@ fn of_two_nodes_that_are_asked_to_stop_one_waits_until_the_other_is_back() {
     assert!(has_logged(&mut cluster, second, "shutting down: the other voters have a quorum"));
 
     // The quorum needs both of the remaining nodes, but the whole cluster can still be stopped.
-    cluster.nodes[first].signal("TERM");
-    cluster.nodes[bystander].signal("TERM");
+    let (leader, followers) = cluster.roles();
+    cluster.nodes[leader].signal("TERM");
+    until("the waiting leader hands over", || (cluster.find_leader() == Some(followers[0])).then_some(()));
+    cluster.nodes[followers[0]].signal("TERM");
     cluster.nodes[first].wait();
     cluster.nodes[bystander].wait();
     let reason = "shutting down: all running members are shutting down";

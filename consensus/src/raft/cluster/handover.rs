@@ -1,4 +1,5 @@
-//! A leader that is not [ready](crate::readiness) hands over to a voter that is.
+//! A leader that is not [ready](crate::readiness) hands over to a voter that is. So does a leader that
+//! [waits to shut down](super::departure), because Kubernetes no longer routes clients to it.
 //!
 //! A handover needs a majority with free space for the election, and disks often fill up together. Without
 //! that majority the leader stays, and still serves reads and the deletes that free space. Even a ready
@@ -15,6 +16,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+use super::departure::Departure;
 use super::rpc::NodeInfo;
 use super::{Cluster, leadership_transfer};
 use crate::clock;
@@ -162,8 +164,15 @@ async fn hand_over(cluster: &Cluster) {
         if !state.holds_leadership() || state.are_writes_paused() {
             return;
         }
-        let Some(reason) = cluster.reason_not_to_lead() else { return };
         let own = cluster.node_info();
+        let target_stays =
+            cluster.0.voter_reports.0.lock().get(&target).is_some_and(|info| info.departure.is_none());
+        let reason = match cluster.reason_not_to_lead() {
+            Some(reason) => reason,
+            // This is no reason not to lead: a node that waits can still take over from one that is not ready.
+            None if own.departure == Some(Departure::Waiting) && target_stays => "shutting_down",
+            None => continue,
+        };
         let with_space = voters_with_space(&own, &cluster.0.voter_reports.0.lock());
         if !with_space.contains(&target) || !cluster.is_quorum(&with_space) {
             continue;
