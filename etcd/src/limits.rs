@@ -59,6 +59,9 @@ pub(crate) const EXPIRED_WATCH_GRACE: Duration = Duration::from_secs(5);
 /// A message of a snapshot. It stays below [`LARGE_MESSAGE_BYTES`], and so never waits behind large answers.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 60 * 1024;
 
+/// Messages of a snapshot that wait to be sent. They feed the stream while their low-priority writer waits for a core.
+pub(crate) const SNAPSHOT_CHUNKS_AHEAD_MAX: usize = 8;
+
 /// The longest TTL of a lease, as in etcd.
 pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 

@@ -12,7 +12,7 @@ use vaylix_proto::OperationKind;
 
 use crate::incoming::Incoming;
 use crate::kv::key_value;
-use crate::limits::SNAPSHOT_CHUNK_BYTES;
+use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_AHEAD_MAX};
 use crate::outgoing::Outgoing;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
@@ -37,7 +37,7 @@ pub(crate) async fn snapshot(
         )?;
     request.caller.begin_stream();
     let mut header = request.header(snapshot.revision());
-    let (sender, mut chunks) = mpsc::channel(1);
+    let (sender, mut chunks) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD_MAX);
     let writing = async {
         let written = snapshot.write(|contents| write(&Store(contents), sender)).await?;
         written

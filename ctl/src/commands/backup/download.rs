@@ -13,7 +13,7 @@ use crate::error::{Error, file_error};
 use crate::render::time;
 
 /// Bytes between syncs. One sync of the whole file would stall the log of a node on the same disk.
-const SYNC_BYTES: usize = 8 << 20;
+const SYNC_BYTES: usize = 4 << 20;
 
 /// The file that receives a backup.
 #[derive(Clone, Copy)]
@@ -29,6 +29,8 @@ pub(super) struct Destination<'a> {
 pub(super) struct Download<'a> {
     destination: Destination<'a>,
     unsynced_bytes: usize,
+    /// The sync that runs while the next bytes arrive.
+    sync: Option<JoinHandle<io::Result<()>>>,
     grown: SyncSender<()>,
     check: JoinHandle<Result<Checked, DumpError>>,
 }
@@ -42,26 +44,35 @@ impl<'a> Download<'a> {
         let (grown, growth) = mpsc::sync_channel(1);
         let source = GrowingFile { file: file.try_clone().map_err(file_error(path))?, position: 0, growth };
         let check = tokio::task::spawn_blocking(|| vaylix_backup::check(source, time::now_ms()));
-        Ok(Self { destination, unsynced_bytes: 0, grown, check })
+        Ok(Self { destination, unsynced_bytes: 0, sync: None, grown, check })
     }
 
-    pub(super) fn append(&mut self, chunk: &[u8]) -> Result<(), Error> {
+    pub(super) async fn append(&mut self, chunk: &[u8]) -> Result<(), Error> {
         let Destination { mut file, path, is_durable } = self.destination;
         file.write_all(chunk).map_err(file_error(path))?;
         // Fails if a signal is pending already, or if the check has ended with an error, which `finish` returns.
         _ = self.grown.try_send(());
         self.unsynced_bytes += chunk.len();
         if is_durable && self.unsynced_bytes >= SYNC_BYTES {
-            file.sync_data().map_err(file_error(path))?;
+            self.wait_for_sync().await?;
+            let file = file.try_clone().map_err(file_error(path))?;
+            self.sync = Some(tokio::task::spawn_blocking(move || file.sync_data()));
             self.unsynced_bytes = 0;
         }
         Ok(())
     }
 
     /// Ends the document, and waits for the result of its check.
-    pub(super) async fn finish(self) -> Result<Result<Checked, DumpError>, Error> {
+    pub(super) async fn finish(mut self) -> Result<Result<Checked, DumpError>, Error> {
+        self.wait_for_sync().await?;
         drop(self.grown);
         self.check.await.map_err(|error| Error::Local(format!("cannot check the backup: {error}")))
+    }
+
+    /// The system reports a failed write to one sync only, so a later sync would succeed.
+    async fn wait_for_sync(&mut self) -> Result<(), Error> {
+        let Some(sync) = self.sync.take() else { return Ok(()) };
+        sync.await.unwrap_or_else(|error| Err(error.into())).map_err(file_error(self.destination.path))
     }
 }
 
@@ -96,7 +107,7 @@ mod tests {
         let mut download =
             Download::begin(Destination { file, path: Path::new("-"), is_durable: true }).unwrap();
         for byte in document {
-            download.append(&[*byte]).unwrap();
+            download.append(&[*byte]).await.unwrap();
             std::thread::yield_now();
         }
         download.finish().await.unwrap()

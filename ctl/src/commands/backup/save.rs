@@ -148,7 +148,7 @@ async fn fetch_from(
         else {
             break;
         };
-        download.append(&chunk)?;
+        download.append(&chunk).await?;
         if let Some(total) = estimated_byte_len {
             progress.set(0, total);
         }
