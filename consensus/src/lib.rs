@@ -54,6 +54,8 @@ mod queue;
 mod raft;
 mod readiness;
 mod repair;
+mod restore_session;
+mod send_window;
 mod snapshots;
 mod status;
 mod sweeper;
@@ -74,15 +76,16 @@ pub use identity::{ClusterId, Identity, NodeId};
 pub use leadership::Consistency;
 pub use node::Node;
 pub use proposal::{Author, Payload, Proposal};
-pub use queue::{NODE_ITSELF, RestoreSession};
+pub use queue::NODE_ITSELF;
 pub use raft::cluster::{AppendQueue, RpcHandler};
 pub use raft::offline::RaftContent;
 pub use readiness::Obstacle;
 pub use repair::{REPAIR_ROUNDS_MAX, Repair, RepairListener, RepairMethod};
+pub use restore_session::RestoreSession;
 pub use status::{
     BatchStatus, ClusterStatus, Fill, KeyStatus, LeaderReport, ListedMember, MemberRelease, MemberReport,
-    MemberStatus, PeerCounts, Phase, Recovery, RepairStatus, Role, SlowDisk, SnapshotCounts, SnapshotStatus,
-    StateCheckCounts, Status, SweepStatus,
+    MemberStatus, PeerCounts, Phase, Recovery, RepairStatus, Role, SlowDisk, SnapshotCounts,
+    SnapshotProgress, SnapshotStatus, StateCheckCounts, Status, SweepStatus,
 };
 /// The future of a function that is not async itself: it is compiled once, in the crate of the function, and not again in
 /// every crate that awaits it. For functions that are called rarely.

@@ -109,9 +109,6 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Chunks of a snapshot that may wait on either side.
 pub const SNAPSHOT_CHUNKS_WAITING_MAX: usize = 2;
 
-/// The maximum number of chunks of a snapshot that are sent and not yet acknowledged.
-pub const SNAPSHOT_WINDOW_CHUNKS_MAX: usize = 16;
-
 /// How long one chunk may take to be acknowledged before it is sent again.
 pub const SNAPSHOT_CHUNK_TIME_MAX: Duration = Duration::from_secs(5);
 

@@ -271,10 +271,10 @@ impl Change {
             | Self::Sweep { .. }
             | Self::EndLeases(..)
             | Self::EndGrants(..)
+            | Self::RestorePart { .. }
             | Self::Mark
             | Self::Check(_) => true,
             Self::Proposed(Payload::System { .. } | Payload::Restore(_) | Payload::RaiseRevision(_), _)
-            | Self::RestorePart { .. }
             | Self::RestoreCommit { .. }
             | Self::Activate(_)
             | Self::EndWriters(_) => false,

@@ -9,27 +9,25 @@
 //! that a connection has read at once reach the worker as one [job](crate::job).
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{AcquireError, OwnedMutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::op::RestoreEntry;
-use vaylix_engine::op::import::ImportedLeases;
 use vaylix_fairness::Rooms;
 
-use crate::BoxFuture;
-use crate::answer::{Answer, Committed, Pending};
+use crate::answer::{Answer, Pending};
 use crate::error::ProposeError;
 use crate::host;
 use crate::job::{Job, SmallCommand, units};
 use crate::limits::QUEUE_UNITS_MAX;
 use crate::proposal::{Author, Change, Payload, Proposal, restore_parts};
+use crate::restore_session::RestoreSession;
 
 /// How far back a command looks for the last job of its caller: other threads enqueue in between.
 const JOBS_SEARCHED_MAX: usize = 8;
@@ -169,14 +167,18 @@ impl Queue {
         for entries in parts {
             session.add(entries).await?;
         }
+        session.flush().await?;
         Ok(session.enqueue_commit(span, access_revision, author).await)
     }
 
     /// Begins a restore in parts once no other one is being prepared.
     pub(crate) async fn begin_restore(self: &Arc<Self>) -> RestoreSession {
         let guard = Arc::clone(&self.restore_lock).lock_owned().await;
-        let restore = self.next_restore.fetch_add(1, Ordering::Relaxed);
-        RestoreSession { queue: Arc::clone(self), restore, parts: 0, leases: None, _guard: guard }
+        RestoreSession::new(Arc::clone(self), guard)
+    }
+
+    pub(crate) fn next_restore_id(&self) -> u64 {
+        self.next_restore.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Commits a change of the node itself.
@@ -185,7 +187,7 @@ impl Queue {
     }
 
     /// Enqueues a change that belongs to the span `within`.
-    async fn enqueue(
+    pub(crate) async fn enqueue(
         &self,
         within: &Span,
         caller: u64,
@@ -226,93 +228,6 @@ impl Queue {
     /// Rejects all further proposals; those that are enqueued are still served.
     pub(crate) fn close(&self) {
         self.shared.capacity.close();
-    }
-}
-
-/// A restore that is being prepared. No key changes before it is committed, and no other restore can be prepared
-/// meanwhile. Dropping it discards it.
-pub struct RestoreSession {
-    queue: Arc<Queue>,
-    restore: u64,
-    parts: u32,
-    leases: Option<Arc<ImportedLeases>>,
-    _guard: OwnedMutexGuard<()>,
-}
-
-impl RestoreSession {
-    /// Writes the next entries to the log and stages them; returns when they are durable. Pass about
-    /// [`RESTORE_PART_BYTES_MAX`](crate::limits::RESTORE_PART_BYTES_MAX) per call.
-    ///
-    /// # Errors
-    /// [`ProposeError`]; the restore cannot be committed then.
-    pub fn add(&mut self, entries: Vec<RestoreEntry<'static>>) -> BoxFuture<'_, Result<(), ProposeError>> {
-        Box::pin(async move {
-            let entries = Arc::new(entries);
-            loop {
-                let (restore, part) = (self.restore, self.parts);
-                let change = Change::RestorePart { restore, part, entries: Arc::clone(&entries) };
-                match self.queue.commit(change).await {
-                    // Access rules changed in the same log entry. A part changes no key, so it needs no new authorization.
-                    Err(ProposeError::Stale) => {}
-                    Err(error) => return Err(error),
-                    Ok(_) => {
-                        self.parts += 1;
-                        return Ok(());
-                    }
-                }
-            }
-        })
-    }
-
-    /// Sets the leases that the commit grants.
-    pub fn set_leases(&mut self, leases: Option<Arc<ImportedLeases>>) {
-        self.leases = leases;
-    }
-
-    /// Replaces all keys by the entries that were added, and returns their number. May be called again after
-    /// [`ProposeError::Stale`].
-    ///
-    /// # Errors
-    /// [`ProposeError`].
-    pub fn commit(
-        &self,
-        access_revision: u64,
-        author: Option<Arc<Author>>,
-    ) -> BoxFuture<'_, Result<Committed, ProposeError>> {
-        Box::pin(async move { self.enqueue_commit(&Span::none(), Some(access_revision), author).await.await })
-    }
-
-    async fn enqueue_commit(
-        &self,
-        span: &Span,
-        access_revision: Option<u64>,
-        author: Option<Arc<Author>>,
-    ) -> Pending {
-        let (restore, parts) = (self.restore, self.parts);
-        let change = Change::RestoreCommit { restore, parts, leases: self.leases.clone() }.by(author);
-        self.queue.enqueue(span, NODE_ITSELF, access_revision, change).await
-    }
-
-    /// Cancels the restore and frees the memory of what was added.
-    ///
-    /// # Errors
-    /// [`ProposeError`]; the memory is freed some minutes later then.
-    pub fn abandon(self) -> BoxFuture<'static, Result<(), ProposeError>> {
-        Box::pin(async move {
-            if self.parts == 0 {
-                return Ok(());
-            }
-            // The first part of a new restore replaces all staged entries, so an empty part frees them.
-            let restore = self.queue.next_restore.fetch_add(1, Ordering::Relaxed);
-            let change = Change::RestorePart { restore, part: 0, entries: Arc::default() };
-            self.queue.commit(change).await.map(|_| ())
-        })
-    }
-}
-
-impl fmt::Debug for RestoreSession {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RestoreSession").field("restore", &self.restore).field("parts", &self.parts).finish()
     }
 }
 
@@ -382,6 +297,7 @@ mod tests {
     use vaylix_proto::{Command, SetOptions, WriteId};
 
     use super::*;
+    use crate::answer::Committed;
     use crate::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, QUEUE_UNIT_BYTES};
     use vaylix_proto::Reply;
 

@@ -177,6 +177,17 @@ pub struct MemberStatus {
     pub has_bad_disk: bool,
     /// The number of cluster secrets that the member accepts, if it has reported that.
     pub secret_count: Option<usize>,
+    /// On a leader: the snapshot that it is sending to the member.
+    pub snapshot_transfer: Option<SnapshotProgress>,
+}
+
+/// How far the transfer of a snapshot is, in bytes before compression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotProgress {
+    /// Bytes that are sent, or about to be.
+    pub sent_bytes: u64,
+    /// The approximate size of the snapshot.
+    pub estimated_bytes: u64,
 }
 
 impl MemberStatus {

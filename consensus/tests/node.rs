@@ -423,6 +423,8 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         session.add(part(0..10)).await.unwrap();
         node.propose(proposal(set("between", "1"))).await.unwrap();
         session.add(part(5..15)).await.unwrap();
+        session.flush().await.unwrap();
+        assert_eq!(node.local().reader.staged_count(), 20);
         assert_eq!(node.local().reader.root().len(), 2);
         // Authorized under rules that have changed: the caller may try again.
         assert_eq!(session.commit(99, None).await, Err(ProposeError::Stale));
@@ -444,6 +446,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
 
         let mut interrupted = node.begin_restore().await;
         interrupted.add(part(0..7)).await.unwrap();
+        interrupted.flush().await.unwrap();
     });
     // A crash in the middle.
     life(async {

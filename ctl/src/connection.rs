@@ -53,7 +53,7 @@ pub(crate) const PAGE_SIZE: u32 = 1000;
 /// A server checks a password only after it has read the request, so it takes larger ones only with a token.
 const PASSWORD_REQUEST_BYTES_MAX: usize = 1000 * 1024;
 /// Interval at which the waiting time is displayed.
-const WAITING_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const WAITING_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The health service that reports whether a node is the leader.
 const LEADER_SERVICE: &str = "vaylix.data.leader";
 
@@ -67,19 +67,26 @@ pub(crate) struct Kind {
     is_long: bool,
     /// Whether it must be executed by this node, even if another one is the leader.
     is_pinned: bool,
+    shows_waiting_time: bool,
 }
 
 impl Kind {
     /// Changes nothing.
-    pub(crate) const READ: Self = Self { effect: Effect::Read, is_long: false, is_pinned: false };
+    pub(crate) const READ: Self =
+        Self { effect: Effect::Read, is_long: false, is_pinned: false, shows_waiting_time: false };
     /// Changes nothing, but reads much data.
-    pub(crate) const LONG_READ: Self = Self { effect: Effect::Read, is_long: true, is_pinned: false };
+    pub(crate) const LONG_READ: Self = Self { is_long: true, shows_waiting_time: true, ..Self::READ };
     /// Changes something.
-    pub(crate) const CHANGE: Self = Self { effect: Effect::Change, is_long: false, is_pinned: false };
+    pub(crate) const CHANGE: Self = Self { effect: Effect::Change, ..Self::READ };
     /// Changes something, and may take long.
-    pub(crate) const LONG_CHANGE: Self = Self { effect: Effect::Change, is_long: true, is_pinned: false };
+    pub(crate) const LONG_CHANGE: Self = Self { effect: Effect::Change, ..Self::LONG_READ };
     /// The same for an operation on something that only this node has.
-    pub(crate) const LONG_CHANGE_HERE: Self = Self { effect: Effect::Change, is_long: true, is_pinned: true };
+    pub(crate) const LONG_CHANGE_HERE: Self = Self { is_pinned: true, ..Self::LONG_CHANGE };
+
+    /// For a caller that shows the progress itself.
+    pub(crate) fn without_waiting_time(self) -> Self {
+        Self { shows_waiting_time: false, ..self }
+    }
 }
 
 /// A connected node.
@@ -343,18 +350,19 @@ impl Client {
                 method(grpc, request).await
             };
             let answer = tokio::time::timeout(self.timeout(kind), answer);
-            let status = match if kind.is_long { with_waiting_time(answer).await } else { answer.await } {
-                Ok(Ok(response)) if is_stale(response.metadata()) => {
-                    stale.get_or_insert((node, Ok(response.into_inner())));
-                    continue;
-                }
-                Ok(Ok(response)) => {
-                    self.node = Some(node);
-                    return Ok(response.into_inner());
-                }
-                Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded("request timed out"),
-            };
+            let status =
+                match if kind.shows_waiting_time { with_waiting_time(answer).await } else { answer.await } {
+                    Ok(Ok(response)) if is_stale(response.metadata()) => {
+                        stale.get_or_insert((node, Ok(response.into_inner())));
+                        continue;
+                    }
+                    Ok(Ok(response)) => {
+                        self.node = Some(node);
+                        return Ok(response.into_inner());
+                    }
+                    Ok(Err(status)) => status,
+                    Err(_) => Status::deadline_exceeded("request timed out"),
+                };
             let error = node.interpret_error(&status, kind.effect);
             if self.renew_login_after(&error)? {
                 candidates.push_front(address);

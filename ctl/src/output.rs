@@ -216,14 +216,19 @@ impl Waiting {
             drop(write!(stderr, "\rwaiting, {} s so far", self.since.elapsed().as_secs()));
         }
     }
+
+    /// Removes the line.
+    pub(crate) fn clear(&mut self) {
+        if std::mem::take(&mut self.is_shown) {
+            // If standard error is gone, there is no line to remove.
+            drop(write!(io::stderr().lock(), "\r\u{1b}[K"));
+        }
+    }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        if self.is_shown {
-            // If standard error is gone, there is no line to remove.
-            drop(write!(io::stderr().lock(), "\r\u{1b}[K"));
-        }
+        self.clear();
     }
 }
 

@@ -279,7 +279,7 @@ impl Backups {
                     return Err(error);
                 }
             }
-            Ok(())
+            restore.flush().await
         };
         let (read, fed) = tokio::join!(read, feed);
         fed.map_err(proposal_error)?;

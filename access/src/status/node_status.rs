@@ -25,6 +25,8 @@ pub struct NodeReport {
     pub in_maintenance: bool,
     /// The time of this node's last backup, in unix milliseconds; 0 if there is none. Survives a restart.
     pub last_backup_ms: u64,
+    /// The number of entries that a restore in progress has staged; 0 if there is none.
+    pub staged_count: u64,
     /// The memory limit, in bytes; none if there is none.
     pub memory_limit_bytes: Option<u64>,
     /// How full the store of the cluster is.
@@ -113,6 +115,7 @@ impl Reports {
                 address: self.gateway.server_info.advertise_addr.clone(),
                 voter: status.voters > 0,
                 matched_index: None,
+                snapshot_transfer: None,
                 since_last_contact: None,
             }];
         };
@@ -142,6 +145,7 @@ impl Reports {
             health: self.health_of(&status),
             members: self.members(&status),
             in_maintenance: self.gateway.policy()?.in_maintenance(),
+            staged_count: self.gateway.reader.staged_count(),
             last_backup_ms: self.backups.last_backup_ms.load(std::sync::atomic::Ordering::Relaxed),
             memory_limit_bytes: self.gateway.memory.limit_bytes(),
             fill: self.gateway.memory.fills.of_cluster(&status),

@@ -27,6 +27,7 @@ use super::codec::{self, BadRecord, Entry};
 use super::damaged_log::DamagedLog;
 use super::membership::is_sole_voter;
 use super::quarantine::Quarantine;
+use super::sent_snapshots::SentSnapshots;
 use super::snapshot_file::{self, PreviousSnapshot};
 use super::{Applied, Image, Member, OpResult};
 use crate::clock;
@@ -96,6 +97,7 @@ pub(crate) struct AppliedState {
     pub(crate) damaged_log: DamagedLog,
     /// Damaged files, and their repair.
     pub(crate) repairs: Repairs,
+    pub(crate) sent_snapshots: SentSnapshots,
 }
 
 struct Core {
@@ -157,6 +159,7 @@ impl AppliedState {
             apply_pause: ApplyPause::default(),
             damaged_log: DamagedLog::default(),
             repairs: Repairs::default(),
+            sent_snapshots: SentSnapshots::default(),
             outgoing: Mutex::default(),
             reader: state.reader(),
             core: Mutex::new(Core { state, last_applied, membership }),

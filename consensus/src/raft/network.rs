@@ -409,7 +409,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         let last = snapshot.meta.last_log_id;
         let mut quarantine = applied_state.quarantine.watch();
         let sent = tokio::select! {
-            sent = send_snapshot(&**transport, peer, vote, snapshot, false) => sent,
+            sent = send_snapshot(&**transport, &applied_state.sent_snapshots, peer, vote, snapshot, false) => sent,
             closed = cancel => Err(StreamingError::Closed(closed)),
             _ = quarantine.wait_for(Option::is_some) => refuse(),
         };

@@ -288,6 +288,7 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
             authority: certificate.automatic_authority.as_deref().map(vaylix_settings::pem::to_url),
             authority_name: None,
         }),
+        restore_entry_count: (overview.staged_count > 0).then_some(overview.staged_count),
         expiring_token: overview.expiring_token.as_ref().map(|token| ExpiringToken {
             id: token.id.clone(),
             user: token.user.clone(),
@@ -382,6 +383,10 @@ fn members(overview: &NodeReport) -> Vec<Member> {
             lag_entries: matched.map(|matched| status.last_index.saturating_sub(matched)),
             silence_ms: member.since_last_contact.filter(|_| knows_silence && !is_self).map(millis),
             secret_count: None,
+            snapshot_transfer: member.snapshot_transfer.map(|progress| SnapshotTransfer {
+                sent_bytes: progress.sent_bytes,
+                estimated_bytes: progress.estimated_bytes,
+            }),
         }
     };
     overview.members.iter().map(member).collect()

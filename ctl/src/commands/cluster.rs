@@ -10,10 +10,11 @@ use vaylix_admin_proto::v1::*;
 use vaylix_settings::Address;
 
 use super::Session;
+use super::long_call::{self, Share};
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::options::MemberVerb;
-use crate::output::print_status;
+use crate::output::{Progress, print_status};
 use crate::render::table::{fields, line, table};
 use crate::render::{bytes, or_none, time, yes_or_no};
 use crate::settings::DATA_PORT;
@@ -29,6 +30,9 @@ const CHANGE_IN_PROGRESS: &str = "another membership change is in progress";
 /// How long `member add` waits for that change, and how often it asks.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(30);
 const CHANGE_RETRY_EVERY: Duration = Duration::from_millis(250);
+
+/// How the leader's refusal ends when a new member has not caught up in time.
+const STILL_BEHIND: &str = "entries behind; retry later";
 
 /// Headings and widths of `status --watch`.
 const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY", "VOTERS", "REASON"];
@@ -313,18 +317,42 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
 }
 
 /// Adds a member as soon as the leader has finished other changes, such as that of a node which joins by itself.
+/// Waits for as long as the member gets closer to the leader.
 async fn add_member(client: &mut Client, message: AddMemberRequest) -> Result<AddMemberResponse, Error> {
+    let name = &message.name;
+    let measure = |status: &NodeStatus| {
+        let member = status.members.iter().find(|member| member.name == *name && !member.voter)?;
+        Some(match member.snapshot_transfer {
+            Some(transfer) => Share { done: transfer.sent_bytes, total: transfer.estimated_bytes },
+            None => Share { done: member.match_index?, total: status.last_index },
+        })
+    };
     let begun = Instant::now();
+    let mut left = u64::MAX;
     loop {
-        match client.call(Kind::LONG_CHANGE, message.clone()).await {
+        let progress = Progress::new(format!("{name} is catching up"), 0);
+        match long_call::call(client, Kind::LONG_CHANGE, message.clone(), progress, measure).await {
             Err(Error::Refused(refusal))
                 if refusal.message.ends_with(CHANGE_IN_PROGRESS) && begun.elapsed() < CHANGE_WAIT_MAX =>
             {
                 tokio::time::sleep(CHANGE_RETRY_EVERY).await;
             }
+            Err(Error::Refused(refusal)) if refusal.message.ends_with(STILL_BEHIND) => {
+                let share = leader_status(client.clone()).await.as_ref().and_then(measure);
+                match share.map(|share| share.total.saturating_sub(share.done)) {
+                    Some(now_left) if now_left < left => left = now_left,
+                    _ => return Err(Error::Refused(refusal)),
+                }
+            }
             answer => return answer,
         }
     }
+}
+
+/// None if no endpoint leads, or the user may not read the status.
+async fn leader_status(mut client: Client) -> Option<NodeStatus> {
+    client.switch_to_leader().await.ok()?;
+    get_status(&mut client).await.ok()?.status
 }
 
 pub(super) async fn transfer(mut session: Session, to: Option<&str>) -> Result<(), Error> {

@@ -14,6 +14,7 @@ mod import;
 mod key_name;
 mod keys;
 mod locks;
+mod long_call;
 mod lost_keys;
 mod maintenance;
 mod missing;

@@ -41,6 +41,7 @@ pub(super) struct Shared {
     /// The earliest deadline of all entries; `u64::MAX` if none has one.
     pub(super) first_deadline_ms: AtomicU64,
     staged_bytes: AtomicU64,
+    staged_count: AtomicU64,
 }
 
 impl Shared {
@@ -57,6 +58,7 @@ impl Shared {
             rebuilt_revision: AtomicU64::new(view.rebuilt_revision()),
             first_deadline_ms: AtomicU64::new(view.first_deadline_ms().unwrap_or(u64::MAX)),
             staged_bytes: AtomicU64::new(view.staged_bytes()),
+            staged_count: AtomicU64::new(staged_count(&view)),
             view: Mutex::new(view),
         }
     }
@@ -76,9 +78,14 @@ impl Shared {
         self.level.store(view.level.get(), Ordering::Release);
         self.revision.store(view.revision, Ordering::Release);
         self.staged_bytes.store(view.staged_bytes(), Ordering::Release);
+        self.staged_count.store(staged_count(view), Ordering::Release);
         // The old value is freed after the lock is released.
         let _old = std::mem::replace(&mut *self.usage.lock(), usage_of(view));
     }
+}
+
+fn staged_count(view: &StateView) -> u64 {
+    view.staged.as_ref().map_or(0, |staged| staged.counted)
 }
 
 fn usage_of(view: &StateView) -> (Usage, Holdings) {
@@ -148,6 +155,12 @@ impl Reader {
     #[must_use]
     pub fn staged_bytes(&self) -> u64 {
         self.0.staged_bytes.load(Ordering::Acquire)
+    }
+
+    /// The number of entries that a restore in progress has staged; 0 if there is none.
+    #[must_use]
+    pub fn staged_count(&self) -> u64 {
+        self.0.staged_count.load(Ordering::Acquire)
     }
 
     /// The feature level.

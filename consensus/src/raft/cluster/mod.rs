@@ -324,6 +324,7 @@ impl Cluster {
             matched_index: listed.matched_index,
             has_bad_disk: self.has_bad_disk(listed.node),
             secret_count: self.secret_count(listed.node),
+            snapshot_transfer: inner.applied_state.sent_snapshots.progress(listed.node),
             since_last_contact: match self.leader() {
                 Some(_) => inner.heartbeats.since_last_response(listed.node),
                 None => inner.voter_contacts.elapsed(self.contact().last(), listed.node),

@@ -16,8 +16,8 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, Read, Write};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +35,7 @@ use vaylix_engine::state::StateView;
 use vaylix_proto::ErrorReply;
 
 use super::super::applied_state::Meta;
+use super::super::sent_snapshots::SentSnapshots;
 use super::super::{Image, TypeConfig, codec};
 use super::rpc::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
 use super::{Cluster, old_copy, state_repair};
@@ -42,8 +43,8 @@ use crate::BoxFuture;
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
     SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,
-    SNAPSHOT_WINDOW_CHUNKS_MAX,
 };
+use crate::send_window::SendWindow;
 use crate::throttle;
 use crate::transport::{self, Peer, PeerCall, PeerTransport, refused};
 
@@ -377,6 +378,7 @@ type SendError = StreamingError<TypeConfig, Fatal<u64>>;
 /// Sends a snapshot and returns when it is installed. With `is_repair`, the peer replaces its diverged state with it.
 pub(crate) async fn send(
     transport: &dyn PeerTransport,
+    sent_snapshots: &SentSnapshots,
     peer: &Peer,
     vote: Vote<u64>,
     snapshot: Snapshot<TypeConfig>,
@@ -397,11 +399,13 @@ pub(crate) async fn send(
         }
         _ => return Err(broken("the peer did not accept the snapshot")),
     }
+    let transfer = sent_snapshots.begin(peer);
+    let counter = Arc::clone(&transfer);
     let (chunks, ready) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
     let encoding = tokio::spawn(throttle::run("vaylix-send", move |_| {
         let mut sink =
             zstd::stream::write::Encoder::new(ChunkWriter { chunk: Vec::new(), chunks }, ZSTD_LEVEL)?;
-        root.encode(&mut sink)?;
+        root.encode(&mut counter.count(root.estimated_image_bytes(), &mut sink))?;
         sink.finish()?.flush()
     }));
     let len = match sender.send_parts(id, vote, ready, acked).await? {
@@ -462,13 +466,13 @@ impl SnapshotSender<'_> {
             (part, response, sent_at.elapsed())
         };
         let mut in_flight = FuturesOrdered::new();
-        let mut window = Window::default();
+        let mut window = SendWindow::default();
         let mut len = 0;
         let mut has_more = true;
         loop {
             tokio::select! {
                 biased;
-                chunk = chunks.recv(), if has_more && in_flight.len() < window.chunks => match chunk {
+                chunk = chunks.recv(), if has_more && window.has_room(in_flight.len()) => match chunk {
                     Some(bytes) => {
                         let offset = len;
                         len += bytes.len() as u64;
@@ -482,6 +486,7 @@ impl SnapshotSender<'_> {
                 Some((part, response, took)) = in_flight.next() => match response? {
                     InstallSnapshotResponse::Next(expected) if expected >= part.end => window.record(took),
                     InstallSnapshotResponse::Next(_) if !part.is_next => {
+                        window.close();
                         in_flight.push_front(send(Part { is_next: true, ..part }));
                     }
                     InstallSnapshotResponse::HigherVote(vote) => return Ok(Parts::HigherVote(vote)),
@@ -517,57 +522,10 @@ impl SnapshotSender<'_> {
     }
 }
 
-/// How many chunks may be in flight. One more is allowed for as long as that does not slow the responses down: a
-/// slower response shows that chunks queue, at the link or at the peer, where they would delay heartbeats and appends.
-struct Window {
-    chunks: usize,
-    /// The fastest response so far.
-    fastest: Duration,
-}
-
-impl Default for Window {
-    fn default() -> Self {
-        Self { chunks: 1, fastest: Duration::MAX }
-    }
-}
-
-impl Window {
-    fn record(&mut self, took: Duration) {
-        self.fastest = self.fastest.min(took);
-        let has_room = took <= self.fastest * 3 / 2 && took < SNAPSHOT_CHUNK_TIME_MAX / 4;
-        let chunks = if has_room { self.chunks + 1 } else { self.chunks - 1 };
-        self.chunks = chunks.clamp(1, SNAPSHOT_WINDOW_CHUNKS_MAX);
-    }
-}
-
 fn broken(why: impl ToString) -> SendError {
     StreamingError::Network(NetworkError::new(&io::Error::other(why.to_string())))
 }
 
 fn unreachable(error: &transport::Unreachable) -> SendError {
     StreamingError::Unreachable(Unreachable::new(error))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The window after many responses on a link where a chunk takes `transfer`, besides the `round_trip`.
-    fn window_on(round_trip: Duration, transfer: Duration) -> usize {
-        let mut window = Window::default();
-        for _ in 0..100 {
-            let queued = transfer * u32::try_from(window.chunks).unwrap();
-            window.record(queued.max(round_trip + transfer));
-        }
-        window.chunks
-    }
-
-    #[test]
-    fn the_window_fills_a_distant_link_and_builds_no_queue_on_a_slow_one() {
-        let ms = Duration::from_millis;
-        assert_eq!(window_on(ms(200), ms(1)), SNAPSHOT_WINDOW_CHUNKS_MAX);
-        assert!((6..=10).contains(&window_on(ms(50), ms(10))));
-        assert!(window_on(ms(1), ms(100)) <= 2);
-        assert_eq!(window_on(ms(1), ms(3000)), 1);
-    }
 }

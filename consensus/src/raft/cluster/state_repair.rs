@@ -65,9 +65,12 @@ pub(super) fn send_state(cluster: &Cluster, node: u64) -> Result<(), ClusterErro
     let snapshot = inner.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();
     let (transport, peer) = (Arc::clone(&inner.peers.transport), listed.peer());
     tracing::warn!(name = %listed.member.name, "sending state to a diverged member");
+    let applied_state = Arc::clone(&inner.applied_state);
     tokio::spawn(async move {
         let _guard = guard;
-        if let Err(error) = snapshot_transfer::send(&*transport, &peer, vote, snapshot, true).await {
+        let sent =
+            snapshot_transfer::send(&*transport, &applied_state.sent_snapshots, &peer, vote, snapshot, true);
+        if let Err(error) = sent.await {
             tracing::warn!(to = %peer.address, %error, "state transfer failed");
         }
     });

@@ -16,6 +16,7 @@ use vaylix_proto::Code;
 
 use self::draft::Draft;
 use super::access::unless_denied;
+use super::long_call::{self, Share};
 use super::maintenance::node;
 use super::{STANDARD_STREAM, Session, open};
 use crate::connection::{Client, Kind};
@@ -403,10 +404,21 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
     session.confirm(&effect, "Continue").await?;
     let access =
         plan.access.filter(|_| message.with_users).map(|access| format!(", {}", access_text(access)));
-    // If another node leads by now, a backup of this name there is not the one that was checked.
-    let answer = session.client.call(Kind::LONG_CHANGE_HERE, message).await?;
+    let answer = execute_restore(&mut session.client, message, plan.entry_count).await?;
     let done = format!("{}{} restored from {label}", entries(answer.entry_count), access.unwrap_or_default());
     session.ui.show(&answer, &done)
+}
+
+/// Restores a backup with `entry_count` live entries from the connected node, and shows the progress.
+pub(super) async fn execute_restore(
+    client: &mut Client,
+    message: RestoreBackupRequest,
+    entry_count: u64,
+) -> Result<RestoreBackupResponse, Error> {
+    let progress = Progress::new("restoring".to_owned(), entry_count);
+    let measure = |status: &NodeStatus| Some(Share { done: status.restore_entry_count?, total: entry_count });
+    // If another node leads by now, a backup of this name there is not the one that was checked.
+    long_call::call(client, Kind::LONG_CHANGE_HERE, message, progress, measure).await
 }
 
 async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {

@@ -26,7 +26,7 @@ use self::source::{Leased, LeftOut, Limits, Report};
 use self::stepwise::Writer;
 use super::Session;
 use super::access::unless_denied;
-use super::backup::{counted, temporary_name, upload};
+use super::backup::{counted, execute_restore, temporary_name, upload};
 use crate::connection::{self, Kind};
 use crate::error::{Error, file_error};
 use crate::interruption;
@@ -194,10 +194,11 @@ async fn write(
 async fn restore(session: &mut Session, mut backup: File, name: &str) -> Result<(), Error> {
     let total = backup.stream_position()?;
     backup.rewind()?;
-    upload(&mut session.client, ("etcd keys".as_ref(), Box::new(backup), total), name).await?;
+    let uploaded = upload(&mut session.client, ("etcd keys".as_ref(), Box::new(backup), total), name).await?;
     check_empty(session).await?;
     let request = RestoreBackupRequest { name: name.to_owned(), ..Default::default() };
-    session.client.call(Kind::LONG_CHANGE_HERE, request).await.map(drop)
+    let entry_count = uploaded.backup.map_or(0, |backup| backup.live_count);
+    execute_restore(&mut session.client, request, entry_count).await.map(drop)
 }
 
 fn setting<'a>(all: &'a ListSettingsResponse, name: &str) -> &'a str {

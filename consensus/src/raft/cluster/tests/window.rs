@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use vaylix_engine::op::SystemChange;
+use vaylix_engine::op::{RestoreEntry, SystemChange};
 use vaylix_proto::{Command, Reply};
 
 use super::trio::{CALM, PATIENCE, Trio, until};
@@ -83,6 +83,40 @@ async fn assert_counted(trio: &Trio, pending: Vec<Pending>) {
         let view = trio.node(node).local();
         assert_eq!(view.reader.get("n", view.now_ms).as_deref(), Some(sum.as_bytes()), "node {node}");
     }
+}
+
+#[tokio::test]
+async fn the_parts_of_a_restore_overlap_and_outlast_a_change_of_the_access_rules() {
+    let trio = start_apart().await;
+    let part = |key: &'static str| {
+        vec![RestoreEntry { key: key.into(), value: b"v".into(), expires_at_ms: None, version: 1 }]
+    };
+    let mut restore = trio.node(0).begin_restore().await;
+    restore.add(part("a")).await.unwrap();
+
+    // The next part is proposed, and so is a write after it, although no follower acknowledges the part.
+    trio.starve(1);
+    trio.starve(2);
+    restore.add(part("b")).await.unwrap();
+    until("the part is in flight", || (in_flight(&trio) == 1).then_some(())).await;
+    let write = increment(&trio);
+    until("the write is in flight", || (in_flight(&trio) == 2).then_some(())).await;
+
+    // These share an entry, in which the parts are stale.
+    let revision = trio.node(0).status().access_revision;
+    let changes = vec![SystemChange::Put { key: "rule".into(), value: b"1".into() }];
+    let change = submit(&trio, Payload::System { expect_revision: revision, changes });
+    trio.heal();
+    restore.add(part("c")).await.unwrap();
+    restore.add(part("d")).await.unwrap();
+    restore.flush().await.unwrap();
+    answer(write).await.unwrap();
+    answer(change).await.unwrap();
+    assert!(trio.node(0).status().batches.stale > 0);
+
+    assert_eq!(restore.commit(revision + 1, None).await.unwrap().reply, Reply::Count(4));
+    trio.await_applied(0).await;
+    assert_eq!(trio.node(2).local().reader.root().len(), 4);
 }
 
 #[tokio::test]

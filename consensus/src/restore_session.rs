@@ -1,0 +1,164 @@
+//! Writes the entries of a restore to the log in parts, and then commits them in one step.
+//!
+//! Between distant nodes several parts are in flight. The state takes a part only directly after the one before it,
+//! and a commit only after all parts, so a lost part cannot go unnoticed.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+use tracing::Span;
+use vaylix_engine::op::RestoreEntry;
+use vaylix_engine::op::import::ImportedLeases;
+
+use crate::BoxFuture;
+use crate::answer::{Committed, Pending};
+use crate::error::ProposeError;
+use crate::proposal::{Author, Change};
+use crate::queue::{NODE_ITSELF, Queue};
+use crate::send_window::SendWindow;
+
+/// A restore that is being prepared. No key changes before it is committed, and no other restore can be prepared
+/// meanwhile. Dropping it discards it.
+pub struct RestoreSession {
+    queue: Arc<Queue>,
+    restore: u64,
+    /// The number of parts that were added, including those in flight.
+    parts: u32,
+    /// Oldest first.
+    in_flight: VecDeque<SentPart>,
+    window: SendWindow,
+    leases: Option<Arc<ImportedLeases>>,
+    _guard: OwnedMutexGuard<()>,
+}
+
+struct SentPart {
+    part: u32,
+    entries: Arc<Vec<RestoreEntry<'static>>>,
+    sent_at: Instant,
+    answer: Pending,
+}
+
+impl RestoreSession {
+    /// `guard` excludes other restores.
+    pub(crate) fn new(queue: Arc<Queue>, guard: OwnedMutexGuard<()>) -> Self {
+        Self {
+            restore: queue.next_restore_id(),
+            queue,
+            parts: 0,
+            in_flight: VecDeque::new(),
+            window: SendWindow::default(),
+            leases: None,
+            _guard: guard,
+        }
+    }
+
+    /// Proposes the next entries, and returns when there is room for more. Pass about
+    /// [`RESTORE_PART_BYTES_MAX`](crate::limits::RESTORE_PART_BYTES_MAX) per call, and call [`flush`](Self::flush)
+    /// after the last.
+    ///
+    /// # Errors
+    /// [`ProposeError`], of these entries or of earlier ones; the restore cannot be committed then.
+    pub fn add(&mut self, entries: Vec<RestoreEntry<'static>>) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            self.send(self.parts, Arc::new(entries)).await;
+            self.parts += 1;
+            while !self.window.has_room(self.in_flight.len()) {
+                self.settle_oldest().await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns when all entries that were added are durable and staged.
+    ///
+    /// # Errors
+    /// [`ProposeError`]; the restore cannot be committed then.
+    pub fn flush(&mut self) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            while !self.in_flight.is_empty() {
+                self.settle_oldest().await?;
+            }
+            Ok(())
+        })
+    }
+
+    async fn send(&mut self, part: u32, entries: Arc<Vec<RestoreEntry<'static>>>) {
+        let change = Change::RestorePart { restore: self.restore, part, entries: Arc::clone(&entries) };
+        let answer = self.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await;
+        self.in_flight.push_back(SentPart { part, entries, sent_at: Instant::now(), answer });
+    }
+
+    async fn settle_oldest(&mut self) -> Result<(), ProposeError> {
+        let Some(SentPart { part, entries, sent_at, answer }) = self.in_flight.pop_front() else {
+            return Ok(());
+        };
+        match answer.await {
+            Ok(_) => self.window.record(sent_at.elapsed()),
+            // Access rules changed in the same log entry. A part changes no key, so it needs no new authorization.
+            // The state refuses the parts that follow it, so they are sent again too.
+            Err(ProposeError::Stale) => {
+                let later = std::mem::take(&mut self.in_flight);
+                self.send(part, entries).await;
+                for SentPart { part, entries, .. } in later {
+                    self.send(part, entries).await;
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Sets the leases that the commit grants.
+    pub fn set_leases(&mut self, leases: Option<Arc<ImportedLeases>>) {
+        self.leases = leases;
+    }
+
+    /// Replaces all keys by the entries that were added, and returns their number. May be called again after
+    /// [`ProposeError::Stale`].
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub fn commit(
+        &self,
+        access_revision: u64,
+        author: Option<Arc<Author>>,
+    ) -> BoxFuture<'_, Result<Committed, ProposeError>> {
+        Box::pin(async move { self.enqueue_commit(&Span::none(), Some(access_revision), author).await.await })
+    }
+
+    pub(crate) async fn enqueue_commit(
+        &self,
+        span: &Span,
+        access_revision: Option<u64>,
+        author: Option<Arc<Author>>,
+    ) -> Pending {
+        let (restore, parts) = (self.restore, self.parts);
+        let change = Change::RestoreCommit { restore, parts, leases: self.leases.clone() }.by(author);
+        self.queue.enqueue(span, NODE_ITSELF, access_revision, change).await
+    }
+
+    /// Cancels the restore and frees the memory of what was added.
+    ///
+    /// # Errors
+    /// [`ProposeError`]; the memory is freed some minutes later then.
+    pub fn abandon(self) -> BoxFuture<'static, Result<(), ProposeError>> {
+        Box::pin(async move {
+            if self.parts == 0 {
+                return Ok(());
+            }
+            // The first part of a new restore replaces all staged entries, so an empty part frees them.
+            let restore = self.queue.next_restore_id();
+            let change = Change::RestorePart { restore, part: 0, entries: Arc::default() };
+            self.queue.commit(change).await.map(|_| ())
+        })
+    }
+}
+
+impl fmt::Debug for RestoreSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RestoreSession").field("restore", &self.restore).field("parts", &self.parts).finish()
+    }
+}
