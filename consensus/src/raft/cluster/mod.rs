@@ -63,7 +63,8 @@
 //!   acknowledges a heartbeat has not begun to vote in a later term. If a majority acknowledges heartbeats sent after
 //!   the read arrived, no other leader can have been elected before that. So no node has applied an entry after the
 //!   commit index of this leader, which serves only after it has applied an entry of its own term. The read waits until
-//!   its node has applied that index.
+//!   its node has applied that index. A follower's request for the index names its last vote, and so counts as such an
+//!   acknowledgement.
 //! - **Elections do not disturb a working leader** (pre-vote, Raft thesis §9.6). A node without a leader first asks the
 //!   others whether they would vote for it. Nodes that have recently heard from a leader refuse, and no term changes.
 //! - **A node with a diverged state does not serve.** It answers no reads and accepts no writes until its state is
