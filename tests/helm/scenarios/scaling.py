@@ -1,7 +1,7 @@
 """From three nodes to five, through an uninstall, and back to three."""
 
 from application import Application, create_url
-from commands import retry, shell
+from commands import eventually, shell, try_shell
 from manual import section
 from release import Release
 
@@ -15,13 +15,18 @@ def main() -> None:
         release.upgrade()
         five_nodes_have_a_vote_to_spare(release)
         with section("Scaling") as take:
-            retry(take("remove vaylix-4"))
-            retry(take("remove vaylix-3"))
+            for member in "vaylix-4", "vaylix-3":
+                remove(release, member, take(f"remove {member}"))
             release.wait_for_ready(0, 1, 2)
             release.set_values(replicas=3)
             shell(take("helm upgrade"))
             release.wait_for_rollout()
             shell(take("delete pvc"))
+
+
+def remove(release: Release, member: str, command: str) -> None:
+    # An attempt whose outcome is unknown may have removed the member.
+    eventually(command, lambda: try_shell(command).status == 0 or member not in release.voters())
 
 
 def five_nodes_have_a_vote_to_spare(release: Release) -> None:
