@@ -23,6 +23,11 @@ const OUTPUT_STEP_MIN: usize = 4096;
 /// Memory that is kept between frames. What a large frame needed beyond it is freed.
 const RETAINED_SIZE_MAX: usize = 1024 * 1024;
 
+/// A body of this size is compressed only if a sample from its middle shrinks. zstd needs a millisecond or two to find
+/// that a mebibyte of encrypted or compressed values does not.
+const SAMPLED_SIZE_MIN: usize = 512 * 1024;
+const SAMPLE_SIZE: usize = 32 * 1024;
+
 /// Compresses bodies one at a time, reusing its working memory.
 #[derive(Default)]
 pub(crate) struct Compressor {
@@ -31,9 +36,16 @@ pub(crate) struct Compressor {
 }
 
 impl Compressor {
-    /// The compressed form of `body`, or `None` when it is not shorter.
+    /// The compressed form of `body`, or `None` when it is not shorter, or a sample of it is hardly shorter.
     pub(crate) fn compress(&mut self, body: &[u8]) -> Option<&[u8]> {
-        let size_max = body.len().checked_sub(1)?;
+        if body.len() >= SAMPLED_SIZE_MIN {
+            let sample = body.get(body.len() / 2..)?.get(..SAMPLE_SIZE)?;
+            self.compress_into(sample, SAMPLE_SIZE - SAMPLE_SIZE / 8)?;
+        }
+        self.compress_into(body, body.len().checked_sub(1)?)
+    }
+
+    fn compress_into(&mut self, body: &[u8], size_max: usize) -> Option<&[u8]> {
         if self.context.is_none() {
             let mut context = CCtx::try_create()?;
             context.set_parameter(CParameter::CompressionLevel(LEVEL)).ok()?;
@@ -134,4 +146,26 @@ fn append_frame(
 
 fn as_u64(size: usize) -> u64 {
     u64::try_from(size).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_body_is_compressed_only_if_its_middle_shrinks() {
+        let mut state = 1_u64;
+        let mut noise = || {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            state.to_be_bytes()[0]
+        };
+        let mut compressor = Compressor::default();
+        let mut body = vec![0; SAMPLED_SIZE_MIN];
+        let compressed = compressor.compress(&body).unwrap().to_vec();
+        assert_eq!(Decompressor::default().decompress(&compressed, body.len()).unwrap(), body);
+
+        body[SAMPLED_SIZE_MIN / 2..].fill_with(&mut noise);
+        assert!(compressor.compress(&body).is_none());
+        assert!(compressor.compress(&body[1..]).is_some(), "a smaller body is not sampled");
+    }
 }

@@ -33,6 +33,7 @@ use super::codec::{self, Entry};
 use super::hard_state::HardState;
 use super::membership::is_sole_voter;
 use super::network::PeerReplicators;
+use super::read_ahead::ReadAhead;
 use super::storage_error;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
@@ -42,11 +43,12 @@ use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
 /// The pause before a vote that could not be written is written again.
 const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The log store. Clones share everything; openraft holds one for writing and one per reader.
+/// The log store. Clones share the log and the vote; openraft holds one for writing and one per reader.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     wal: Wal,
     shared: Arc<Shared>,
+    read_ahead: ReadAhead,
 }
 
 struct Shared {
@@ -92,7 +94,7 @@ impl LogStore {
             unknown_up_to: found.unknown_up_to,
             unread: Mutex::new(Some(found.unread.clone())),
         };
-        Self { wal, shared: Arc::new(shared) }
+        Self { wal, shared: Arc::new(shared), read_ahead: ReadAhead::default() }
     }
 
     /// Sets the replicators that send entries to the peers while this leader writes them. Called once, before openraft
@@ -246,6 +248,22 @@ impl LogStore {
         }
     }
 
+    /// As [`read_entries`](Self::read_entries). If more entries are wanted than one read returns, starts the next read.
+    async fn read_for_follower(&mut self, from: u64, to: u64) -> Result<Vec<Entry>> {
+        let vote = self.shared.leadership_state.last_vote();
+        let entries = match self.read_ahead.take(vote, from, to).await {
+            Some(entries) => entries,
+            None => self.read_entries(from, to).await?,
+        };
+        let next = entries.last().map_or(to, |last| last.log_id.index + 1);
+        if next < to {
+            let store = self.clone();
+            // After a failure the entries are read again when they are due, and that read reports it.
+            self.read_ahead.start(vote, next, move || store.entries(next, to).unwrap_or_default());
+        }
+        Ok(entries)
+    }
+
     pub(crate) fn wal(&self) -> &Wal {
         &self.wal
     }
@@ -330,7 +348,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// [placeholder](codec::placeholder), which the network refuses to send. openraft then asks again, until it learns
     /// that the log begins after the damage.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>> {
-        match self.read_entries(start, end).await {
+        match self.read_for_follower(start, end).await {
             Err(error) if self.report_damage(codec::sequence(start).get(), &error) => {
                 let last = self.wal.last_id().ok_or(error)?;
                 Ok(vec![codec::placeholder(LogId::new(codec::log_id(&last).leader_id, start))])

@@ -25,6 +25,7 @@ pub(crate) mod quarantine;
 pub(crate) mod raft_status;
 #[cfg(test)]
 pub(crate) mod recorded;
+mod read_ahead;
 mod sent_snapshots;
 mod snapshot_file;
 pub(crate) mod start;
