@@ -164,8 +164,10 @@ mod tests {
         let compressed = compressor.compress(&body).unwrap().to_vec();
         assert_eq!(Decompressor::default().decompress(&compressed, body.len()).unwrap(), body);
 
-        body[SAMPLED_SIZE_MIN / 2..].fill_with(&mut noise);
+        body.truncate(SAMPLED_SIZE_MIN / 2);
+        body.resize_with(SAMPLED_SIZE_MIN, &mut noise);
         assert!(compressor.compress(&body).is_none());
-        assert!(compressor.compress(&body[1..]).is_some(), "a smaller body is not sampled");
+        body.pop();
+        assert!(compressor.compress(&body).is_some(), "a smaller body is not sampled");
     }
 }
