@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "vaylix/admin/v1/cluster.proto",
     "vaylix/admin/v1/configuration.proto",
     "vaylix/admin/v1/flags.proto",
+    "vaylix/admin/v1/identity.proto",
     "vaylix/admin/v1/keys.proto",
     "vaylix/admin/v1/live.proto",
     "vaylix/admin/v1/maintenance.proto",

@@ -42,9 +42,16 @@ pub fn is_id(text: &str) -> bool {
 }
 
 /// The text with `…` for the secret of each token in it, also of a mistyped one. For what logs and errors
-/// repeat of a request: a client may put its token where a name belongs.
+/// repeat of a request: a client may put its token where a name belongs. A [JWT](crate::jwt) is hidden too.
 #[must_use]
 pub fn redact(text: &str) -> Cow<'_, str> {
+    let text = redact_api_tokens(text);
+    crate::jwt::redacted(&text).map_or(text, Cow::Owned)
+}
+
+/// As [`redact`], for API tokens only.
+#[must_use]
+pub fn redact_api_tokens(text: &str) -> Cow<'_, str> {
     let Some((before, after)) = text.split_once(PREFIX) else { return text.into() };
     let mut redacted = before.to_owned();
     for part in after.split(PREFIX) {

@@ -12,6 +12,7 @@ mod compress;
 pub mod error;
 pub mod frame;
 pub mod hello;
+pub mod jwt;
 mod payload;
 pub mod permission;
 pub mod reader;
