@@ -10,6 +10,7 @@ use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
 use vaylix_admin_proto::v1::configuration_service_client::ConfigurationServiceClient;
 use vaylix_admin_proto::v1::flag_service_client::FlagServiceClient;
+use vaylix_admin_proto::v1::identity_service_client::IdentityServiceClient;
 use vaylix_admin_proto::v1::key_service_client::KeyServiceClient;
 use vaylix_admin_proto::v1::lock_service_client::LockServiceClient;
 use vaylix_admin_proto::v1::maintenance_service_client::MaintenanceServiceClient;
@@ -140,6 +141,16 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("GrantPermission", Some("role_admin")),
     ("RevokePermission", Some("role_admin")),
     ("PlanRevocation", Some("role_admin")),
+    ("ListIssuers", Some("admin")),
+    ("SetIssuer", Some("admin")),
+    ("DeleteIssuer", Some("admin")),
+    ("ListTrustRules", Some("admin")),
+    ("AddTrustRule", Some("admin")),
+    ("RemoveTrustRule", Some("admin")),
+    ("ResetTrustRule", Some("admin")),
+    ("CheckJwt", Some("admin")),
+    ("GetTokenLimit", Some("user_admin")),
+    ("SetTokenLimit", Some("admin")),
 ];
 
 /// What the bearer of an API token may not do, whatever its permissions are.
@@ -162,6 +173,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
     let mut audit = AuditServiceClient::new(channel.clone());
     let mut configuration = ConfigurationServiceClient::new(channel.clone());
     let mut flags = FlagServiceClient::new(channel.clone());
+    let mut identity = IdentityServiceClient::new(channel.clone());
     let mut keys = KeyServiceClient::new(channel.clone());
     let mut locks = LockServiceClient::new(channel.clone());
     let mut watch = WatchServiceClient::new(channel.clone());
@@ -367,7 +379,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         // The user exists.
         "CreateApplication" => {
             let (name, grants) = ("u-read".to_owned(), grant().into_iter().collect());
-            call!(access.create_application(CreateApplicationRequest { name, grants, ttl_ms: 0 }))
+            call!(access.create_application(CreateApplicationRequest { name, grants, ..Default::default() }))
         }
         "CreateBackupWithUsers" => {
             call!(backup.create_backup(CreateBackupRequest {
@@ -413,6 +425,19 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "PlanRevocation" => {
             call!(access.plan_revocation(PlanRevocationRequest { role: name(), ..Default::default() }))
         }
+        "ListIssuers" => call!(identity.list_issuers(ListIssuersRequest {})),
+        // It has no URL.
+        "SetIssuer" => call!(identity.set_issuer(SetIssuerRequest { name: name(), ..Default::default() })),
+        "DeleteIssuer" => call!(identity.delete_issuer(DeleteIssuerRequest { name: name() })),
+        "ListTrustRules" => call!(identity.list_trust_rules(ListTrustRulesRequest::default())),
+        "AddTrustRule" => {
+            call!(identity.add_trust_rule(AddTrustRuleRequest { issuer: name(), ..Default::default() }))
+        }
+        "RemoveTrustRule" => call!(identity.remove_trust_rule(RemoveTrustRuleRequest { id: name() })),
+        "ResetTrustRule" => call!(identity.reset_trust_rule(ResetTrustRuleRequest { id: name() })),
+        "CheckJwt" => call!(identity.check_jwt(CheckJwtRequest::default())),
+        "GetTokenLimit" => call!(identity.get_token_limit(GetTokenLimitRequest {})),
+        "SetTokenLimit" => call!(identity.set_token_limit(SetTokenLimitRequest { ttl_ms: 0 })),
         other => panic!("no such method: {other}"),
     }
 }
@@ -484,6 +509,7 @@ fn the_permission_table_lists_every_method() {
         .map(|(method, _)| plain(method))
         // Login and logout need no permission. The tests of the console check that of the event streams.
         .chain(["login", "logout", "statusevents", "auditevents", "memberevents"].map(str::to_owned))
+        .chain(["getloginoptions", "beginlogin", "finishlogin"].map(str::to_owned))
         .collect();
     let mut count = 0;
     for path in document["paths"].as_object().unwrap().values() {

@@ -128,7 +128,7 @@ fn a_cookie_without_a_csrf_token_changes_nothing() {
             .iter()
             .fold(path.clone(), |path, name| path.replace(name, "x"));
         for method in methods.as_object().unwrap().keys().map(|method| method.to_uppercase()) {
-            if method == "GET" || path == "/v1/login" {
+            if method == "GET" || path.starts_with("/v1/login") {
                 continue;
             }
             count += 1;

@@ -67,6 +67,7 @@ fn reflection_lists_everything_in_both_versions() {
             "vaylix.admin.v1.AuditService",
             "vaylix.admin.v1.BackupService",
             "vaylix.admin.v1.ClusterService",
+            "vaylix.admin.v1.IdentityService",
             "vaylix.admin.v1.KeyService",
             "vaylix.admin.v1.MaintenanceService",
         ] {

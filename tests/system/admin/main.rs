@@ -18,6 +18,7 @@ mod feature_flags;
 mod flag_providers;
 mod folders;
 mod grpc;
+mod identity;
 mod json;
 mod keys;
 mod listener;

@@ -1,0 +1,196 @@
+//! The login of a person, and what backups keep of issuers, rules and people.
+
+use serde_json::{Value, json};
+use vaylix_testkit::{Server, wait};
+
+use super::provider::{CLIENT_SECRET, Provider, now};
+use super::{
+    audit_log, await_event, await_refusal, create_user, events, remove_rule, set_issuer, text, trust, user_of,
+};
+use crate::support::{call, call_as, caught_up_leader, stable_cluster};
+use crate::tokens::{PASSWORD, by_token, change, create_token};
+
+const ANN: &str = "ann@example.com";
+/// Only compared: nothing connects to it.
+const REDIRECT_URI: &str = "http://127.0.0.1/";
+const HOUR_MS: u64 = 3_600_000;
+
+fn ann(groups: &[&str]) -> Value {
+    json!({ "sub": "ann-1", "email": ANN, "groups": groups })
+}
+
+/// A request without a login, repeated while it is rate-limited.
+fn post(server: &Server, path: &str, body: &Value) -> Value {
+    wait::until(path, || {
+        let (_, answer) = call_as(server, None, "POST", path, &body.to_string());
+        (answer["code"] != "SRV-012").then_some(answer)
+    })
+}
+
+/// Begins a login, and logs the person in at the provider. Returns the request that finishes it.
+fn authorize(server: &Server, provider: &Provider, person: &Value) -> Value {
+    let begun = post(server, "/v1/login/begin", &json!({ "redirectUri": REDIRECT_URI }));
+    let (code, state) = provider.authorize(&text(&begun["url"]), person);
+    assert_eq!(begun["state"], state);
+    json!({ "code": code, "verifier": begun["verifier"], "redirectUri": REDIRECT_URI })
+}
+
+/// The response to a login that succeeds.
+fn log_in(server: &Server, provider: &Provider, person: &Value) -> Value {
+    let answer = post(server, "/v1/login/finish", &authorize(server, provider, person));
+    assert_eq!(answer["user"], person["email"], "{answer}");
+    answer
+}
+
+#[test]
+fn a_person_logs_in_through_a_follower_and_gets_roles_from_groups() {
+    let provider = Provider::start();
+    let cluster = stable_cluster();
+    let leader = caught_up_leader(&cluster);
+    let servers = [0, 1, 2].map(|offset| cluster.server((leader + offset) % 3).unwrap());
+    let [leader, follower, other] = servers;
+    let offered = || text(&call_as(follower, None, "GET", "/v1/login/options", "").1["issuer"]);
+    assert_eq!(offered(), "");
+    set_issuer(follower, &provider);
+    assert_eq!(offered(), "corp");
+    create_user(follower, "shop");
+    change(follower, "POST", "/v1/roles", json!({ "name": "staff" }));
+    let shop_rule = trust(follower, ("groups", "shop-devs"), "role", "shop");
+    trust(follower, ("groups", "everyone"), "role", "staff");
+    let developer = ann(&["everyone", "shop-devs"]);
+
+    // Any node can finish a login.
+    let finish = authorize(other, &provider, &developer);
+    let login = post(follower, "/v1/login/finish", &finish);
+    assert_eq!((&login["user"], &login["roles"]), (&json!(ANN), &json!(["shop", "staff"])), "{login}");
+    let token = text(&login["token"]);
+    let write = |server: &Server| by_token(server, &token, "PUT", "/v1/keys/a", r#"{"text":"1"}"#).0;
+    assert_eq!(servers.map(write), [200; 3]);
+    assert!(cluster.nodes.iter().all(|node| node.try_login_as(ANN, &token).is_some()));
+    assert_eq!(by_token(other, &token, "GET", "/v1/session", "").1["singleSignOn"], true);
+
+    let assert_refused = |finish: &Value, reason: &str| {
+        let count = || -> usize {
+            servers
+                .iter()
+                .map(|server| events(server, "auth", &[("method", "sso"), ("reason", reason)]).len())
+                .sum()
+        };
+        let before = count();
+        let answer = post(follower, "/v1/login/finish", finish);
+        assert_eq!(answer["code"], "SRV-008", "{reason}: {answer}");
+        wait::until(&format!("the audit event of {reason}"), || (count() > before).then_some(()));
+    };
+    assert_refused(&finish, "code_refused");
+    let mut of_another_login = authorize(follower, &provider, &developer);
+    of_another_login["verifier"] = finish["verifier"].clone();
+    assert_refused(&of_another_login, "code_refused");
+    let groups = ["everyone"];
+    for (reason, person) in [
+        ("wrong_nonce", json!({ "sub": "ann-1", "email": ANN, "groups": groups, "nonce": "other" })),
+        ("name_taken", json!({ "sub": "ann-2", "email": ANN, "groups": groups })),
+        ("name_taken", json!({ "sub": "bo", "email": "vaylix", "groups": groups })),
+        (
+            "no_name",
+            json!({ "sub": "bo", "email": "bo@example.com", "email_verified": false, "groups": groups }),
+        ),
+        ("no_rule", json!({ "sub": "bo", "email": "bo@example.com", "groups": ["guests"] })),
+        ("claims_omitted", json!({ "sub": "ann-1", "email": ANN, "_claim_names": { "groups": "src1" } })),
+    ] {
+        assert_refused(&authorize(follower, &provider, &person), reason);
+    }
+    assert_eq!(write(follower), 200, "those refusals have changed nothing");
+
+    for (method, path, body) in [
+        ("PUT", format!("/v1/users/{ANN}/password"), json!({ "password": PASSWORD })),
+        ("PUT", format!("/v1/users/{ANN}/roles/admin"), json!({})),
+        ("POST", "/v1/tokens".to_owned(), json!({ "user": ANN })),
+    ] {
+        assert_eq!(call(follower, method, &path, &body.to_string()).1["code"], "SRV-030", "{path}");
+    }
+
+    remove_rule(follower, &shop_rule);
+    assert_eq!([leader, follower].map(write), [403; 2]);
+    assert_eq!(by_token(follower, &token, "GET", "/v1/whoami", "").1["roles"], json!(["staff"]));
+
+    let new_token = || text(&log_in(follower, &provider, &developer)["token"]);
+    let second = new_token();
+    assert_eq!(by_token(other, &token, "POST", "/v1/logout", "").0, 200);
+    await_refusal(&servers, &token);
+    assert_eq!(user_of(follower, &second).unwrap(), ANN, "a logout ends only its own login");
+    change(other, "POST", "/v1/sessions/end", json!({ "user": ANN }));
+    await_refusal(&servers, &second);
+
+    // A person who has left all groups also loses earlier logins.
+    let third = new_token();
+    assert_refused(&authorize(follower, &provider, &ann(&["guests"])), "no_rule");
+    await_refusal(&servers, &third);
+
+    change(follower, "PUT", "/v1/maintenance", json!({ "enabled": true }));
+    assert_eq!(user_of(follower, &new_token()).unwrap(), ANN);
+
+    for log in servers.map(audit_log) {
+        for secret in [&token[21..53], CLIENT_SECRET, &text(&finish["code"]), &text(&finish["verifier"])] {
+            assert!(!log.contains(secret), "{secret}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_has_issuers_rules_and_the_token_limit_but_no_client_secret_or_people() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    let get = |path: &str| change(&server, "GET", path, Value::Null);
+    set_issuer(&server, &provider);
+    create_user(&server, "shop");
+    trust(&server, ("sub", "web"), "user", "shop");
+    trust(&server, ("groups", "shop-devs"), "role", "shop");
+
+    let (_, unlimited) = create_token(&server, "shop", 0);
+    change(&server, "PUT", "/v1/token-limit", json!({ "ttlMs": HOUR_MS }));
+    await_event(&server, "token_limit", &[]);
+    let assert_limited = || {
+        let grants = json!([{ "permission": "read", "pattern": "*" }]);
+        for (path, body) in [
+            ("/v1/tokens", json!({ "user": "shop" })),
+            ("/v1/tokens", json!({ "user": "shop", "ttlMs": HOUR_MS + 1 })),
+            ("/v1/applications", json!({ "name": "other", "grants": grants })),
+        ] {
+            assert_eq!(call(&server, "POST", path, &body.to_string()).1["code"], "SRV-030", "{body}");
+        }
+        create_token(&server, "shop", HOUR_MS);
+        assert_eq!(user_of(&server, &unlimited).unwrap(), "shop");
+    };
+    assert_limited();
+    let login = log_in(&server, &provider, &ann(&["shop-devs"]));
+    let expires_at_ms: u64 = text(&login["expiresAtMs"]).parse().unwrap();
+    assert!(expires_at_ms < now() * 1000 + 2 * HOUR_MS, "the limit shortens a login: {login}");
+
+    let rules = get("/v1/trust")["rules"].take();
+    assert_eq!(rules.as_array().unwrap().len(), 2);
+    change(&server, "POST", "/v1/backups", json!({ "name": "b", "withUsers": true }));
+    let backup = std::fs::read_to_string(server.data_dir().join("backups/b")).unwrap();
+    assert!(backup.contains(&provider.url), "{backup}");
+    for absent in [CLIENT_SECRET, ANN, "ann-1", &text(&login["token"])[4..20]] {
+        assert!(!backup.contains(absent), "{absent}: {backup}");
+    }
+    let restore = || change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
+
+    // The provider accepts this login only with the client secret, which the restore has kept.
+    restore();
+    log_in(&server, &provider, &ann(&["shop-devs"]));
+
+    change(&server, "DELETE", "/v1/issuers/corp", Value::Null);
+    change(&server, "PUT", "/v1/token-limit", json!({ "ttlMs": 0 }));
+    create_token(&server, "shop", 0);
+    let token = provider.token(&json!({}));
+    assert_eq!(user_of(&server, &token).unwrap_err(), "SRV-007");
+    provider.freeze();
+    restore();
+    assert_eq!(user_of(&server, &token).unwrap(), "shop");
+    assert_eq!(get("/v1/trust")["rules"], rules);
+    let issuer = get("/v1/issuers")["issuers"][0].take();
+    assert!(issuer["name"] == "corp" && issuer["hasClientSecret"] != true, "{issuer}");
+    assert!(!get("/v1/users").to_string().contains(ANN));
+    assert_limited();
+}

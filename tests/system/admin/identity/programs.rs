@@ -1,0 +1,329 @@
+//! The JWT of a program on all four listeners of one node.
+
+use std::net::SocketAddr;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::{Value, json};
+use tonic::{Code, Streaming};
+use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use vaylix_proto::watch::WatchOptions;
+use vaylix_proto::{Command, jwt};
+use vaylix_testkit::etcd::{self, Etcd};
+use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::server::address_after;
+use vaylix_testkit::wire::Connection;
+use vaylix_testkit::{Server, grpc, http, wait};
+
+use super::provider::{CLIENT_SECRET, Provider, now, unsigned};
+use super::{
+    audit_log, await_event, create_user, events, remove_rule, set_issuer, settled_user_of, text, trust,
+    user_of,
+};
+use crate::feature_flags::{ALL, FLAG, ofrep};
+use crate::support::{admin_address, call, call_as, channel, run, with_authorization};
+use crate::tokens::{PASSWORD, by_token, change};
+
+/// A server with all listeners, and the user `shop`.
+fn start(provider: &Provider, flags: &[&str]) -> Server {
+    let server = Server::start(&[&["--flags-port", "0", "--etcd-port", "0"], flags].concat()).unwrap();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
+    change(&server, "PUT", "/v1/keys/f/checkout", json!({ "text": FLAG }));
+    create_user(&server, "shop");
+    assert_eq!(set_issuer(&server, provider)["keyIds"], json!([provider.key_id()]));
+    server
+}
+
+fn flags_address(server: &Server) -> SocketAddr {
+    address_after(server.startup_log(), "feature flags listen on ").unwrap()
+}
+
+/// A session of the data plane, or the code of the refusal.
+fn session(server: &Server, user: &str, token: &str) -> Result<Connection, String> {
+    let mut connection = Connection::open_to_watch(server.address(), TIMEOUT).unwrap();
+    let answer = connection.call(&Command::Auth { user: user.into(), password: token.into() }).unwrap();
+    answer.map(|_| connection).map_err(|refusal| refusal.code.to_string())
+}
+
+/// A token of etcd's API, or the message of the refusal.
+fn authenticate(server: &Server, user: &str, token: &str) -> Result<String, String> {
+    let login = json!({ "name": user, "password": token });
+    let answer = etcd::call(server.etcd_address(), "auth/authenticate", &login);
+    answer["token"].as_str().map(str::to_owned).ok_or_else(|| text(&answer["message"]))
+}
+
+/// Where a client puts its token.
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    DataPlane,
+    ControlLogin,
+    ControlBearer,
+    EtcdLogin,
+    EtcdBearer,
+    Flags,
+}
+
+impl Way {
+    const ALL: [Self; 6] = [
+        Self::DataPlane,
+        Self::ControlLogin,
+        Self::ControlBearer,
+        Self::EtcdLogin,
+        Self::EtcdBearer,
+        Self::Flags,
+    ];
+
+    /// Sends a request as `shop`. Returns the code of a refusal, or the message for etcd's API.
+    fn send(self, server: &Server, token: &str) -> Result<(), String> {
+        match self {
+            Self::DataPlane => session(server, "shop", token).map(drop),
+            Self::ControlLogin => {
+                let login = json!({ "user": "shop", "password": token }).to_string();
+                let (status, answer) = call_as(server, None, "POST", "/v1/login", &login);
+                if status == 200 { Ok(()) } else { Err(text(&answer["code"])) }
+            }
+            Self::ControlBearer => user_of(server, token).map(|user| assert_eq!(user, "shop")),
+            Self::EtcdLogin => Self::EtcdBearer.send(server, &authenticate(server, "shop", token)?),
+            Self::EtcdBearer => {
+                let answer =
+                    Etcd::new(server, token).call("kv/range", &json!({ "key": BASE64_STANDARD.encode("a") }));
+                if answer["header"].is_object() { Ok(()) } else { Err(text(&answer["message"])) }
+            }
+            Self::Flags => {
+                let bearer = [("authorization", &*format!("Bearer {token}"))];
+                let (response, answer) = ofrep(flags_address(server), ALL, &bearer, &json!({}));
+                let code = text(&answer["errorDetails"]).split(':').next().unwrap().to_owned();
+                if response.status == 200 { Ok(()) } else { Err(code) }
+            }
+        }
+    }
+
+    fn refusal(self) -> &'static str {
+        match self {
+            Self::DataPlane | Self::ControlLogin => "SRV-008",
+            Self::ControlBearer | Self::Flags => "SRV-007",
+            Self::EtcdLogin => "etcdserver: authentication failed, invalid user ID or password",
+            Self::EtcdBearer => "etcdserver: invalid auth token",
+        }
+    }
+}
+
+fn assert_accepted(server: &Server, token: &str) {
+    for way in Way::ALL {
+        assert_eq!(way.send(server, token), Ok(()), "{way:?}");
+    }
+}
+
+fn assert_refused(server: &Server, token: &str, reason: &str) {
+    let count = || events(server, "auth", &[("method", "jwt"), ("reason", reason)]).len();
+    for way in Way::ALL {
+        let before = count();
+        assert_eq!(way.send(server, token), Err(way.refusal().to_owned()), "{reason} on {way:?}");
+        wait::until(&format!("the audit event of {reason} on {way:?}"), || (count() > before).then_some(()));
+    }
+}
+
+#[test]
+fn every_listener_accepts_a_valid_jwt_and_refuses_the_others_with_an_audited_reason() {
+    let provider = Provider::start();
+    let mut server = start(&provider, &["--audit-commands", "RUST_LOG=debug"]);
+    let untrusted = json!({ "url": provider.url, "audience": "other" }).to_string();
+    assert_eq!(call(&server, "PUT", "/v1/issuers/without-ca", &untrusted).1["code"], "SRV-030");
+    let rule = trust(&server, ("sub", "web"), "user", "shop");
+    let valid = provider.token(&json!({ "jti": "first" }));
+    assert_accepted(&server, &valid);
+    assert_eq!(call_as(&server, Some(("shop", &valid)), "GET", "/v1/whoami", "").1["user"], "shop");
+    let details =
+        [("method", "jwt"), ("issuer", "corp"), ("subject", "web"), ("rule", &rule), ("jti", "first")];
+    assert_eq!(await_event(&server, "auth", &details)["username"], "shop");
+
+    // Base64 turns three bytes into four.
+    let padded = |bytes: usize| provider.token(&json!({ "padding": "x".repeat(bytes / 4 * 3) }));
+    let largest = padded(jwt::BYTES_MAX - valid.len() - 64);
+    assert_accepted(&server, &largest);
+
+    let signature = valid.rsplit('.').next().unwrap();
+    let with_algorithm = |algorithm: &str, signature: &str| {
+        let header = json!({ "alg": algorithm, "kid": provider.key_id() });
+        format!("{}.{signature}", unsigned(&header, &provider.claims(&json!({}))))
+    };
+    let mut refused = vec![
+        ("expired", provider.token(&json!({ "exp": now() - 120 }))),
+        ("not_yet_valid", provider.token(&json!({ "nbf": now() + 1800 }))),
+        ("wrong_audience", provider.token(&json!({ "aud": "other" }))),
+        ("unknown_issuer", provider.token(&json!({ "iss": format!("{}/other", provider.url) }))),
+        ("missing_claim", provider.token(&json!({ "exp": null }))),
+        ("no_rule", provider.token(&json!({ "sub": "web2" }))),
+        ("unsigned", with_algorithm("none", "")),
+        ("wrong_algorithm", with_algorithm("HS256", signature)),
+        ("bad_signature", with_algorithm("ES256", signature)),
+        ("oversized", padded(jwt::BYTES_MAX)),
+    ];
+    for (reason, token) in &refused {
+        assert_refused(&server, token, reason);
+        let checked = change(&server, "POST", "/v1/trust/check", json!({ "token": token }));
+        assert!(checked["reason"] == *reason && checked["accepted"] != true, "{reason}: {checked}");
+    }
+
+    // The server has accepted both of these tokens, so it may have cached them.
+    provider.rotate();
+    provider.withdraw_old_keys();
+    set_issuer(&server, &provider);
+    assert_eq!(settled_user_of(&server, &valid), Err("SRV-007".to_owned()));
+    assert_refused(&server, &valid, "unknown_key");
+    let renewed = provider.token(&json!({}));
+    assert_accepted(&server, &renewed);
+    remove_rule(&server, &rule);
+    assert_refused(&server, &renewed, "no_rule");
+
+    server.stop("TERM").unwrap();
+    refused.extend([("valid", valid), ("largest", largest), ("renewed", renewed)]);
+    let log = std::iter::from_fn(|| server.next_line().unwrap()).collect::<Vec<_>>().join("\n");
+    assert!(log.contains("/v1/whoami"), "requests are logged: {log}");
+    for written in [log, audit_log(&server)] {
+        assert!(!written.contains(CLIENT_SECRET));
+        for (name, token) in &refused {
+            let mut parts = token.split('.').skip(1).filter(|part| !part.is_empty());
+            assert!(!parts.any(|part| written.contains(&part[..40])), "the token `{name}` is logged");
+        }
+    }
+}
+
+/// The request and the response of flagd's sync protocol, without their fields.
+#[derive(prost::Message)]
+struct Synced {}
+
+/// A stream on each listener.
+struct Streams {
+    data: Connection,
+    control: http::Events,
+    etcd: Streaming<WatchResponse>,
+    flags: Streaming<Synced>,
+}
+
+impl Streams {
+    /// None if the token is refused.
+    async fn open(server: &Server, token: &str) -> Option<Self> {
+        let mut data = session(server, "shop", token).ok()?;
+        let watch = Command::Watch { pattern: "quiet".into(), after: None, options: WatchOptions::default() };
+        data.call(&watch).unwrap().ok()?;
+
+        let bearer = format!("Bearer {token}");
+        let headers = [("authorization", &*bearer)];
+        let mut control =
+            http::Events::open(admin_address(server), "/v1/watch?pattern=quiet", &headers).unwrap();
+        control.await_event("synced").ok()?;
+
+        let create = WatchCreateRequest { key: "quiet".into(), ..WatchCreateRequest::default() };
+        let request =
+            tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        let request = with_authorization(&authenticate(server, "shop", token).ok()?, request);
+        let connection = channel(server.etcd_address()).await;
+        let mut etcd: Streaming<WatchResponse> =
+            grpc::streaming(&connection, "/etcdserverpb.Watch/Watch", request).await.ok()?;
+        etcd.message().await.ok()?.filter(|first| !first.canceled)?;
+
+        let request = with_authorization(&bearer, tokio_stream::once(Synced {}));
+        let connection = channel(flags_address(server)).await;
+        let mut flags: Streaming<Synced> =
+            grpc::streaming(&connection, "/flagd.sync.v1.FlagSyncService/SyncFlags", request).await.ok()?;
+        flags.message().await.ok()??;
+        Some(Self { data, control, etcd, flags })
+    }
+
+    async fn expect_end(mut self) {
+        let ended = wait::until("the end of the watch", || self.data.receive_push().unwrap().content.err());
+        assert_eq!(ended.code, "SRV-007");
+        assert!(self.control.await_event("end").unwrap().contains("SRV-007"));
+        let ended = match tokio::time::timeout(TIMEOUT, self.etcd.message()).await.unwrap() {
+            Ok(response) => response.unwrap().cancel_reason,
+            Err(status) => status.message().to_owned(),
+        };
+        assert!(ended.contains("invalid auth token"), "{ended}");
+        let ended = tokio::time::timeout(TIMEOUT, self.flags.message()).await.unwrap().unwrap_err();
+        assert_eq!(ended.code(), Code::Unauthenticated, "{ended:?}");
+    }
+}
+
+#[test]
+fn streams_end_when_the_jwt_expires_or_its_rule_key_or_issuer_goes() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    let rule = trust(&server, ("sub", "web"), "user", "shop");
+    run(async {
+        // A token is valid for 60 seconds after `exp`. On a busy machine, it can expire before all streams are open.
+        let mut expiring = None;
+        for seconds_left in [3, 6, 12, 24, 48] {
+            let token = provider.token(&json!({ "exp": now() - 60 + seconds_left }));
+            expiring = Streams::open(&server, &token).await;
+            if expiring.is_some() {
+                break;
+            }
+        }
+        expiring.unwrap().expect_end().await;
+
+        let earlier = provider.token(&json!({}));
+        let streams = Streams::open(&server, &earlier).await.unwrap();
+        change(&server, "POST", &format!("/v1/trust/{rule}/reset"), json!({}));
+        streams.expect_end().await;
+        assert_refused(&server, &earlier, "no_rule");
+
+        let streams = Streams::open(&server, &provider.token(&json!({ "iat": now() + 2 }))).await.unwrap();
+        remove_rule(&server, &rule);
+        streams.expect_end().await;
+
+        trust(&server, ("sub", "we*"), "user", "shop");
+        let streams = Streams::open(&server, &provider.token(&json!({}))).await.unwrap();
+        provider.rotate();
+        provider.withdraw_old_keys();
+        set_issuer(&server, &provider);
+        streams.expect_end().await;
+
+        let streams = Streams::open(&server, &provider.token(&json!({}))).await.unwrap();
+        change(&server, "DELETE", "/v1/issuers/corp", Value::Null);
+        streams.expect_end().await;
+    });
+    for event_type in ["issuer_set", "trust_add", "trust_reset", "trust_remove", "issuer_delete"] {
+        assert_eq!(await_event(&server, event_type, &[])["username"], "vaylix");
+    }
+}
+
+#[test]
+fn a_jwt_stands_for_the_named_user_and_creates_no_credentials() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    let grants = json!([{ "permission": "read", "pattern": "a" }]);
+    change(
+        &server,
+        "POST",
+        "/v1/applications",
+        json!({ "name": "reader", "grants": grants, "noToken": true }),
+    );
+    trust(&server, ("sub", "web"), "user", "shop");
+    trust(&server, ("sub", "web"), "user", "reader");
+    trust(&server, ("sub", "deploy"), "user", "vaylix");
+    let token = provider.token(&json!({}));
+    assert_eq!(user_of(&server, &token).unwrap(), "shop", "the oldest rule decides");
+    assert_eq!(call_as(&server, Some(("reader", &token)), "GET", "/v1/whoami", "").1["user"], "reader");
+    assert_eq!(session(&server, "vaylix", &token).unwrap_err(), "SRV-008");
+    let put_as =
+        |user: &str| Etcd::new(&server, &authenticate(&server, user, &token).unwrap()).put(b"a", "1");
+    put_as("shop").unwrap();
+    assert!(put_as("reader").unwrap_err().contains("permission denied"));
+
+    let admin = provider.token(&json!({ "sub": "deploy" }));
+    assert_eq!(by_token(&server, &admin, "GET", "/v1/users", "").0, 200);
+    for (method, path, body) in [
+        ("POST", "/v1/tokens", json!({ "user": "vaylix" })),
+        ("POST", "/v1/tokens", json!({ "user": "shop" })),
+        ("POST", "/v1/applications", json!({ "name": "other", "grants": grants })),
+        ("PUT", "/v1/users/shop/password", json!({ "password": PASSWORD })),
+    ] {
+        assert_eq!(by_token(&server, &admin, method, path, &body.to_string()).0, 403, "{path} {body}");
+    }
+
+    // A new user does not inherit the rules of a dropped one.
+    change(&server, "DELETE", "/v1/users/reader", Value::Null);
+    change(&server, "POST", "/v1/users", json!({ "name": "reader", "noPassword": true }));
+    assert_eq!(session(&server, "reader", &token).unwrap_err(), "SRV-008");
+}
