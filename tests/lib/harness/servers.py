@@ -16,7 +16,7 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from .processes import HarnessError, end, environment, start, to_flags, wait_for
 
@@ -57,6 +57,14 @@ def request(
             return Response(response.status, response.read().decode(), response.getheader("Location", ""))
     except (OSError, http.client.HTTPException) as error:
         return Response(0, str(error))
+
+
+def call(address: str, method: str, path: str, body: object = None, token: str = "") -> Any:
+    """A request that must succeed. Returns the JSON of its response."""
+    answer = request(address, method, path, body, token=token, timeout=60)
+    if answer.status != 200:
+        raise HarnessError(f"{method} {path}: {answer.status} {answer.text}")
+    return json.loads(answer.text)
 
 
 class Server:
