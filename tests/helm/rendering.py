@@ -116,6 +116,13 @@ def a_setting_overrides_a_default() -> None:
         assert re.findall(rf'{variable},?\s+value: "(\w+)"', rendered) == [expected], values
 
 
+def the_service_account_token_is_mounted_only_on_request() -> None:
+    cases: list[tuple[Object, str]] = [({}, "false"), ({"automountServiceAccountToken": True}, "true")]
+    for values, expected in cases:
+        rendered = helm("template db --show-only templates/statefulset.yaml", values).succeeded()
+        assert re.findall(r"automountServiceAccountToken: (\w+)", rendered) == [expected], values
+
+
 def each_section_with_commands_has_a_scenario() -> None:
     source = "".join(file.read_text() for file in Path(__file__).parent.rglob("*.py"))
     for heading, commands in commands_by_heading().items():
@@ -133,6 +140,7 @@ if __name__ == "__main__":
         the_setup_job_is_rendered_only_where_it_has_work_and_can_run,
         the_servers_anti_affinity_does_not_concern_the_setup_job,
         a_setting_overrides_a_default,
+        the_service_account_token_is_mounted_only_on_request,
         each_section_with_commands_has_a_scenario,
     ):
         check()

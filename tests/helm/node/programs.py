@@ -69,6 +69,8 @@ def start_api_server() -> None:
     Path("tokens").write_text(f"{token},test,test,system:masters\n")
     shell(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=api"
+        # rustls rejects a server's certificate that is marked as a CA.
+        " -addext basicConstraints=critical,CA:FALSE"
         f" -addext subjectAltName=DNS:node,IP:{SERVICES[1]} -keyout api.key -out api.pem"
     )
     cluster = {"server": "https://node:6443", "certificate-authority": str(on_node("api.pem"))}
