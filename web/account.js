@@ -13,13 +13,16 @@ export function account(root, parameters) {
   const actions = h(
     "span",
     { class: "actions" },
-    session.loggedIn && button("Change my password", changePassword, { id: "password-change" }),
+    session.loggedIn &&
+      !session.singleSignOn &&
+      button("Change my password", changePassword, { id: "password-change" }),
   );
   const tokens = h("div");
   const usage = h("div");
   const lead = h(
     "p",
     { class: "lead break" },
+    session.singleSignOn && "You are logged in through single sign-on. Each login creates an API token. ",
     `API tokens owned by ${visible(session.user)}. Each token has the same permissions as your account.`,
   );
   fill(root, pageHead("My account", actions), lead, h("div", { class: "stack" }, tokens, usage));
@@ -29,7 +32,7 @@ export function account(root, parameters) {
     if (!wanted.has("password")) return;
     // The page is built again after the change, and must not ask again.
     history.replaceState(null, "", "#/account");
-    void changePassword();
+    if (!session.singleSignOn) void changePassword();
   }
   const reloadAll = () => Promise.all(reloads.map((reload) => reload()));
   addEventListener("tokens-revoked", reloadAll);

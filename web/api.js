@@ -229,11 +229,12 @@ async function send(method, url, { body, signal, timeoutMs } = {}) {
 /**
  * Sends a request and returns the message of its answer.
  *
- * Throws a `Refusal`; what `signal` ended throws an `AbortError`.
+ * Throws a `Refusal`; what `signal` ended throws an `AbortError`. The response to an `optional` request neither
+ * reloads the page nor marks its data as stale.
  */
 export async function call(method, url, options = {}) {
   // A login has no session to ask with, and a logout must not wait.
-  if (method !== "GET" && !["/v1/login", "/v1/logout"].includes(url)) await confirmCluster(options.signal);
+  if (method !== "GET" && !/^\/v1\/log(in|out)\b/.test(url)) await confirmCluster(options.signal);
   let response = await send(method, url, options);
   // The user may have logged in anew in another tab: the proof belongs to the session, so this tab learns the new one. Nothing
   // happened. What one user wanted is not done in the name of another.
@@ -242,7 +243,7 @@ export async function call(method, url, options = {}) {
     const sameUser = await refreshCsrf();
     if (sameUser && csrfToken !== before) response = await send(method, url, options);
   }
-  noteStaleness(url, response);
+  if (!options.optional) noteStaleness(url, response);
   if (!response.ok) {
     const refusal = await refusalOf(response, method === "GET");
     if (refusal.signedOut && !options.quiet) for (const listener of listeners) listener(refusal);
@@ -254,7 +255,7 @@ export async function call(method, url, options = {}) {
   } catch (error) {
     throw noAnswer(error, method === "GET");
   }
-  checkCluster(answer.header);
+  if (!options.optional) checkCluster(answer.header);
   return answer;
 }
 

@@ -3,9 +3,9 @@
 import { fill, h } from "./dom.js";
 import { frame, isOpenTo } from "./frame.js";
 import { forget, live, start, subscribe } from "./live.js";
-import { loginPage } from "./login.js";
-import { brandMark, button, closeDialogs, empty, loading, problem } from "./parts.js";
-import { load, onSession, session } from "./session.js";
+import { loginPage, singleSignOnProblem } from "./login.js";
+import { brandMark, button, closeDialogs, empty, loading, problem, toastProblem } from "./parts.js";
+import { finishSingleSignOn, load, onSession, session } from "./session.js";
 
 /**
  * In the order of the navigation, which lacks those without a group. A user needs one of the permissions. The module of
@@ -28,6 +28,8 @@ const app = document.getElementById("app");
 let shell = null;
 /** The open page, with what it has returned: `dispose`, `update` and `recovered`. */
 let current = null;
+/** Why the single sign-on that has led to this page failed, until it is shown. */
+let loginFailure = null;
 
 /** The page and its parameters, from the hash. */
 function route() {
@@ -91,7 +93,10 @@ onSession(() => {
   forget();
   app.classList.remove("boot");
   shell = session.user === null ? null : frame(PAGES.filter((page) => page.group !== null));
-  if (shell === null) return loginPage(app);
+  const failure = loginFailure;
+  loginFailure = null;
+  if (shell === null) return loginPage(app, failure);
+  if (failure !== null) toastProblem(failure);
   fill(app, shell.element);
   openPage(false);
   start();
@@ -123,4 +128,6 @@ async function begin() {
   }
 }
 
-void begin();
+void finishSingleSignOn()
+  .catch((error) => (loginFailure = singleSignOnProblem(error)))
+  .then(begin);

@@ -31,8 +31,11 @@ const EVENTS = {
   membership: "Recorded the member {node_id} at {address} as {state}",
   delete_range: "Deleted {keys}",
   drain: "Set draining to {draining}",
+  issuer_delete: "Deleted the issuer {issuer}",
+  issuer_set: "Configured the issuer {issuer}",
   key_forget: "Erased the previous values of {keys}",
   key_read: "Read {keys}",
+  keys_rotated: "Updated the signing keys of the issuer {issuer}",
   leadership_transfer: "Transferred leadership {to}",
   lease_end: "Revoked a lease {keys}",
   lock_break: "Broke the lock {keys}",
@@ -67,10 +70,17 @@ const EVENTS = {
   suppressed: "Suppressed events because of high volume",
   tls_reload: "Reloaded TLS certificates",
   token_create: "Created an API token for {target_user}",
+  token_limit: "Set the maximum lifetime of new API tokens",
   token_revoke: "Revoked an API token owned by {target_user}",
+  trust_add: "Added the trust rule {rule}",
+  trust_remove: "Removed the trust rule {rule}",
+  trust_reset: "Reset the trust rule {rule}",
   upgrade_finalized: "Finalized the upgrade",
   watch_ended: "Closed a watch",
 };
+
+/** For events of the type `auth`, by their `method`. */
+const METHODS = { jwt: "with a JWT", sso: "through single sign-on" };
 
 /** The verbs for events of the type `command`, by their opcode. */
 const COMMANDS = [
@@ -95,6 +105,9 @@ function keysOf(details) {
 }
 
 function template({ eventType, opcode = "", status, details }) {
+  const how = eventType === "auth" && METHODS[details?.method];
+  if (how && status !== "ok") return `Failed to log in ${how}${details.reason ? ": {reason}" : ""}`;
+  if (how) return `Logged in ${how}${details.subject ? " as {subject} of {issuer}" : ""}`;
   if (eventType === "auth" && details?.reason) return "Failed to log in with the API token {token}: {reason}";
   if (eventType === "auth" && status !== "ok") return "Failed to log in as {username}";
   if (eventType !== "command") return EVENTS[eventType] ?? visible(eventType);
@@ -106,7 +119,7 @@ function detail(name, details) {
   if (name === "quota" && /^\d+$/.test(details.quota))
     return details.quota === "0" ? "none" : bytes(details.quota);
   if (name === "reason")
-    return { unknown: "unknown or revoked" }[details.reason] ?? visible(details.reason).replace("_", " ");
+    return { unknown: "unknown or revoked" }[details.reason] ?? visible(details.reason).replaceAll("_", " ");
   if (name === "to") return details.to && ["to ", mono(details.to)];
   return details[name] === undefined ? "" : mono(details[name] || "all keys");
 }

@@ -40,6 +40,7 @@ const TYPES = [
   "backup",
   "cluster",
   "command",
+  "issuer",
   "maintenance",
   "prefix",
   "rbac",
@@ -48,6 +49,7 @@ const TYPES = [
   "storage",
   "tls",
   "token",
+  "trust",
 ];
 /** How long a filter waits for the next letter. */
 const TYPING_MS = 300;

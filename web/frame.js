@@ -28,6 +28,7 @@ function switchTheme() {
 }
 
 async function leave() {
+  const end = session.singleSignOn ? "stays valid until it expires" : "expires within 15 minutes";
   try {
     const confirmed = logout();
     // The next user may not be allowed to see this page.
@@ -37,7 +38,7 @@ async function leave() {
     // It was over before.
     if (refusal.signedOut) return;
     toast(
-      `The node did not confirm the logout. The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`,
+      `The node did not confirm the logout. The session ${end}; until then, anyone who opens this page in this browser can use it.`,
     );
   }
 }
@@ -208,7 +209,7 @@ export function frame(pages) {
         { id: "theme" },
       ],
       session.user !== "anonymous" && ["My tokens and usage", "#/account"],
-      session.loggedIn && ["Change my password", "#/account?password"],
+      session.loggedIn && !session.singleSignOn && ["Change my password", "#/account?password"],
       session.loggedIn && ["Log out", leave, { id: "logout" }],
     ],
     { id: "user", face: [icon("access"), h("span", { class: "user-name" }, visible(session.user))] },

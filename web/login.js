@@ -1,11 +1,35 @@
 // Logging in.
 
+import { get } from "./api.js";
 import { fill, h } from "./dom.js";
 import { visible } from "./format.js";
-import { brandMark, busy, field, problem } from "./parts.js";
-import { cluster, login, session } from "./session.js";
+import { brandMark, busy, button, field, problem } from "./parts.js";
+import { beginSingleSignOn, cluster, login, session } from "./session.js";
 
-export function loginPage(root) {
+/** The usual words for these codes are about passwords and nodes, so the message itself is shown. */
+export const singleSignOnProblem = ({ code, title, message }) => ({
+  code,
+  title,
+  detail: message,
+  sentence: `Single sign-on failed: ${message.replace(/\.$/, "")}.`,
+  advice: "Try again, or log in with a password. If the problem persists, contact an administrator.",
+});
+
+/** Adds the button for single sign-on, if the cluster has a provider. */
+async function offerSingleSignOn(place, trouble) {
+  const { issuer } = await get("/v1/login/options", { quiet: true, optional: true }).catch(() => ({}));
+  if (!issuer) return;
+  const begin = () =>
+    busy(control, async () => {
+      fill(trouble);
+      await beginSingleSignOn().catch((error) => fill(trouble, problem(singleSignOnProblem(error))));
+    });
+  const control = button(`Log in with ${visible(issuer)}`, begin, { kind: "primary wide", id: "sso" });
+  fill(place, control);
+}
+
+/** `failure` is why a single sign-on has just failed, if one has. */
+export function loginPage(root, failure) {
   const user = h("input", {
     type: "text",
     name: "user",
@@ -24,7 +48,9 @@ export function loginPage(root) {
     required: true,
   });
   const enter = h("button", { type: "submit", class: "button primary wide", id: "login-submit" }, "Log in");
-  const trouble = h("div", {});
+  const trouble = h("div", {}, failure && problem(failure));
+  const singleSignOn = h("div", {});
+  void offerSingleSignOn(singleSignOn, trouble);
   document.title = `Log in · ${visible(cluster.name) || "Vaylix"}`;
   const submit = (event) => {
     event.preventDefault();
@@ -63,6 +89,7 @@ export function loginPage(root) {
             h("span", { class: "code" }, session.ended.code),
             " Your session has ended. Log in to continue.",
           ),
+        singleSignOn,
         insecure &&
           h(
             "p",

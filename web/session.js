@@ -7,15 +7,26 @@ import { matches } from "./format.js";
 const RENEW_EVERY_MS = 300_000;
 /** How long after the last key or pointer a page that is looked at counts as in use. */
 const IN_USE_MS = 3_600_000;
+/** How long a node keeps a password session after its last renewal. */
+const SESSION_MS = 900_000;
+const IDLE_CHECK_EVERY_MS = 5000;
+/** In `localStorage`, so that a hidden tab does not log out one that is in use. */
+const IDLE_AT_KEY = "vaylix-idle-at";
+/** In `sessionStorage`, while the browser is at the provider. */
+const PENDING_LOGIN_KEY = "vaylix-login";
 
 /** How long a user waits to learn that the node has not ended the session. */
 const LOGOUT_TIMEOUT_MS = 10_000;
+/** How long the password form may be withheld while the node waits for the provider. */
+const FINISH_TIMEOUT_MS = 45_000;
 
 export const session = {
   /** The name of the user; null without a login. */
   user: null,
   /** Whether there is a login session; none on a server without authentication, or with a client certificate. */
   loggedIn: false,
+  /** Whether the login is a single sign-on. Such a user has no password, and the session cannot be renewed. */
+  singleSignOn: false,
   /** Permissions held on every key. */
   permissions: [],
   /** What the user may do and by which roles: `permission`, `pattern`, `roles`. */
@@ -35,6 +46,12 @@ export const cluster = { name: "" };
 const listeners = new Set();
 let lastUse = Date.now();
 let timer = 0;
+/** When an unused single sign-on session is logged out. */
+let idleAt = 0;
+/** The CSRF token of the last session. */
+let lastCsrfToken = "";
+/** Whether the node has yet to confirm the logout of an idle page. */
+let isLogoutDue = false;
 /** The answer to a logout removes the cookie, so a login must wait for it. */
 let leaving = Promise.resolve();
 /** Pages of this node in one browser share the cookie, so a login or logout in one applies to all of them. */
@@ -73,6 +90,10 @@ function take(answer) {
   session.nodeName = answer.header?.nodeName ?? "";
   session.ended = null;
   session.loggedIn = Boolean(answer.csrfToken);
+  session.singleSignOn = Boolean(answer.singleSignOn);
+  if (session.singleSignOn && answer.csrfToken !== lastCsrfToken) postponeLogout();
+  lastCsrfToken = answer.csrfToken;
+  isLogoutDue = false;
   setCsrfToken(answer.csrfToken);
 }
 
@@ -130,9 +151,48 @@ export async function login(user, password) {
   pages.postMessage("login");
 }
 
-export async function logout() {
+/** Sends the browser to the provider, which redirects it to the console's start page. */
+export async function beginSingleSignOn() {
+  await leaving;
+  await checkName();
+  const redirectUri = `${location.origin}/`;
+  const { url, state, verifier } = await post("/v1/login/begin", { redirectUri }, { quiet: true });
+  sessionStorage.setItem(
+    PENDING_LOGIN_KEY,
+    JSON.stringify({ state, verifier, redirectUri, hash: location.hash }),
+  );
+  location.assign(url);
+}
+
+/** Completes the login if the address is a redirect from the provider. */
+export async function finishSingleSignOn() {
+  const redirect = new URLSearchParams(location.search);
+  if (!redirect.has("code") && !redirect.has("error")) return;
+  history.replaceState(null, "", "/");
+  const pending = JSON.parse(sessionStorage.getItem(PENDING_LOGIN_KEY));
+  sessionStorage.removeItem(PENDING_LOGIN_KEY);
+  // Anyone can write a link with a code or an error text, but not with this state.
+  if (!pending?.state || pending.state !== redirect.get("state"))
+    throw new Error("this login was not started in this browser tab");
+  const { verifier, redirectUri, hash } = pending;
+  history.replaceState(null, "", `/${hash}`);
+  if (redirect.has("error")) {
+    const reason = [redirect.get("error"), redirect.get("error_description")].filter(Boolean).join(": ");
+    throw new Error(`the provider returned ${reason}`);
+  }
+  const body = { code: redirect.get("code"), verifier, redirectUri, cookie: true };
+  await post("/v1/login/finish", body, { quiet: true, timeoutMs: FINISH_TIMEOUT_MS });
+  pages.postMessage("login");
+}
+
+function sendLogout() {
   const confirmed = post("/v1/logout", {}, { quiet: true, timeoutMs: LOGOUT_TIMEOUT_MS });
   leaving = Promise.allSettled([confirmed]);
+  return confirmed;
+}
+
+export async function logout() {
+  const confirmed = sendLogout();
   // At once: the page may show a secret, and the node may be frozen.
   end(null);
   try {
@@ -148,6 +208,7 @@ function end(refusal) {
   session.endedUser = session.user;
   session.user = null;
   session.loggedIn = false;
+  session.singleSignOn = false;
   session.permissions = [];
   session.rights = [];
   session.ended = refusal;
@@ -155,8 +216,48 @@ function end(refusal) {
   changed();
 }
 
+function postponeLogout() {
+  idleAt = Date.now() + SESSION_MS;
+  try {
+    localStorage.setItem(IDLE_AT_KEY, idleAt);
+  } catch (_refused) {
+    // Then each tab counts for itself.
+  }
+}
+
+function isIdle() {
+  if (!session.singleSignOn || Date.now() < idleAt) return false;
+  try {
+    return Date.now() >= Number(localStorage.getItem(IDLE_AT_KEY));
+  } catch (_refused) {
+    return true;
+  }
+}
+
+/** Ends a single sign-on session when a password session would have expired. Its token would last for hours. */
+async function logOutIfIdle() {
+  if (isIdle()) {
+    isLogoutDue = true;
+    end({ code: "SRV-007" });
+  }
+  if (!isLogoutDue) return;
+  isLogoutDue = false;
+  // With the old CSRF token, the request cannot end a later session.
+  setCsrfToken(lastCsrfToken);
+  const confirmed = sendLogout();
+  setCsrfToken("");
+  try {
+    await confirmed;
+    pages.postMessage("logout");
+  } catch (refusal) {
+    // A computer that wakes from sleep may have no network yet.
+    isLogoutDue = session.user === null && !refusal.signedOut && !refusal.forbidden;
+  }
+}
+
 async function renew() {
-  if (!session.loggedIn || document.hidden || Date.now() - lastUse > IN_USE_MS) return;
+  if (!session.loggedIn || document.hidden || Date.now() - lastUse > IN_USE_MS || isIdle()) return;
+  if (session.singleSignOn) return postponeLogout();
   try {
     await post("/v1/session/renew");
   } catch (_refusal) {
@@ -170,6 +271,7 @@ onCsrfRefresh(async () => {
   return session.user === before;
 });
 pages.onmessage = lookAgain;
+setInterval(logOutIfIdle, IDLE_CHECK_EVERY_MS);
 onSignedOut(end);
 // The session may have ended because another cluster answers. The login page must not ask for the old one's password.
 onSignedOut(async () => {

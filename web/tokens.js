@@ -16,6 +16,7 @@ import {
   toast,
   when,
 } from "./parts.js";
+import { session } from "./session.js";
 
 /** A token that expires sooner is marked. */
 const EXPIRES_SOON_MS = 14 * 86_400_000;
@@ -82,6 +83,11 @@ function expiry({ expiresAtMs, expired }) {
 export function tokenList(body, actions, user) {
   const notice = h("div");
   const asText = (cell) => (token) => h("p", {}, cell(token)).textContent;
+  const name = (token) => (token.singleSignOn ? badge("single sign-on") : visible(token.name ?? ""));
+  const create = button("New token", () => newToken(user, shown.reload), {
+    kind: "primary",
+    id: "token-new",
+  });
   const created = (token) => when(token.createdAtMs);
   const list = table({
     caption: "API tokens",
@@ -92,7 +98,7 @@ export function tokenList(body, actions, user) {
         cell: (token) => h("strong", { class: "break" }, visible(token.user)),
         text: () => "",
       },
-      { title: "Name", kind: "break", cell: (token) => visible(token.name ?? "") },
+      { title: "Name", kind: "break", cell: name, text: asText(name) },
       { title: "ID", kind: "mono", cell: (token) => token.id },
       { title: "Created", cell: created, text: asText(created) },
       { title: "Last used", cell: lastUse, text: asText(lastUse) },
@@ -115,6 +121,7 @@ export function tokenList(body, actions, user) {
         nextToken,
         missing,
       } = await get(query("/v1/tokens", { user, pageSize: 1000, pageToken }));
+      if (user && tokens.some((token) => token.singleSignOn)) create.remove();
       const silent = missing?.map((member) => visible(member.nodeName)).join(", ");
       fill(
         notice,
@@ -161,9 +168,8 @@ export function tokenList(body, actions, user) {
     });
   }
 
-  actions.append(
-    button("New token", () => newToken(user, shown.reload), { kind: "primary", id: "token-new" }),
-  );
+  // People from single sign-on get tokens only by logging in.
+  if (!session.singleSignOn || user !== session.user) actions.append(create);
   fill(body, notice, h("div", { class: "card flush tokens" }, shown.node));
   void shown.reload();
   return shown.reload;

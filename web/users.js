@@ -25,6 +25,12 @@ const ownWarning = (user) =>
   user.name === session.user &&
   h("p", { class: "banner bad" }, "This is your own account. You may not be able to undo this change.");
 
+function authentication(user) {
+  if (!user.enabled) return badge("disabled", "warn");
+  if (user.singleSignOn) return badge("single sign-on");
+  return user.noPassword ? "API token or certificate" : "password";
+}
+
 export function users(body, actions) {
   const list = table({
     caption: "Users",
@@ -40,25 +46,22 @@ export function users(body, actions) {
       },
       {
         title: "Authentication",
-        cell: (user) =>
-          user.enabled
-            ? user.noPassword
-              ? "API token or certificate"
-              : "password"
-            : badge("disabled", "warn"),
-        text: (user) => `${user.enabled} ${user.noPassword}`,
+        cell: authentication,
+        text: (user) => `${user.enabled} ${user.noPassword} ${user.singleSignOn}`,
       },
       {
         title: "Roles",
         cell: (user) => [
           (user.roles ?? []).map((role) =>
-            chip(visible(role), `Remove the role ${visible(role)} from ${visible(user.name)}`, () =>
-              revoke(user, role),
-            ),
+            user.singleSignOn
+              ? h("span", { class: "chip", title: "Granted by a trust rule" }, visible(role))
+              : chip(visible(role), `Remove the role ${visible(role)} from ${visible(user.name)}`, () =>
+                  revoke(user, role),
+                ),
           ),
           (user.roles ?? []).length === 0 && h("span", { class: "muted" }, "none"),
         ],
-        text: (user) => JSON.stringify(user.roles ?? []),
+        text: (user) => JSON.stringify([user.singleSignOn, user.roles]),
       },
       {
         title: "Actions",
@@ -66,13 +69,13 @@ export function users(body, actions) {
         cell: (user) =>
           menu(`Actions for ${visible(user.name)}`, () => [
             ["Show permissions", query("#/access", { tab: "rights", user: user.name })],
-            ["Grant a role", () => grant(user)],
+            !user.singleSignOn && ["Grant a role", () => grant(user)],
             ["Tokens", query("#/access", { tab: "tokens", user: user.name })],
-            ["New token", () => newToken(user.name)],
-            ["Set password", () => setPassword(user.name, shown.reload)],
+            !user.singleSignOn && ["New token", () => newToken(user.name)],
+            !user.singleSignOn && ["Set password", () => setPassword(user.name, shown.reload)],
             ["Delete", () => drop(user).catch(toastProblem)],
           ]),
-        text: (user) => user.name,
+        text: (user) => `${user.name} ${user.singleSignOn}`,
       },
     ],
   });
@@ -171,7 +174,7 @@ export function users(body, actions) {
       ? leases > 0 && `${many(leases, "lease")}, including all locks and leased keys`
       : "the user's leases, including all locks and leased keys";
     const ended = [
-      "the user's password and open sessions",
+      user.singleSignOn ? "the user's open sessions" : "the user's password and open sessions",
       tokens.length > 0 && many(tokens.length, "API token"),
       leased,
     ];
@@ -183,7 +186,10 @@ export function users(body, actions) {
           "p",
           {},
           h("strong", { class: "break" }, visible(user.name)),
-          " will no longer be able to log in. The following will be removed immediately:",
+          user.singleSignOn
+            ? " can log in again for as long as the provider and a trust rule allow it."
+            : " will no longer be able to log in.",
+          " The following will be removed immediately:",
         ),
         h(
           "ul",
