@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal as _, Write};
 
+use vaylix_proto::api_token::redact;
+
 use crate::render::Escape;
 
 /// The destination of log lines.
@@ -46,9 +48,9 @@ pub(crate) fn print_document(text: &str) -> io::Result<()> {
     stdout.flush()
 }
 
-/// Writes one line to standard error.
+/// Writes one line to standard error, without any API token or JWT that it repeats.
 pub(crate) fn print_error(text: &str) -> io::Result<()> {
-    writeln!(io::stderr().lock(), "{text}")
+    writeln!(io::stderr().lock(), "{}", redact(text))
 }
 
 /// Writes `[WARN] [target] message` to standard error.

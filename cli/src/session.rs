@@ -388,9 +388,15 @@ impl Session {
             return Ok(false);
         };
         let Some(password) = Secret::read_replacement(path, &credentials.password) else { return Ok(false) };
+        let previous = credentials.clone();
         credentials.password = password.into();
         let login = Command::Auth { user: credentials.user.clone(), password: credentials.password.clone() };
-        Ok(self.send(&login)?.outcome() == Outcome::Done)
+        let answer = self.send(&login)?;
+        if answer.refusal() == Some(Code::EngineWorkerClosed) {
+            // The server has not checked the new password, so the next command tries it again.
+            self.config.connection.credentials = Some(previous);
+        }
+        Ok(answer.outcome() == Outcome::Done)
     }
 
     fn send(&mut self, command: &Command) -> Result<Answer, Error> {

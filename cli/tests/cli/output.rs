@@ -64,6 +64,21 @@ fn check(arguments: &[&str], input: &str, stdout: &str, stderr: &str, status: i3
 }
 
 #[test]
+fn a_login_with_a_jwt_is_repeated_while_the_server_fetches_its_key() {
+    let token = format!("eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.{}", "z".repeat(12_000));
+    let mut logins = 0;
+    let server = MockServer::start(move |_| {
+        logins += 1;
+        let not_ready = ErrorReply::new(Code::EngineWorkerClosed, "unknown key");
+        Action::Answer(if logins < 3 { Err(not_ready) } else { Ok(Reply::Ok) })
+    });
+    let arguments = ["--port", &server.port(), "--user", "shop"];
+    let run = client(&arguments, &[("VAYLIX_PASSWORD", &token)], "");
+    assert_eq!((run.stderr.as_str(), run.status), ("", Some(0)));
+    assert_eq!(server.commands(), vec![Command::Auth { user: "shop".into(), password: token.into() }; 3]);
+}
+
+#[test]
 fn a_script_prints_one_answer_per_line() {
     check(&[], "ping\r\n\r\n   \r\nget nope", &format!("{STARTUP}OK\nPONG\nNOT_FOUND\n{END}"), "", 0);
     check(&[], "", &format!("{STARTUP}OK\n{END}"), "", 0);

@@ -75,6 +75,72 @@ def test_a_token_is_taken_before_a_refusal_and_given_up_if_it_is_wrong(file: Pat
     assert not call.is_done
 
 
+def long_jwt(signature: str) -> str:
+    """A JWT of the greatest length that servers accept."""
+    return "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.".ljust(12 * 1024, signature)
+
+
+def project(volume: Path, version: str, content: str, mode: int) -> None:
+    """Writes a new directory and replaces the link to it, as the kubelet does."""
+    (volume / version).mkdir()
+    (volume / version / "token").write_text(content)
+    (volume / version / "token").chmod(mode)
+    (volume / "..data_tmp").symlink_to(version)
+    (volume / "..data_tmp").replace(volume / "..data")
+
+
+def test_a_jwt_in_a_projected_volume_is_followed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    project(tmp_path, "..1", long_jwt("a"), 0o640)
+    (tmp_path / "token").symlink_to("..data/token")
+    login = options(f"vaylix://ann@db?password_file={tmp_path}/token").members.login
+    project(tmp_path, "..2", "", 0o644)
+    login.follow_file(0)
+    assert login.credentials == ("ann", long_jwt("a"))
+    (tmp_path / "..2/token").unlink()
+    login.follow_file(READ_INTERVAL_SECONDS)
+    assert login.credentials == ("ann", long_jwt("a"))
+    project(tmp_path, "..3", long_jwt("b"), 0o644)
+    login.follow_file(2 * READ_INTERVAL_SECONDS)
+    assert login.credentials == ("ann", long_jwt("b"))
+    assert not caplog.records
+
+
+def postpone_login(client: Caller) -> None:
+    client.connecting()
+    client.greet()
+    client.refuse(client.requests()[0], "SRV-005")
+    client.step()
+
+
+def test_the_previous_token_is_used_until_a_server_can_check_a_renewed_jwt(
+    file: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = connected(file)
+    file.write_text(long_jwt("z"))
+    client.now += READ_INTERVAL_SECONDS
+    client.call(commands.get("k"))
+    client.step()
+    postpone_login(client)
+    assert next_login(client) == "old"
+    client.answer(client.requests()[0], bytes32(b"v"))
+    client.now += READ_INTERVAL_SECONDS
+    call = client.call(commands.get("k"))
+    client.step()
+    assert next_login(client) == long_jwt("z")
+    client.refuse(client.requests()[0], "SRV-007")
+    postpone_login(client)
+    assert next_login(client) == long_jwt("z"), "an accepted JWT stays"
+    assert not call.is_done
+    assert "SRV-005" in caplog.text
+    assert "zzzz" not in caplog.text
+
+
+def test_an_error_hides_a_jwt_in_the_place_of_the_path() -> None:
+    with pytest.raises(InvalidError, match="cannot read") as raised:
+        options(f"vaylix://ann@db?password_file={long_jwt('z')}")
+    assert "zzzz" not in repr(raised.value)
+
+
 def test_a_stopped_watch_resumes_when_the_file_is_replaced_late(file: Path) -> None:
     watcher = Watcher()
     watcher.feeds.members.login.use_file("ann", PasswordFile(str(file)))

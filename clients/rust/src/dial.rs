@@ -169,6 +169,9 @@ impl Servers {
         let refusal = match timeout(self.silence_max, greeting).await {
             Ok(Ok(Ok(health))) => {
                 self.has_connected.store(true, Ordering::Relaxed);
+                if let Some(file) = &self.password_file {
+                    file.on_accepted(link.credentials.as_ref());
+                }
                 let whereabouts = self.learn(&link, &health);
                 return Ok((link, whereabouts));
             }
@@ -192,6 +195,8 @@ impl Servers {
         let is_outdated = !self.login.is(link.credentials.as_ref());
         if refusal.known_code() != Some(Code::EngineWorkerClosed) {
             self.login.record_refusal(link.credentials);
+        } else if let Some(file) = &self.password_file {
+            file.on_not_ready(&self.login, link.credentials.as_ref());
         }
         let error = Error::refused(refusal, false);
         let is_final = error.kind() != ErrorKind::Unavailable && !is_outdated;

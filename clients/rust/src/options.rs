@@ -92,11 +92,11 @@ impl Options {
         self
     }
 
-    /// The file whose first line is the user's password or API token. A password that is given otherwise is used
-    /// until the file has another one.
+    /// The file whose first line is the user's password, API token or JWT. A password that is given otherwise is
+    /// used until the file has another one.
     ///
-    /// The client reads the file again when its login is refused, and takes a new API token within 30 seconds. So
-    /// locks and watches continue if the file is replaced before the old token is revoked.
+    /// The client reads the file again when its login is refused, and takes a new API token or JWT within 30 seconds.
+    /// So locks and watches continue if the file is replaced before the old token expires or is revoked.
     #[must_use]
     pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.password_file = Some(path.into());

@@ -1,8 +1,8 @@
 //! Keeps a client's login in step with its password file.
 //!
 //! After a refused login, the client continues with whatever new content the file has. It also reads the file at
-//! intervals, but then takes only an API token, which is valid before it is distributed. A password may reach the
-//! file before the server has it, and each attempt with it would count towards a lockout.
+//! intervals, but then takes only an API token or a JWT, which is valid before it is distributed. A password may
+//! reach the file before the server has it, and each attempt with it would count towards a lockout.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use vaylix_proto::{Text, api_token};
+use vaylix_proto::{Text, api_token, jwt};
 use vaylix_settings::Secret;
 
 use crate::dial::Servers;
@@ -32,6 +32,8 @@ pub(crate) struct PasswordFile {
     taken: Mutex<Text>,
     /// The credentials to which the client returns if the token that has replaced them is refused.
     fallback: Mutex<Option<Credentials>>,
+    /// The credentials with a renewed JWT, until a server accepts them.
+    unproven: Mutex<Option<Credentials>>,
     /// Held by the one thread that reads, so that a file system that hangs blocks no more of them.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
@@ -40,7 +42,9 @@ impl PasswordFile {
     /// Gives `credentials` the password in the file, unless they have one.
     pub(crate) async fn open(path: PathBuf, credentials: Option<&mut Credentials>) -> Result<Self, Error> {
         let credentials = credentials.ok_or_else(|| Error::invalid("a password file requires a user"))?;
-        let invalid = |problem: String| Error::invalid(format!("the password file {problem}"));
+        // A token may have been given in the place of the path.
+        let invalid =
+            |problem: String| Error::invalid(format!("the password file {}", api_token::redact(&problem)));
         // The program may change its working directory.
         let path =
             std::path::absolute(&path).map_err(|error| invalid(format!("has no valid path: {error}")))?;
@@ -59,6 +63,7 @@ impl PasswordFile {
             user: credentials.user.clone(),
             taken,
             fallback: Mutex::default(),
+            unproven: Mutex::default(),
             reading: Arc::default(),
         })
     }
@@ -72,6 +77,30 @@ impl PasswordFile {
             *self.taken.lock().unwrap_or_else(PoisonError::into_inner) = fallback.password;
         }
         self.take_if(login, |_| true).await;
+    }
+
+    /// A server has accepted a login.
+    pub(crate) fn on_accepted(&self, accepted: Option<&Credentials>) {
+        self.take_unproven(accepted);
+    }
+
+    /// A server cannot check a login yet. A renewed JWT may be signed with a key that the cluster still has to fetch,
+    /// and leases must not expire meanwhile. So the client returns to the previous token until the next interval.
+    pub(crate) fn on_not_ready(&self, login: &Login, tried: Option<&Credentials>) {
+        if !self.take_unproven(tried) || !login.is(tried) {
+            return;
+        }
+        let fallback = self.fallback.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(fallback) = fallback {
+            self.taken.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&fallback.password);
+            login.set(fallback);
+        }
+    }
+
+    /// Returns whether these credentials were the unproven ones.
+    fn take_unproven(&self, credentials: Option<&Credentials>) -> bool {
+        let mut unproven = self.unproven.lock().unwrap_or_else(PoisonError::into_inner);
+        unproven.take_if(|unproven| credentials == Some(&*unproven)).is_some()
     }
 
     /// Returns the credentials that were replaced.
@@ -100,11 +129,15 @@ impl PasswordFile {
     }
 
     async fn on_interval(&self, login: &Login) {
-        let is_wanted = |password: &str| api_token::id_of(password).is_some() || login.is_refused();
+        let is_wanted = |password: &str| {
+            api_token::id_of(password).is_some() || jwt::is_jwt(password) || login.is_refused()
+        };
         if let Some(previous) = self.take_if(login, is_wanted).await {
             // A wrong file must not end a login that works.
             login.propose(previous.clone());
             *self.fallback.lock().unwrap_or_else(PoisonError::into_inner) = Some(previous);
+            *self.unproven.lock().unwrap_or_else(PoisonError::into_inner) =
+                login.credentials().filter(|renewed| jwt::is_jwt(&renewed.password));
         }
     }
 }
@@ -112,7 +145,7 @@ impl PasswordFile {
 /// Reads the file at intervals. Ends with the client.
 pub(crate) async fn follow(servers: Weak<Servers>) {
     let Some(mut logins) = servers.upgrade().map(|servers| servers.login.changes()) else { return };
-    while !matches!(timeout(READ_INTERVAL, logins.changed()).await, Ok(Err(_))) {
+    while timeout(READ_INTERVAL, logins.wait_for(|_| false)).await.is_err() {
         let Some(servers) = servers.upgrade() else { return };
         if let Some(file) = &servers.password_file {
             file.on_interval(&servers.login).await;
@@ -150,6 +183,70 @@ mod tests {
         assert_eq!(password(&login), "old");
         file.on_refusal(&login, login.credentials().as_ref()).await;
         assert_eq!(password(&login), token, "the file counts again once the old token is refused too");
+    }
+
+    /// A JWT of the greatest length that servers accept.
+    fn long_jwt(signature: char) -> String {
+        let start = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.";
+        format!("{start}{}", signature.to_string().repeat(jwt::BYTES_MAX - start.len()))
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn a_jwt_in_a_projected_volume_is_followed() {
+        use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+        let volume = tempfile::tempdir().unwrap();
+        let at = |name: &str| volume.path().join(name);
+        // The kubelet writes a new directory, and replaces the link to it.
+        let project = |version: &str, content: &str, mode: u32| {
+            fs::create_dir(at(version)).unwrap();
+            let token = at(version).join("token");
+            fs::write(&token, content).unwrap();
+            fs::set_permissions(&token, fs::Permissions::from_mode(mode)).unwrap();
+            symlink(version, at("..data_tmp")).unwrap();
+            fs::rename(at("..data_tmp"), at("..data")).unwrap();
+        };
+        project("..1", &long_jwt('a'), 0o640);
+        symlink("..data/token", at("token")).unwrap();
+        let mut credentials = Credentials::new("ann", "");
+        let file = PasswordFile::open(at("token"), Some(&mut credentials)).await.unwrap();
+        let login = Login::new(Some(credentials));
+
+        project("..2", "", 0o644);
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), long_jwt('a'), "an empty file");
+        fs::remove_dir_all(at("..2")).unwrap();
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), long_jwt('a'), "a missing file");
+        project("..3", &long_jwt('b'), 0o644);
+        file.on_interval(&login).await;
+        assert_eq!(password(&login), long_jwt('b'));
+        project("..4", &long_jwt('c'), 0o640);
+        file.on_refusal(&login, login.credentials().as_ref()).await;
+        assert_eq!(password(&login), long_jwt('c'));
+    }
+
+    #[tokio::test]
+    async fn the_previous_jwt_is_used_until_a_server_can_check_the_renewed_one() {
+        let (path, file, login) = open(&long_jwt('a')).await;
+        fs::write(&path, long_jwt('b')).unwrap();
+        file.on_interval(&login).await;
+        file.on_not_ready(&login, login.credentials().as_ref());
+        assert_eq!(password(&login), long_jwt('a'));
+        file.on_interval(&login).await;
+        file.on_accepted(login.credentials().as_ref());
+        file.on_not_ready(&login, login.credentials().as_ref());
+        assert_eq!(password(&login), long_jwt('b'), "an accepted JWT stays");
+    }
+
+    #[tokio::test]
+    async fn errors_and_debug_output_hide_a_misplaced_jwt() {
+        let token = long_jwt('z');
+        let mut credentials = Credentials::new(token.clone(), "");
+        let error = PasswordFile::open(token.into(), Some(&mut credentials)).await.err().unwrap();
+        let shown = format!("{error} {error:?} {credentials:?}");
+        assert!(shown.contains("eyJ…") && !shown.contains("zzzz"), "{shown}");
     }
 
     #[tokio::test]

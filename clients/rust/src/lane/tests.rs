@@ -468,6 +468,20 @@ async fn a_call_continues_with_the_password_that_has_replaced_a_refused_one_in_t
 }
 
 #[tokio::test]
+async fn a_login_is_repeated_while_the_server_is_not_ready() {
+    let logins = AtomicUsize::new(0);
+    let server = Server::start(move |command, _| match command {
+        Command::Auth { .. } if logins.fetch_add(1, Ordering::Relaxed) < 2 => {
+            refuse(Code::EngineWorkerClosed, "unknown key")
+        }
+        _ => usual(command),
+    });
+    let server = server.await;
+    let db = connect(&[&server]).await;
+    assert_eq!(within(db.get("a")).await.unwrap().unwrap(), "a");
+}
+
+#[tokio::test]
 async fn too_many_requests_are_sent_again_later() {
     let refused = AtomicUsize::new(3);
     let server = Server::start(move |command, _| match command {

@@ -191,7 +191,7 @@ impl Cluster {
     /// [`CallError`], which says whether the command may have been executed.
     pub async fn call(&mut self, command: &Command) -> Result<Answer, CallError> {
         let answer = if !self.has_choice() {
-            self.call_here(command).await
+            self.call_only_seed(command).await
         } else if self.transaction() != Transaction::Closed {
             let answer = self.call_here(command).await;
             if is_transaction_boundary(command) && answer.as_ref().is_ok_and(has_lost_leadership) {
@@ -253,6 +253,21 @@ impl Cluster {
         let deadline = limit.then(|| Instant::now() + self.config.deadline);
         let connection = self.connection.take().ok_or(CallError::NotSent(Error::Unusable))?;
         self.attempt(connection, command, None, deadline).await
+    }
+
+    /// Repeats only a login with a JWT, while the cluster fetches the key that has signed it.
+    async fn call_only_seed(&mut self, command: &Command) -> Result<Answer, CallError> {
+        if !matches!(command, Command::Auth { password, .. } if vaylix_proto::jwt::is_jwt(password)) {
+            return self.call_here(command).await;
+        }
+        let mut attempts = Attempts::new(&self.config);
+        loop {
+            let answer = self.call_here(command).await?;
+            let code = answer.as_ref().err().and_then(vaylix_proto::ErrorReply::known_code);
+            if code != Some(Code::EngineWorkerClosed) || !attempts.retry().await {
+                return Ok(answer);
+            }
+        }
     }
 
     async fn call_anywhere(&mut self, command: &Command) -> Result<Answer, CallError> {
