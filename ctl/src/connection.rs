@@ -30,8 +30,9 @@ use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
 
 use crate::connect::{ConnectionErrors, HTTP_2, dial, next_address};
-use crate::error::{Effect, Error, ErrorKind, FailedEndpoint};
+use crate::error::{Credential, Effect, Error, ErrorKind, FailedEndpoint};
 use crate::output::{Waiting, print_status};
+use crate::password::is_jwt;
 use crate::password_file::PasswordFile;
 use crate::render::time;
 use crate::settings::{Login, Settings};
@@ -48,6 +49,9 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(65);
 const LONG_ANSWER_TIME_MAX: Duration = Duration::from_secs(610);
 /// Timeout of the first response: the kernel accepts connections even for a frozen process.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
+/// A JWT with a new key is refused until the leader has fetched that key, which it does at most every 10 seconds.
+const NEW_KEY_RETRIES_MAX: u32 = 15;
+const NEW_KEY_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum size of a page.
 pub(crate) const PAGE_SIZE: u32 = 1000;
 /// A server checks a password only after it has read the request, so it takes larger ones only with a token.
@@ -95,6 +99,7 @@ pub(crate) struct ConnectedNode {
     pub(crate) address: String,
     pub(crate) channel: Channel,
     errors: ConnectionErrors,
+    credential: Credential,
 }
 
 impl ConnectedNode {
@@ -104,7 +109,10 @@ impl ConnectedNode {
             return Error::Unreachable(vec![FailedEndpoint::tls_error(&self.address, reason)]);
         }
         let reason = match ErrorKind::of(status, effect) {
-            ErrorKind::Refused(refusal) => return Error::Refused(Box::new(refusal)),
+            ErrorKind::Refused(mut refusal) => {
+                refusal.credential = self.credential;
+                return Error::Refused(Box::new(refusal));
+            }
             ErrorKind::Lost(reason) => self.errors.explain(reason),
         };
         let failure = FailedEndpoint::unreachable(&self.address, reason).caused_by(status);
@@ -188,6 +196,17 @@ impl Client {
         self.login.as_ref().map(|login| &*login.user)
     }
 
+    fn credential(&self) -> Credential {
+        let password = self.login.as_ref().map(|login| &*login.password).or_else(|| self.token());
+        if self.password_file.as_ref().is_some_and(PasswordFile::is_from_single_sign_on) {
+            Credential::SingleSignOn
+        } else if password.is_some_and(is_jwt) {
+            Credential::Jwt
+        } else {
+            Credential::Other
+        }
+    }
+
     /// A client for only one of the endpoints.
     pub(crate) fn for_endpoint(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], node: None, ..self.clone() }
@@ -197,7 +216,7 @@ impl Client {
         self.tls.as_ref()
     }
 
-    /// The API token of the login, if that has no user name.
+    /// The API token or JWT of the login, if that has no user name.
     pub(crate) fn token(&self) -> Option<&str> {
         self.authorization.as_ref()?.to_str().ok()?.strip_prefix("Bearer ")
     }
@@ -329,6 +348,7 @@ impl Client {
         let (mut failures, mut refused) = (Vec::new(), None);
         let mut was_redirected = false;
         let mut stale = None;
+        let mut new_key_retries = 0;
         while let Some(address) = next_address(&mut candidates).await {
             let node = match self.connect(&address).await {
                 Ok(node) => node,
@@ -388,6 +408,13 @@ impl Client {
                 if refusal.message.contains(REMOVED) && !kind.is_pinned && self.node.take().is_some() {
                     // A removed node tells its status, so an earlier call may have chosen it.
                     candidates = self.endpoints.iter().filter(|other| **other != address).cloned().collect();
+                } else if refusal.is(Stable::EngineWorkerClosed)
+                    && refusal.credential == Credential::Jwt
+                    && new_key_retries < NEW_KEY_RETRIES_MAX
+                {
+                    new_key_retries += 1;
+                    tokio::time::sleep(NEW_KEY_PAUSE).await;
+                    candidates.push_back(address);
                 }
                 refused = Some(refusal);
             } else if is_stale(status.metadata()) {
@@ -488,7 +515,8 @@ impl Client {
             return Ok(node.clone());
         }
         let (channel, errors) = dial(address, self.tls.as_ref(), self.timeout).await?;
-        let node = ConnectedNode { address: address.to_owned(), channel, errors };
+        let node =
+            ConnectedNode { address: address.to_owned(), channel, errors, credential: self.credential() };
         self.probe(&node).await?;
         Ok(node)
     }

@@ -152,6 +152,17 @@ pub(crate) struct ServerError {
     status: Code,
     /// The invalid field of the request, if the error names one.
     field: Option<String>,
+    /// What the request was authenticated with.
+    pub(crate) credential: Credential,
+}
+
+/// The kinds of credentials, as far as the advice after a refusal differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Credential {
+    /// The token that `vaylixctl login` has saved.
+    SingleSignOn,
+    Jwt,
+    Other,
 }
 
 impl ServerError {
@@ -172,6 +183,16 @@ impl ServerError {
             });
         }
         Some(match Stable::from_code(&self.code)? {
+            Stable::AuthenticationRequired | Stable::AuthenticationFailed
+                if self.credential == Credential::SingleSignOn =>
+            {
+                "your single sign-on has expired or was revoked; run `vaylixctl login`"
+            }
+            Stable::AuthenticationRequired | Stable::AuthenticationFailed
+                if self.credential == Credential::Jwt =>
+            {
+                "an administrator can see why the JWT is refused with `vaylixctl trust check`"
+            }
             Stable::AuthenticationRequired => {
                 "log in with --user and --password (VAYLIX_USER, VAYLIX_PASSWORD), or with a client \
                  certificate that identifies a user (--tls-cert)"
@@ -239,7 +260,14 @@ impl ErrorKind {
     /// Interprets the error of a request with this effect.
     pub(crate) fn of(status: &Status, effect: Effect) -> Self {
         let refused = |code, message, leader| {
-            Self::Refused(ServerError { code, message, leader, status: status.code(), field: field(status) })
+            Self::Refused(ServerError {
+                code,
+                message,
+                leader,
+                status: status.code(),
+                field: field(status),
+                credential: Credential::Other,
+            })
         };
         let Some(mut info) = status.get_details_error_info() else {
             return match status.code() {
@@ -324,6 +352,19 @@ mod tests {
                 panic!("{status}")
             };
             assert_eq!(refusal.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn an_expired_single_sign_on_advises_a_new_login() {
+        for code in ["SRV-007", "SRV-008"] {
+            let status = refused(Code::Unauthenticated, code, "refused", &[]);
+            let ErrorKind::Refused(mut refusal) = ErrorKind::of(&status, Effect::Read) else {
+                panic!("{status}")
+            };
+            assert!(!refusal.to_string().contains("vaylixctl login"), "{refusal}");
+            refusal.credential = Credential::SingleSignOn;
+            assert!(refusal.to_string().ends_with("run `vaylixctl login`)"), "{refusal}");
         }
     }
 

@@ -11,12 +11,13 @@ use crate::options::Options;
 use crate::render::{escaped, quoted};
 
 /// Every command is in one group.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Data", &["key", "watch", "prefix", "flag", "lock", "lease", "usage"]),
     ("Status", &["status", "health", "top", "members", "settings"]),
     ("Cluster", &["member", "leader", "drain", "maintenance", "upgrade", "snapshot", "storage"]),
     ("Recovery", &["backup", "archive", "import"]),
     ("Access", &["app", "token", "user", "role", "grant", "whoami", "session", "audit"]),
+    ("Single sign-on", &["login", "logout", "issuer", "trust"]),
     ("Setup", &["context", "completions", "man"]),
 ];
 

@@ -49,7 +49,7 @@ pub(crate) struct Global {
     /// User to log in as [default: vaylix] [env: VAYLIX_USER]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Password or API token. Other local users can see command-line arguments, so prefer the environment
+    /// Password, API token or JWT. Other local users can see command-line arguments, so prefer the environment
     /// variable, a file or the prompt [default: the locally installed server's password, or vaylix on
     /// loopback] [env: VAYLIX_PASSWORD]
     #[arg(long, global = true, value_name = "PASSWORD")]
@@ -223,6 +223,26 @@ pub(crate) enum Command {
     /// Manage permissions
     #[command(subcommand)]
     Grant(GrantVerb),
+    /// Manage OpenID Connect providers for single sign-on and workload identity
+    #[command(subcommand)]
+    Issuer(crate::commands::IssuerVerb),
+    /// Map an issuer's tokens to users and roles
+    #[command(subcommand)]
+    Trust(crate::commands::TrustVerb),
+    /// Log in with single sign-on
+    #[command(
+        after_help = "The token is saved as the password file of the cluster's context, which is created if \
+                      there is none. A previous login with a password is kept as a separate context.\nSet \
+                      BROWSER to choose the browser. The provider must allow redirects to \
+                      http://127.0.0.1/callback on any port."
+    )]
+    Login {
+        /// Print the login URL and ask for the browser's final address, for example in an SSH session
+        #[arg(long)]
+        no_browser: bool,
+    },
+    /// Revoke and delete the token that `login` saved
+    Logout,
     /// Show the current user and their permissions
     Whoami,
     /// List and terminate sessions
@@ -753,6 +773,9 @@ pub(crate) enum AppVerb {
         /// Print the token instead of the URL
         #[arg(long)]
         print_token: bool,
+        /// Do not create an API token. Use this if the application logs in with a JWT or a client certificate
+        #[arg(long, conflicts_with_all = ["expires", "print_token"])]
+        no_token: bool,
     },
 }
 
@@ -803,6 +826,11 @@ pub(crate) fn life(text: &str) -> Result<u64, String> {
     seconds(SECONDS_MAX)(text).map(|seconds| seconds * 1000)
 }
 
+/// Reads the maximum lifetime of tokens as milliseconds; 0 for `off`.
+fn token_limit(text: &str) -> Result<u64, String> {
+    if text == "off" { Ok(0) } else { life(text) }
+}
+
 /// The commands for API tokens.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
@@ -834,6 +862,12 @@ pub(crate) enum TokenVerb {
     Revoke {
         /// Token ID as shown by `token list`, or the token itself
         id: String,
+    },
+    /// Show or set the maximum lifetime of new API tokens, and list existing tokens that last longer
+    Limit {
+        /// Maximum lifetime, such as 90d, or off. Existing tokens remain valid
+        #[arg(value_name = "DURATION|off", value_parser = token_limit)]
+        lifetime: Option<u64>,
     },
 }
 

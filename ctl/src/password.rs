@@ -3,7 +3,10 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
+use vaylix_proto::{api_token, jwt};
 
 use crate::error::Error;
 use crate::options::NewPassword;
@@ -115,6 +118,18 @@ fn first_line(bytes: &[u8]) -> Result<String, Error> {
     }
 }
 
+/// Whether a password is an API token or a JWT, which identify a user by themselves.
+pub(crate) fn is_token(password: &str) -> bool {
+    api_token::id_of(password).is_some() || is_jwt(password)
+}
+
+/// The header is decoded too, so that a password such as `eye.of.newt` remains a password.
+pub(crate) fn is_jwt(password: &str) -> bool {
+    let header = password.split_once('.').and_then(|(header, _)| URL_SAFE_NO_PAD.decode(header).ok());
+    let header = header.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
+    jwt::is_jwt(password) && header.is_some_and(|header| header.get("alg").is_some())
+}
+
 /// The new password of a user: from the options, or asked for twice. Empty with `--no-password`.
 pub(crate) fn new_password(given: &NewPassword, user: &str) -> Result<String, Error> {
     if given.no_password {
@@ -154,6 +169,12 @@ mod tests {
         for bytes in [&b""[..], b"\n", "\u{feff}\r\n".as_bytes(), b"\xff\n"] {
             assert_eq!(first_line(bytes).unwrap_err().exit_status(), 2, "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn a_password_with_two_dots_is_no_token() {
+        assert!(is_token("eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln"));
+        assert!(!is_token("eye.of.newt") && !is_token("eyJzdWIiOiJhIn0.a.b"));
     }
 
     #[test]

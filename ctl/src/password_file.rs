@@ -1,11 +1,18 @@
-//! The password file of a command that runs long enough for its API token to be replaced.
+//! The password file of a command that runs long enough for its API token or JWT to be replaced.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use vaylix_proto::Code;
 use vaylix_settings::Secret;
 
 use crate::error::Error;
+
+/// Marks the files that `vaylixctl login` writes. A setting in the context cannot: earlier releases refuse new ones.
+pub(crate) const SINGLE_SIGN_ON_EXTENSION: &str = "sso-token";
+
+pub(crate) fn is_from_single_sign_on(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == SINGLE_SIGN_ON_EXTENSION)
+}
 
 #[derive(Clone)]
 pub(crate) struct PasswordFile {
@@ -17,6 +24,10 @@ pub(crate) struct PasswordFile {
 impl PasswordFile {
     pub(crate) fn new(path: PathBuf, password: String) -> Self {
         Self { path, password }
+    }
+
+    pub(crate) fn is_from_single_sign_on(&self) -> bool {
+        is_from_single_sign_on(&self.path)
     }
 
     /// The new password in the file, if `error` has refused or ended the login. Each is returned once.

@@ -208,6 +208,12 @@ impl Settings {
         &self.user
     }
 
+    /// Whether every endpoint is among the `listed` ones of a context.
+    pub(crate) fn is_within(&self, listed: &[String]) -> bool {
+        let mut servers = self.endpoints.iter().map(|endpoint| Address::parse(endpoint));
+        servers.all(|server| server.is_ok_and(|server| is_listed(&server, listed)))
+    }
+
     /// The login. Asks for the password if none is configured, `accepts` refuses the default one, and there
     /// is a terminal. None if only a client certificate is configured: then it identifies the user.
     pub(crate) fn login(
@@ -290,11 +296,13 @@ fn check_same_cluster(
     )))
 }
 
-/// `VAYLIX_URL`, if it has an API token and names the host of every endpoint. The token goes to no other host.
+/// `VAYLIX_URL`, if it has an API token or a JWT and names the host of every endpoint. The token goes to no other host.
 fn url_with_token(endpoints: &[String], variable: &impl Fn(&str) -> Option<String>) -> Option<ConnectionUrl> {
     // The variable may be meant for another program.
     let url = parse_url("VAYLIX_URL", &variable("VAYLIX_URL")?).ok()?;
-    vaylix_proto::api_token::id_of(url.password.as_deref()?)?;
+    if !password::is_token(url.password.as_deref()?) {
+        return None;
+    }
     let is_named = |endpoint: &String| {
         let mut hosts = url.servers.iter().filter_map(|(host, _)| host.as_deref());
         Address::parse(endpoint)

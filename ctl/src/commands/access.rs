@@ -25,12 +25,15 @@ const ETCD_TOKENS_NOTE: &str = "note: any password logins to the etcd API were e
 
 pub(super) async fn whoami(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::READ, GetSessionRequest {}).await?;
-    let text = fields(&[
+    let mut lines = vec![
         ("User", answer.user.clone()),
         ("Roles", or_none(&answer.roles.join(", "))),
         ("Permissions", or_none(&permissions(&answer))),
-    ]);
-    session.ui.show(&answer, &text)
+    ];
+    if answer.single_sign_on {
+        lines.push(("Login", format!("single sign-on, until {}", time::timestamp(answer.expires_at_ms))));
+    }
+    session.ui.show(&answer, &fields(&lines))
 }
 
 /// The permissions of a user: first those for all keys, then those for some keys.
@@ -102,9 +105,14 @@ async fn users(mut session: Session) -> Result<(), Error> {
             yes_or_no(user.enabled),
             or_none(&user.roles.join(",")),
             yes_or_no(!user.no_password),
+            yes_or_no(user.single_sign_on),
         ]
     };
-    session.ui.show(&all, &table(&["NAME", "ENABLED", "ROLES", "PASSWORD"], all.users.iter().map(row)))
+    let mut heads = vec!["NAME", "ENABLED", "ROLES", "PASSWORD"];
+    if all.users.iter().any(|user| user.single_sign_on) {
+        heads.push("SSO");
+    }
+    session.ui.show(&all, &table(&heads, all.users.iter().map(row)))
 }
 
 /// Shows the permissions of a user, or checks one of them; then "no" is a failure.

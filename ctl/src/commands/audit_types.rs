@@ -18,7 +18,7 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("audit_repaired", "The node removed an incomplete last line from the audit log after a crash."),
     (
         "auth",
-        "A client logged in or failed to authenticate. Requests with a bearer API token get one event per token, address and hour, with the `method` `bearer`. For a rejected API token, `reason` is `unknown` (which includes revoked tokens), `expired`, `wrong_secret`, `wrong_user` or `malformed`.",
+        "A client logged in or failed to authenticate. Requests with a bearer API token get one event per token, address and hour, with the `method` `bearer`. For a rejected API token, `reason` is `unknown` (which includes revoked tokens), `expired`, `wrong_secret`, `wrong_user` or `malformed`. The `method` is `jwt` for a program's JWT and `sso` for a single sign-on. An accepted JWT has `issuer`, `subject`, `rule` and `jti`, and a rejected one has a `reason` such as `expired`, `wrong_audience` or `no_rule`.",
     ),
     ("backup", "A user created a backup."),
     ("backup_delete", "A user deleted a backup on the node."),
@@ -34,8 +34,11 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ),
     ("delete_range", "A user deleted keys by pattern or range."),
     ("drain", "A user started or stopped draining the node."),
+    ("issuer_delete", "A user deleted an issuer and its trust rules."),
+    ("issuer_set", "A user added an issuer or changed its settings."),
     ("key_forget", "A user erased the previous values of a key."),
     ("key_read", "A user read keys under an audited prefix."),
+    ("keys_rotated", "The leader stored the changed signing keys of an issuer."),
     ("leadership_transfer", "A user transferred leadership."),
     (
         "lease_end",
@@ -80,7 +83,11 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ),
     ("tls_reload", "The node reloaded its certificates."),
     ("token_create", "A user created an API token."),
+    ("token_limit", "A user set or removed the maximum lifetime of API tokens."),
     ("token_revoke", "A user revoked an API token."),
+    ("trust_add", "A user added a trust rule."),
+    ("trust_remove", "A user removed a trust rule."),
+    ("trust_reset", "A user made a trust rule reject all tokens issued earlier."),
     ("upgrade_finalized", "A user finalized an upgrade."),
     ("watch_ended", "A watch was closed. This event is recorded only with `--audit-commands`."),
 ];

@@ -10,10 +10,12 @@ pub(crate) mod configuration;
 mod context_transfer;
 mod contexts;
 pub(crate) mod feature_flags;
+mod identity;
 mod import;
 mod key_name;
 mod keys;
 mod locks;
+mod login;
 mod long_call;
 mod lost_keys;
 mod maintenance;
@@ -21,6 +23,7 @@ mod missing;
 mod remaining_tokens;
 mod shell;
 mod storage;
+mod token_limit;
 mod tokens;
 mod top;
 mod txn;
@@ -34,11 +37,12 @@ use std::path::Path;
 use serde::Serialize;
 use vaylix_admin_proto::Unary;
 use vaylix_admin_proto::v1::{GetSessionRequest, GetStatusRequest};
-use vaylix_proto::{Code, api_token};
+use vaylix_proto::Code;
 use vaylix_settings::{Contexts, file_in_force};
 
 pub(crate) use self::archive::ArchiveVerb;
 use self::configuration::PrefixVerb;
+pub(crate) use self::identity::{IssuerVerb, TrustVerb};
 pub(crate) use self::locks::lease_id;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
@@ -48,6 +52,7 @@ use crate::options::{
     UpgradeVerb, UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
+use crate::password::is_token;
 use crate::settings::{self, Settings};
 
 /// The file name of standard input and standard output.
@@ -115,9 +120,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
         command => check_preconditions(command, ui)?,
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let needs_login = !matches!(options.command, Command::Health);
+    let needs_login = !matches!(options.command, Command::Health | Command::Login { .. } | Command::Logout);
     let (session, settings, login) = open_session(&options.global, ui, &runtime, needs_login)?;
-    let outcome = runtime.block_on(dispatch(&options.command, session, &settings, login.as_ref()));
+    let outcome = runtime.block_on(dispatch(options, session, &settings, login.as_ref()));
     // After a signal, a question may still wait for its answer.
     runtime.shutdown_background();
     outcome
@@ -137,10 +142,8 @@ fn open_session(
         false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
     };
     client.password_file = login.as_ref().and_then(|login| settings.password_file(login));
-    // An API token needs no user name.
-    if let Some(token) =
-        login.take_if(|login| !settings.has_user && api_token::id_of(&login.password).is_some())
-    {
+    // An API token or a JWT needs no user name.
+    if let Some(token) = login.take_if(|login| !settings.has_user && is_token(&login.password)) {
         client.use_token(&token.password)?;
     }
     if let Some(login) = &login {
@@ -204,6 +207,10 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         }
         Command::Import(ImportVerb::Etcd(import)) if !import.plan => ui.check_can_confirm("import etcd"),
         Command::Token(TokenVerb::Revoke { .. }) => ui.check_can_confirm("token revoke"),
+        Command::Issuer(IssuerVerb::Delete { .. }) => ui.check_can_confirm("issuer delete"),
+        Command::Trust(TrustVerb::Remove { .. }) => ui.check_can_confirm("trust remove"),
+        Command::Trust(TrustVerb::Reset { .. }) => ui.check_can_confirm("trust reset"),
+        Command::Trust(TrustVerb::Check { file, .. }) => identity::trust::check_file_name(file),
         Command::User(UserVerb::Drop { .. }) => ui.check_can_confirm("user drop"),
         Command::Role(RoleVerb::Drop { .. }) => ui.check_can_confirm("role drop"),
         Command::Session(SessionVerb::End { .. }) => ui.check_can_confirm("session end"),
@@ -226,12 +233,12 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Error> {
 }
 
 async fn dispatch(
-    command: &Command,
+    options: &Options,
     session: Session,
     settings: &Settings,
     login: Option<&settings::Login>,
 ) -> Result<(), Error> {
-    match command {
+    match &options.command {
         Command::Status { watch: false } => cluster::status(session).await,
         Command::Status { watch: true } => cluster::watch(session).await,
         Command::Health => cluster::health(session).await,
@@ -267,6 +274,10 @@ async fn dispatch(
         Command::User(verb) => access::user(session, verb, settings.user()).await,
         Command::Role(verb) => access::role(session, verb).await,
         Command::Grant(verb) => access::grant(session, verb).await,
+        Command::Issuer(verb) => identity::issuers::run(session, verb).await,
+        Command::Trust(verb) => identity::trust::run(session, verb).await,
+        Command::Login { no_browser } => login::login(session, &options.global, settings, *no_browser).await,
+        Command::Logout => login::logout(session, &options.global, settings).await,
         Command::Whoami => access::whoami(session).await,
         Command::Session(verb) => access::session(session, verb).await,
         Command::Audit(verb) => audit::run(session, verb).await,

@@ -11,13 +11,13 @@ use vaylix_proto::{Code, api_token};
 
 use super::configuration::prefixes::warn_without_separator;
 use super::missing::{add_missing, describe_missing};
-use super::{Session, usage};
+use super::{Session, token_limit, usage};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{AppVerb, TokenVerb};
 use crate::output::print_status;
 use crate::render::table::table;
-use crate::render::{bytes, escaped, or_none, time};
+use crate::render::{bytes, escaped, or_none, time, yes_or_no};
 
 /// A response with a new token, and the URL for clients.
 #[derive(Serialize)]
@@ -36,6 +36,7 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
             let answer = session.client.call(Kind::CHANGE, message).await?;
             show_new(&session, &answer, *print_url)
         }
+        TokenVerb::Limit { lifetime } => token_limit::run(session, *lifetime).await,
         TokenVerb::Revoke { id } => {
             let id = api_token::id_of(id).unwrap_or(id);
             if !api_token::is_id(id) {
@@ -63,7 +64,7 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
 }
 
 pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Error> {
-    let AppVerb::Create { name, prefixes, expires, quota, print_token } = verb;
+    let AppVerb::Create { name, prefixes, expires, quota, print_token, no_token } = verb;
     let named = prefixes.read.iter().chain(&prefixes.write).chain(&prefixes.evaluate);
     for prefix in literal_prefixes(named) {
         warn_without_separator(prefix)?;
@@ -95,7 +96,12 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
         pattern: pattern.clone(),
     };
     let grants = grants.into_iter().map(grant).collect();
-    let message = CreateApplicationRequest { name: name.clone(), grants, ttl_ms: expires.unwrap_or(0) };
+    let message = CreateApplicationRequest {
+        name: name.clone(),
+        grants,
+        ttl_ms: expires.unwrap_or(0),
+        no_token: *no_token,
+    };
     let answer = session.client.call(Kind::CHANGE, message).await;
     if answer.as_ref().is_err_and(|error| error.is(Code::RoleAlreadyExists)) {
         print_status(&format!(
@@ -105,15 +111,33 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     }
     let CreateApplicationResponse { header, token, info, data_plane } = answer?;
     print_status(&format!("user and role {name} created, with {}", listed.join(", ")))?;
+    // A leader of an earlier release ignores `no_token`.
+    if *no_token
+        && let Some(id) = api_token::id_of(&token)
+        && let Err(error) = session.client.call(Kind::CHANGE, RevokeTokenRequest { id: id.to_owned() }).await
+    {
+        print_status(&format!(
+            "the leader runs an earlier release and has created a token; run `vaylixctl token revoke {id}`{}",
+            if quotas.is_empty() { "" } else { ", and set the quota with `vaylixctl prefix set --quota`" }
+        ))?;
+        return Err(error);
+    }
     for (prefix, quota_bytes) in quotas {
         if let Err(error) = usage::set_quota(&mut session, prefix, quota_bytes).await {
             // A script must not start the application without its quota.
-            print_status(
+            print_status(if *no_token {
+                "the quota could not be set; run `vaylixctl prefix set --quota`"
+            } else {
                 "the quota could not be set, so the application's token is not shown; run `vaylixctl \
-                 prefix set --quota`, and then `token create`",
-            )?;
+                 prefix set --quota`, and then `token create`"
+            })?;
             return Err(error);
         }
+    }
+    if *no_token {
+        let answer = CreateApplicationResponse { header, data_plane, ..Default::default() };
+        let text = format!("application {name} has no API token; use `vaylixctl trust add` to let it log in");
+        return session.ui.show(&answer, &text);
     }
     show_new(&session, &CreateTokenResponse { header, token, info, data_plane }, !print_token)
 }
@@ -186,9 +210,13 @@ async fn list(mut session: Session, user: String) -> Result<(), Error> {
             time::timestamp(token.expires_at_ms),
             if token.expired { "expired" } else { "valid" }.to_owned(),
             last_use(token, &all),
+            yes_or_no(token.single_sign_on),
         ]
     };
-    let heads = ["ID", "USER", "NAME", "CREATED", "EXPIRES", "STATE", "LAST USED"];
+    let mut heads = vec!["ID", "USER", "NAME", "CREATED", "EXPIRES", "STATE", "LAST USED"];
+    if all.tokens.iter().any(|token| token.single_sign_on) {
+        heads.push("SSO");
+    }
     session.ui.show(&all, &table(&heads, all.tokens.iter().map(row)))?;
     // The list has all tokens, so the exit status stays 0.
     if !all.missing.is_empty() {

@@ -7,7 +7,8 @@ use super::is_unseen;
 /// Spaces between two columns.
 const GAP: usize = 2;
 
-/// Headings and rows; each column is as wide as its widest cell. No line feed at the end.
+/// Headings and rows; each column is as wide as its widest cell. Cells without a heading are omitted. No line feed at
+/// the end.
 pub(crate) fn table(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let rows: Vec<_> = rows.into_iter().collect();
     let width = |column: usize| {

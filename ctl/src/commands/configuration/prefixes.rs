@@ -294,7 +294,7 @@ fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
 }
 
 /// A duration in the largest unit that divides it.
-fn duration(ms: u64) -> String {
+pub(in crate::commands) fn duration(ms: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
     let (size, unit) = UNITS.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));
     format!("{}{unit}", ms / size)
