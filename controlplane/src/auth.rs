@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderValue, Method, Request};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
@@ -15,10 +16,11 @@ use vaylix_access::{
     Listener, network,
 };
 use vaylix_admin_proto::v1::ResponseHeader;
-use vaylix_http::{ClientCertificate, bearer_token};
+use vaylix_http::{ClientCertificate, Forwarded, bearer_token};
+use vaylix_proto::jwt::is_jwt;
 
 use crate::conn_info::ConnInfo;
-use crate::cookie::{self, SessionCookie};
+use crate::cookie::{self, Reach, SessionCookies};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{AUTHORIZATION_BYTES_MAX, REQUEST_TIME_MAX};
@@ -37,11 +39,11 @@ pub(crate) struct RequestAuth {
     credentials: Credentials,
     /// Whether the connection is encrypted.
     is_encrypted: bool,
-    /// The cookie of this server; none for requests that do not come over HTTP, and before the server is
+    /// The cookies of this server; none for requests that do not come over HTTP, and before the server is
     /// ready.
-    session_cookie: Option<SessionCookie>,
-    /// The `Set-Cookie` header of the response.
-    pub(crate) set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
+    cookies: Option<SessionCookies>,
+    /// The `Set-Cookie` headers of the response.
+    pub(crate) set_cookie_headers: Arc<Mutex<Vec<HeaderValue>>>,
     /// None for a forwarded request, which is never a stream.
     pub(crate) slot: Option<Arc<PermitSlot>>,
     /// Whether [`identify`](Self::identify) also waits until this node has applied all acknowledged writes.
@@ -102,12 +104,14 @@ impl RequestAuth {
         request_id: Uuid,
         span: Span,
         protocol: Protocol,
-        (method, headers): (&Method, &HeaderMap),
+        request: &Request<Body>,
     ) -> Self {
         let ConnInfo { peer, id, is_encrypted, certificate, .. } = conn;
-        let session_cookie =
-            if protocol == Protocol::Http { lifecycle.session_cookie(is_encrypted) } else { None };
-        let token = session_cookie.as_ref().and_then(|cookie| cookie.token(headers));
+        let (method, headers) = (request.method(), request.headers());
+        let is_https = is_encrypted || Forwarded::of(request).is_some_and(|forwarded| forwarded.is_https);
+        let ids = if protocol == Protocol::Http { lifecycle.ids() } else { None };
+        let cookies = ids.map(|ids| SessionCookies::of(ids, is_https, headers));
+        let token = cookies.as_ref().and_then(SessionCookies::token).map(str::to_owned);
         // The header decides alone, whether it is valid or not; other credentials are ignored then. Without a
         // header the same holds for a cookie.
         let credentials = match (Credentials::of(headers), token, certificate) {
@@ -119,7 +123,6 @@ impl RequestAuth {
             (Credentials::Missing, None, Some(certificate)) => Credentials::Certificate(certificate),
             (credentials, ..) => credentials,
         };
-        let set_cookie_header = Arc::default();
         Self {
             lifecycle,
             connection: Listener::ControlPlane.connection(id, peer),
@@ -127,8 +130,8 @@ impl RequestAuth {
             span,
             credentials,
             is_encrypted,
-            session_cookie,
-            set_cookie_header,
+            cookies,
+            set_cookie_headers: Arc::default(),
             slot: None,
             needs_current_state: false,
             is_stale: Arc::default(),
@@ -144,8 +147,8 @@ impl RequestAuth {
             span: Span::none(),
             credentials: Credentials::Forwarded(login),
             is_encrypted: false,
-            session_cookie: None,
-            set_cookie_header: Arc::default(),
+            cookies: None,
+            set_cookie_headers: Arc::default(),
             slot: None,
             needs_current_state: false,
             is_stale: Arc::default(),
@@ -161,24 +164,50 @@ impl RequestAuth {
         matches!(self.credentials, Credentials::Forwarded(_))
     }
 
-    /// Stores a token in the browser's cookie.
+    /// Stores a token in the browser's cookie for this node, and removes that for the cluster. A token that
+    /// came in the cluster's cookie stays there.
+    ///
+    /// # Errors
+    /// As [`check_cookies`](Self::check_cookies).
+    pub(crate) fn set_cookie(&self, token: &str) -> Result<()> {
+        self.store_cookie(self.cookies()?.reach_of(token), token)
+    }
+
+    /// Stores a token that all nodes accept in the browser's cookie for the cluster, and removes that for this
+    /// node.
+    ///
+    /// # Errors
+    /// As [`check_cookies`](Self::check_cookies).
+    pub(crate) fn set_cluster_cookie(&self, token: &str) -> Result<()> {
+        self.store_cookie(Reach::Cluster, token)
+    }
+
+    /// Checks that the response can set a cookie.
     ///
     /// # Errors
     /// `SRV-030` for requests that do not come over HTTP.
-    pub(crate) fn set_cookie(&self, token: &str) -> Result<()> {
-        let line = self.session_cookie.as_ref().and_then(|cookie| cookie.store_header(token));
-        let line =
-            line.ok_or_else(|| ApiError::field("cookie", "cookies are available only through the JSON API"))?;
-        *self.set_cookie_header.lock() = Some(line);
+    pub(crate) fn check_cookies(&self) -> Result<()> {
+        self.cookies().map(drop)
+    }
+
+    fn cookies(&self) -> Result<&SessionCookies> {
+        let refusal = || ApiError::field("cookie", "cookies are available only through the JSON API");
+        self.cookies.as_ref().ok_or_else(refusal)
+    }
+
+    fn store_cookie(&self, reach: Reach, token: &str) -> Result<()> {
+        let lines = self.cookies()?.store_headers(reach, token);
+        *self.set_cookie_headers.lock() =
+            lines.ok_or_else(|| ApiError::field("cookie", "the token is not valid in a cookie"))?;
         Ok(())
     }
 
-    /// Removes the browser's cookie, if it sent one and the request has the CSRF token.
+    /// Removes the browser's cookies, if it sent any and the request has the CSRF token.
     pub(crate) fn clear_cookie(&self) {
-        if let (Credentials::Cookie { is_csrf_safe: true, .. }, Some(session_cookie)) =
-            (&self.credentials, &self.session_cookie)
+        if let (Credentials::Cookie { is_csrf_safe: true, .. }, Some(cookies)) =
+            (&self.credentials, &self.cookies)
         {
-            *self.set_cookie_header.lock() = session_cookie.clear_header();
+            *self.set_cookie_headers.lock() = cookies.clear_headers();
         }
     }
 
@@ -280,8 +309,17 @@ impl RequestAuth {
     /// # Errors
     /// `SRV-005` before the server is ready, `SRV-012` when too many logins are in progress.
     pub(crate) fn for_login(&self, name: &str) -> Result<Caller> {
+        self.before_login(Some(name))
+    }
+
+    /// Like [`for_login`](Self::for_login), for a request that names no user.
+    pub(crate) fn without_login(&self) -> Result<Caller> {
+        self.before_login(None)
+    }
+
+    fn before_login(&self, name: Option<&str>) -> Result<Caller> {
         if let Some(slot) = &self.slot {
-            slot.acquire_for_login(network(self.connection.peer.ip()), Some(name))?;
+            slot.acquire_for_login(network(self.connection.peer.ip()), name)?;
         }
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
         Ok(self.caller(&gateway, gateway.new_client(self.connection)))
@@ -301,7 +339,9 @@ impl RequestAuth {
     }
 
     fn caller(&self, gateway: &Gateway, client: ClientContext) -> Caller {
-        let (token, certificate) = (self.token().map(str::to_owned), self.certificate().cloned());
+        // The caller itself checks that a login by JWT is still valid.
+        let token = self.token().filter(|token| !is_jwt(token)).map(str::to_owned);
+        let certificate = self.certificate().cloned();
         let check_login = move |gateway: &Gateway| {
             certificate.as_ref().map_or(Ok(()), |certificate| certificate.check())?;
             token.as_ref().map_or(Ok(()), |token| gateway.check_token(token).map(drop))
@@ -346,9 +386,10 @@ mod tests {
 
     #[test]
     fn unreadable_credentials_are_not_treated_as_missing() {
-        for value in
-            ["Basic", "Basic !", "Basic YWI=", "Basic /w==", "Digest x", "Bearer ", &"x".repeat(5000)]
-        {
+        let bearer = |len: usize| format!("Bearer {}", "x".repeat(len - "Bearer ".len()));
+        assert!(matches!(credentials(&bearer(AUTHORIZATION_BYTES_MAX)), Credentials::Token(_)));
+        let too_long = bearer(AUTHORIZATION_BYTES_MAX + 1);
+        for value in ["Basic", "Basic !", "Basic YWI=", "Basic /w==", "Digest x", "Bearer ", &too_long] {
             assert!(matches!(credentials(value), Credentials::Unreadable), "{value}");
         }
         let mut twice = HeaderMap::new();

@@ -1,4 +1,4 @@
-//! The cookie in which a browser keeps a token, and the protection against cross-site request forgery.
+//! The cookies in which a browser keeps a token, and the protection against cross-site request forgery.
 //!
 //! Browsers send cookies also with requests that pages of other sites cause, so a cookie alone permits no changes: a
 //! change must have a *CSRF token* too, which only a page that has read a response of this server can know. It is
@@ -13,8 +13,9 @@ use vaylix_access::convert::hex;
 /// The header with the CSRF token.
 pub(crate) const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");
 
-/// Prefix of the names of our cookies.
-const NAME_PREFIX: &str = "vaylix_session";
+/// Prefixes of the names of a node's cookie and of a cluster's.
+const NODE_PREFIX: &str = "vaylix_session";
+const CLUSTER_PREFIX: &str = "vaylix_cluster";
 /// With TLS, browsers accept a cookie of such a name only from this very host, and send it over TLS only.
 const HOST_PREFIX: &str = "__Host-";
 /// Digits of a node's id in the name of its cookie.
@@ -22,23 +23,86 @@ const ID_DIGITS: usize = 8;
 /// The message whose authentication code is the CSRF token.
 const LABEL: &[u8] = b"vaylix console confirmation";
 
+/// The nodes that accept the token of a cookie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Node,
+    Cluster,
+}
+
+/// The cookie of this node and that of its cluster, each with the token that a request has in it.
+#[derive(Clone)]
+pub(crate) struct SessionCookies {
+    node: (SessionCookie, Option<String>),
+    cluster: (SessionCookie, Option<String>),
+}
+
+impl SessionCookies {
+    pub(crate) fn of(
+        (node_id, cluster_id): (&str, [u8; 16]),
+        is_encrypted: bool,
+        headers: &HeaderMap,
+    ) -> Self {
+        let with_token = |cookie: SessionCookie| {
+            let token = cookie.token(headers);
+            (cookie, token)
+        };
+        Self {
+            node: with_token(SessionCookie::of(node_id, is_encrypted)),
+            cluster: with_token(SessionCookie::named(CLUSTER_PREFIX, &hex(&cluster_id), is_encrypted)),
+        }
+    }
+
+    /// The token of the request. If it has two, the cluster's is newer: a login on any node removes that cookie.
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.cluster.1.as_deref().or(self.node.1.as_deref())
+    }
+
+    /// The cookie for a token: the cluster's if the request has it there.
+    pub(crate) fn reach_of(&self, token: &str) -> Reach {
+        if self.cluster.1.as_deref() == Some(token) { Reach::Cluster } else { Reach::Node }
+    }
+
+    /// The `Set-Cookie` values that store a token in one cookie, and remove the other if the request has it.
+    pub(crate) fn store_headers(&self, reach: Reach, token: &str) -> Option<Vec<HeaderValue>> {
+        let ((cookie, _), other) = match reach {
+            Reach::Node => (&self.node, &self.cluster),
+            Reach::Cluster => (&self.cluster, &self.node),
+        };
+        Some(std::iter::once(cookie.store_header(token)?).chain(removal(other)).collect())
+    }
+
+    /// The `Set-Cookie` values that remove the cookies that the request has.
+    pub(crate) fn clear_headers(&self) -> Vec<HeaderValue> {
+        [&self.node, &self.cluster].into_iter().filter_map(removal).collect()
+    }
+}
+
+fn removal((cookie, token): &(SessionCookie, Option<String>)) -> Option<HeaderValue> {
+    token.as_ref().and_then(|_| cookie.clear_header())
+}
+
 /// A cookie by name. Cookies are not specific to a port, so nodes on one host use different names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SessionCookie {
+#[derive(Clone)]
+struct SessionCookie {
     name: String,
     is_encrypted: bool,
 }
 
 impl SessionCookie {
     /// The cookie of the node with this id.
-    pub(crate) fn of(node_id: &str, is_encrypted: bool) -> Self {
+    fn of(node_id: &str, is_encrypted: bool) -> Self {
         let digits: String = node_id.chars().filter(char::is_ascii_alphanumeric).take(ID_DIGITS).collect();
-        let prefix = if is_encrypted { HOST_PREFIX } else { "" };
-        Self { name: format!("{prefix}{NAME_PREFIX}_{digits}"), is_encrypted }
+        Self::named(NODE_PREFIX, &digits, is_encrypted)
+    }
+
+    fn named(prefix: &str, id: &str, is_encrypted: bool) -> Self {
+        let host = if is_encrypted { HOST_PREFIX } else { "" };
+        Self { name: format!("{host}{prefix}_{id}"), is_encrypted }
     }
 
     /// The token in the cookie of a request. Other sites of the domain can set cookies with any bytes.
-    pub(crate) fn token(&self, headers: &HeaderMap) -> Option<String> {
+    fn token(&self, headers: &HeaderMap) -> Option<String> {
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         let mut pairs = cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
@@ -46,12 +110,12 @@ impl SessionCookie {
     }
 
     /// The `Set-Cookie` value that stores a token until the browser is closed.
-    pub(crate) fn store_header(&self, token: &str) -> Option<HeaderValue> {
+    fn store_header(&self, token: &str) -> Option<HeaderValue> {
         self.line(token, "")
     }
 
     /// The `Set-Cookie` value that removes the token.
-    pub(crate) fn clear_header(&self) -> Option<HeaderValue> {
+    fn clear_header(&self) -> Option<HeaderValue> {
         self.line("", "; Max-Age=0")
     }
 
@@ -121,6 +185,25 @@ mod tests {
         assert_eq!(encrypted, "__Host-vaylix_session_01234567=t; Path=/; HttpOnly; SameSite=Strict; Secure");
         let gone = SessionCookie::of("0", true).clear_header().unwrap();
         assert!(gone.to_str().unwrap().ends_with("Secure; Max-Age=0"));
+    }
+
+    #[test]
+    fn the_cookies_of_the_node_and_the_cluster_replace_each_other() {
+        let (node, cluster) = ("vaylix_session_01", format!("vaylix_cluster_{}", "ab".repeat(16)));
+        let of = |line: &str| SessionCookies::of(("01", [0xab; 16]), false, &headers(&[("cookie", line)]));
+        let pairs = |lines: Vec<HeaderValue>| {
+            Vec::from_iter(lines.iter().map(|line| line.to_str().unwrap().split(';').next().unwrap()))
+                .join(" ")
+        };
+        let stored = |cookies: &SessionCookies, reach| pairs(cookies.store_headers(reach, "t").unwrap());
+
+        let both = of(&format!("{node}=n; {cluster}=c"));
+        assert_eq!((both.token(), of(&format!("{node}=n")).token()), (Some("c"), Some("n")));
+        assert_eq!((both.reach_of("c"), both.reach_of("t")), (Reach::Cluster, Reach::Node));
+        assert_eq!(stored(&both, Reach::Node), format!("{node}=t {cluster}="));
+        assert_eq!(stored(&both, Reach::Cluster), format!("{cluster}=t {node}="));
+        assert_eq!(pairs(both.clear_headers()), format!("{node}= {cluster}="));
+        assert_eq!(stored(&of(""), Reach::Node), format!("{node}=t"));
     }
 
     #[test]

@@ -6,7 +6,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use vaylix_access::{Access, Gateway, NodeHealth};
 
-use crate::cookie::SessionCookie;
 use crate::handlers::Handlers;
 use crate::metrics_history::MetricsHistory;
 use crate::request_metrics::RequestMetrics;
@@ -118,9 +117,11 @@ impl Lifecycle {
         &self.0.metrics_history
     }
 
-    /// The cookie of this node; `None` before the server is ready.
-    pub(crate) fn session_cookie(&self, is_encrypted: bool) -> Option<SessionCookie> {
-        self.0.node_id.get().map(|id| SessionCookie::of(id, is_encrypted))
+    /// The ids of this node and of its cluster; `None` before the server is ready. The second changes when the
+    /// node joins a cluster.
+    pub(crate) fn ids(&self) -> Option<(&str, [u8; 16])> {
+        let cluster_id = self.0.state.borrow().access.as_ref()?.gateway.cluster_id();
+        Some((self.0.node_id.get()?.as_str(), cluster_id))
     }
 
     /// The counters of requests to the control plane.

@@ -92,8 +92,8 @@ pub(crate) const DELIMITERS_MAX: usize = 8;
 /// Size of a gRPC response.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Length of the `authorization` header: the longest name and password are shorter.
-pub(crate) const AUTHORIZATION_BYTES_MAX: usize = 4 * 1024;
+/// Length of the `authorization` header: room for a JWT as a bearer token.
+pub(crate) const AUTHORIZATION_BYTES_MAX: usize = 15 * 1024;
 
 /// Length of a request id that the client chooses.
 pub(crate) const REQUEST_ID_BYTES_MAX: usize = 64;

@@ -44,6 +44,11 @@ pub(crate) fn page(
         "Log lines dropped because the log was not being read.",
     );
     page.sample("vaylix_log_lines_dropped_total", "", vaylix_telemetry::dropped_log_lines());
+    page.gauge(
+        "vaylix_audit_stdout_lag_events",
+        "Audit events not yet copied to standard output; 0 without --audit-stdout.",
+        vaylix_access::audit::stdout_lag(),
+    );
     let counts = request_metrics.counts();
     page.family(
         "vaylix_admin_requests_refused_total",

@@ -21,7 +21,7 @@ use tracing::{Instrument as _, Span};
 use uuid::Uuid;
 use vaylix_access::network;
 use vaylix_fairness::User;
-use vaylix_http::{PendingBodies, Permit, ShareLimit};
+use vaylix_http::{Forwarded, PendingBodies, Permit, ShareLimit};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
@@ -73,9 +73,10 @@ impl Middleware {
     pub(crate) async fn handle(
         &self,
         mut request: Request<Body>,
-        conn: ConnInfo,
+        mut conn: ConnInfo,
     ) -> (Response, Option<Permit>) {
         let begun = Instant::now();
+        conn.peer = Forwarded::of(&request).map_or(conn.peer, |forwarded| forwarded.peer);
         if let Some(uri) = api::with_escaped_key(request.uri()) {
             *request.uri_mut() = uri;
         }
@@ -88,9 +89,9 @@ impl Middleware {
             method = %request.method(), path = &*api::describe(&route, request.uri().path())
         );
         let trace_span = request_span(&request, &route, protocol, &conn);
-        let head = (request.method(), request.headers());
         let slot = Arc::new(PermitSlot::new(Arc::clone(&self.permits), conn.place.clone()));
-        let mut auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
+        let mut auth =
+            RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, &request);
         auth.slot = Some(Arc::clone(&slot));
         let reconnects = route.is_event_stream && may_be_event_source(request.headers());
         let answer = self.answer(request, &route, auth, protocol, &slot).instrument(span.clone()).await;
@@ -184,7 +185,7 @@ impl Middleware {
             // The cookie would not be accepted anyway, so the response reveals nothing else about the request.
             return Err(ApiError::missing_csrf_token());
         }
-        let set_cookie_header = auth.set_cookie_header.clone();
+        let set_cookie_headers = Arc::clone(&auth.set_cookie_headers);
         let is_stale = Arc::clone(&auth.is_stale);
         let may_prompt = allows_basic_auth_prompt(request.headers(), auth.uses_cookie());
         // The handlers do not need them, and they must not get into logs.
@@ -203,8 +204,8 @@ impl Middleware {
         };
         let answer = timeout(time_max, answer).await;
         let Ok(mut response) = answer.map_err(|_elapsed| ApiError::deadline_exceeded(route.may_change))??;
-        if let Some(line) = set_cookie_header.lock().take() {
-            response.headers_mut().insert(header::SET_COOKIE, line);
+        for line in set_cookie_headers.lock().drain(..) {
+            response.headers_mut().append(header::SET_COOKIE, line);
         }
         if is_stale.load(Ordering::Relaxed) {
             response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));

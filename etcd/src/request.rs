@@ -12,7 +12,7 @@ use vaylix_access::etcd::{Answer, Listing, Range, Txn};
 use vaylix_access::{Caller, ClientContext, Gateway};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_fairness::User;
-use vaylix_http::{ClientCertificate, NoPlace, bearer_token};
+use vaylix_http::{ClientCertificate, Forwarded, NoPlace, bearer_token};
 
 use crate::limits::LEADER_POLL;
 use crate::listener::{Connection, Shared};
@@ -36,6 +36,8 @@ pub(crate) struct Request {
 pub(crate) struct Origin {
     pub(crate) shared: Arc<Shared>,
     connection: Arc<Connection>,
+    /// Behind a trusted proxy, each request of a connection has its own address.
+    client: vaylix_access::Connection,
     pub(crate) span: Span,
     /// Whether the call fails when the node has no leader.
     pub(crate) needs_leader: bool,
@@ -55,7 +57,9 @@ impl Origin {
         let of_header = || headers.get(HOST)?.as_bytes().try_into().ok();
         let named = || request.uri().authority().cloned().or_else(of_header).map(Box::new);
         let authority = shared.settings.url.is_none().then(named).flatten();
-        Self { shared, connection, span, needs_leader, authority }
+        let mut client = connection.shared.client;
+        client.peer = Forwarded::of(request).map_or(client.peer, |forwarded| forwarded.peer);
+        Self { shared, connection, client, span, needs_leader, authority }
     }
 
     /// The URL at which this client reaches the node. Only a node that `is_alone` takes the client's word: in a
@@ -96,7 +100,7 @@ impl Origin {
 
     /// The sender of a request without a login.
     pub(crate) fn stranger(&self) -> User {
-        User::at(self.connection.shared.client.peer.ip())
+        User::at(self.client.peer.ip())
     }
 
     /// Counts a message towards the rate limit of its connection.
@@ -106,14 +110,14 @@ impl Origin {
 
     /// The request of a client that has no login yet.
     pub(crate) fn anonymous(&self) -> Request {
-        self.request(self.shared.gateway.new_client(self.connection.shared.client), None)
+        self.request(self.shared.gateway.new_client(self.client), None)
     }
 
     /// The request of the user that the token names, or else the certificate. As in etcd, a certificate whose
     /// name is no user is [denied](Status::DENIED).
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Request> {
         let Shared { gateway, etcd, settings, .. } = &*self.shared;
-        let connection = self.connection.shared.client;
+        let connection = self.client;
         if !gateway.requires_login() {
             return Ok(self.anonymous());
         }

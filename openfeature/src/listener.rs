@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use vaylix_access::flags::Flags;
 use vaylix_access::{Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection};
-use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket};
+use vaylix_http::{
+    Client, Failure, Forwarded, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket,
+};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
 
@@ -89,17 +91,33 @@ pub(crate) struct Listener {
     warnings: Mutex<Bucket>,
 }
 
-/// The client of a connection.
+/// The client of a connection. Each request has a clone.
+#[derive(Clone)]
 pub(crate) struct Connection {
-    pub(crate) shared: SharedConnection,
+    pub(crate) shared: Requester,
     pub(crate) place: Place,
+}
+
+/// The client of a request, and the rate limit that it shares with the other requests of its connection.
+#[derive(Clone)]
+pub(crate) struct Requester {
+    /// Behind a trusted proxy, each request has its own address.
+    pub(crate) client: vaylix_access::Connection,
+    accepted: Arc<SharedConnection>,
+}
+
+impl Requester {
+    /// Counts a request towards the rate limit; false if it exceeds the limit.
+    pub(crate) fn count_request(&self) -> bool {
+        self.accepted.count_request()
+    }
 }
 
 /// A response, and what it holds until it has been sent.
 pub(crate) type Answer = (Response<Body>, Option<Permit>);
 
 impl Service for Listener {
-    type Connection = Arc<Connection>;
+    type Connection = Connection;
 
     /// Python's resolver `rpc` sends its whole list of addresses as the authority.
     const MENDS_AUTHORITY: bool = true;
@@ -109,11 +127,15 @@ impl Service for Listener {
     }
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
-        let shared = SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer));
-        Arc::new(Connection { shared, place: client.place })
+        let accepted =
+            Arc::new(SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer)));
+        Connection { shared: Requester { client: accepted.client, accepted }, place: client.place }
     }
 
-    async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {
+    async fn handle(&self, request: Request<Body>, mut connection: Self::Connection) -> Answer {
+        if let Some(forwarded) = Forwarded::of(&request) {
+            connection.shared.client.peer = forwarded.peer;
+        }
         let page = Page::of(&request, &self.origins);
         if page.as_ref().is_some_and(|page| !page.is_allowed) {
             const MESSAGE: &str = "permission denied: the origin of this page is not in --flags-origins";

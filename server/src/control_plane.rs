@@ -79,7 +79,7 @@ impl BoundListeners {
         options: &Options,
     ) -> Listeners {
         let (user_rule, console) = (options.admin_cert_user.map(Into::into), !options.disable_console);
-        let mut listeners = Listeners::default();
+        let mut listeners = Listeners::new(options);
         for (socket, scope) in
             [(self.admin, Scope::Everything { console }), (self.metrics, Scope::MetricsOnly)]
         {

@@ -7,16 +7,26 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{error, warn};
 use vaylix_access::BoxFuture;
-use vaylix_http::Socket;
+use vaylix_http::{Network, Socket};
+
+use crate::options::Options;
 
 /// The running listeners.
-#[derive(Default)]
 pub(crate) struct Listeners {
     stop: watch::Sender<bool>,
     tasks: Vec<(&'static str, JoinHandle<()>)>,
+    trusted_proxies: Vec<Network>,
 }
 
 impl Listeners {
+    pub(crate) fn new(options: &Options) -> Self {
+        Self {
+            stop: watch::Sender::new(false),
+            tasks: Vec::new(),
+            trusted_proxies: options.trusted_proxy.clone(),
+        }
+    }
+
     /// Serves `socket` on `runtime` from now on. `serve` gets the future that tells it to stop.
     pub(crate) fn start(
         &mut self,
@@ -33,7 +43,7 @@ impl Listeners {
         let mut stopping = self.stop.subscribe();
         // An error means that the sender is gone, which is a reason to stop too.
         let shutdown = async move { drop(stopping.wait_for(|stop| *stop).await) };
-        let served = serve(socket, Box::pin(shutdown));
+        let served = serve(socket.behind(&self.trusted_proxies), Box::pin(shutdown));
         let task = runtime.spawn(async move {
             if let Err(error) = served.await {
                 error!(%error, "{name} failed");

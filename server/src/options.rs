@@ -17,6 +17,7 @@ use vaylix_consensus::limits::{
     KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STATE_CHECK_ENTRIES_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
 use vaylix_etcd::{BRANCH_LEN_DEFAULT, BRANCH_LEN_MAX};
+use vaylix_http::Network;
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
 use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
@@ -30,8 +31,8 @@ use crate::etcd;
 use crate::offline::setup::options::{Init, Invite, Join};
 use crate::settings_file::SettingsFile;
 use crate::value_parser::{
-    any, between, certificate_name, listener, password, path, port, positive, shared_password, text, time,
-    word,
+    any, between, certificate_name, listener, network, password, path, port, positive, shared_password, text,
+    time, word,
 };
 
 /// The settings from the command line and the environment, before they are checked.
@@ -72,6 +73,11 @@ pub(crate) struct Options {
     /// Close a connection that has been idle for this many seconds [default: never].
     #[arg(long, help_heading = NETWORK, value_parser = positive::<u64>(Seconds))]
     pub(crate) idle_timeout_seconds: Option<u64>,
+
+    /// Address or CIDR range of an HTTP proxy whose X-Forwarded-For and X-Forwarded-Proto headers are trusted
+    /// on the control plane, etcd and feature flag listeners. Can be repeated [default: none].
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', help_heading = NETWORK, value_parser = network)]
+    pub(crate) trusted_proxy: Vec<Network>,
 
     /// Log one line per request.
     #[arg(long, help_heading = NETWORK, value_parser = boolean)]
@@ -298,6 +304,11 @@ pub(crate) struct Options {
     /// commands are recorded.
     #[arg(long, help_heading = AUDIT, value_parser = boolean)]
     pub(crate) audit_commands: bool,
+
+    /// Also copy the audit log to standard output, one JSON object per line. A slow reader does not delay
+    /// requests, and catches up from the audit log files.
+    #[arg(long, help_heading = AUDIT, value_parser = boolean)]
+    pub(crate) audit_stdout: bool,
 
     /// Record commands that take longer than this many milliseconds in the audit log (0: off).
     #[arg(long, default_value_t = 100, help_heading = AUDIT, value_parser = any::<u64>(Milliseconds))]
@@ -1236,6 +1247,13 @@ pub(crate) mod tests {
     fn the_peers_of_a_cluster_are_a_list() {
         let parsed = parse(&["--replication-role", "leader", "--cluster-peers", "a@b:1,c@d:2"]).unwrap();
         assert_eq!(parsed.options.cluster_peers, ["a@b:1", "c@d:2"]);
+    }
+
+    #[test]
+    fn trusted_proxies_are_a_list_of_networks() {
+        let parsed = parse(&["--trusted-proxy", "10.0.0.0/8, ::1", "--trusted-proxy", "192.0.2.1"]).unwrap();
+        assert_eq!(parsed.options.trusted_proxy.len(), 3);
+        assert_eq!(parse(&["--trusted-proxy", "proxy.example.com"]).err().map(|e| e.exit_code()), Some(2));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::{EnumValueParser, OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, Error, ValueEnum};
+use vaylix_http::Network;
 use vaylix_settings::{Secret, Unit, ValueError, clean, number, timestamp};
 
 /// A parser for words, which gets them without what surrounds them.
@@ -72,6 +73,11 @@ pub(crate) fn text(text: &str) -> Result<String, ValueError> {
 #[expect(clippy::unnecessary_wraps, reason = "the form that clap wants")]
 pub(crate) fn listener(text: &str) -> Result<String, ValueError> {
     Ok(vaylix_settings::with_host(text, "0.0.0.0"))
+}
+
+/// An IP address, or a range of them in CIDR notation.
+pub(crate) fn network(text: &str) -> Result<Network, &'static str> {
+    clean(text).parse()
 }
 
 /// A time in milliseconds since 1970: that number, or a time as people write it.

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_util::io::InspectReader;
+use vaylix_fairness::User;
 use vaylix_tls::SharedTlsConfig;
 
 use crate::activity::InProgress;
@@ -35,6 +36,7 @@ use crate::limits::{
     PING_TIME_MAX, SEND_BUFFER_BYTES, WHOLE_BYTES_MAX,
 };
 use crate::places::Place;
+use crate::proxies::{Forwarded, Network};
 use crate::request_body::Rests;
 use crate::service::{Client, Failure, Service};
 use crate::share_limit::Permit;
@@ -46,6 +48,7 @@ pub(crate) struct Shared<S> {
     pub(crate) service: S,
     pub(crate) tls: Option<SharedTlsConfig>,
     pub(crate) limits: Limits,
+    pub(crate) proxies: Vec<Network>,
     /// Whether the listener is closing.
     pub(crate) closing: watch::Sender<bool>,
     pub(crate) rests: Arc<Rests>,
@@ -123,10 +126,15 @@ async fn serve<S: Service>(
             let mut in_progress = activity.begin();
             let (shared, conn) = (Arc::clone(&shared), conn.clone());
             let is_http2 = request.version() == http::Version::HTTP_2;
-            let request =
+            let mut request =
                 request.map(|body| if is_http2 { shared.rests.guard(body) } else { Body::new(body) });
             // Boxed, because the future is large and is moved about ten times on its way into a task.
             Box::pin(async move {
+                if let Some(forwarded) = Forwarded::read(&shared.proxies, peer, request.headers()) {
+                    // The previous request of this connection may have been another client's.
+                    vaylix_fairness::work_for(User::at(forwarded.peer.ip()));
+                    request.extensions_mut().insert(forwarded);
+                }
                 let (response, permit) = shared.service.handle(request, conn).await;
                 in_progress.set_unread(true);
                 let rest = Bytes::new();

@@ -22,6 +22,7 @@ use crate::connection::{Shared, serve_connection};
 use crate::grpc_gate;
 use crate::limits::{ACCEPT_PAUSE, Limits};
 use crate::places::Places;
+use crate::proxies::Network;
 use crate::request_body::Rests;
 use crate::service::{Failure, Service};
 
@@ -48,6 +49,7 @@ impl BindError {
 pub struct Socket {
     listener: StdListener,
     address: SocketAddr,
+    proxies: Vec<Network>,
 }
 
 impl Socket {
@@ -72,9 +74,15 @@ impl Socket {
             let listener = StdListener::from(socket);
             listener.set_nonblocking(true)?;
             let address = listener.local_addr()?;
-            Ok(Self { listener, address })
+            Ok(Self { listener, address, proxies: Vec::new() })
         };
         bind().map_err(|source| BindError { name, address: format!("{host}:{port}"), source, advice })
+    }
+
+    /// Trusts the proxies at these addresses: their requests have a [`Forwarded`](crate::Forwarded).
+    #[must_use]
+    pub fn behind(self, proxies: &[Network]) -> Self {
+        Self { proxies: proxies.to_vec(), ..self }
     }
 
     /// The bound address.
@@ -97,7 +105,7 @@ impl Socket {
         let Settings { tls, limits, connection_id_base: mut last_id } = settings;
         let closing = watch::Sender::new(false);
         let rests = Rests::new(closing.subscribe());
-        let shared = Arc::new(Shared { service, tls, limits, closing, rests });
+        let shared = Arc::new(Shared { service, tls, limits, proxies: self.proxies, closing, rests });
         let places = Places::new(limits.connections_max);
         let turns = Turns::new(Handle::current());
         let mut tasks = JoinSet::new();

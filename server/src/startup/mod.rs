@@ -203,6 +203,7 @@ impl Config {
         let slow_ms = Some(options.slow_command_threshold_ms).filter(|ms| *ms > 0);
         let mut settings = audit::Settings::new(path);
         settings.commands = options.audit_commands;
+        settings.stdout = options.audit_stdout;
         settings.slow_command_threshold = slow_ms.map(Duration::from_millis);
         settings.sync_interval = Duration::from_millis(options.audit_sync_interval_ms);
         settings.file_bytes_max = options.audit_max_bytes;

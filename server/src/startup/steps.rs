@@ -238,7 +238,7 @@ impl Bound {
         // This comes before the log line that the server is ready.
         vaylix_controlplane::accept_forwarded(&lifecycle, &access);
         lifecycle.serve(Arc::clone(&access));
-        let mut etcd_listener = Listeners::default();
+        let mut etcd_listener = Listeners::new(&config.options);
         self.etcd.serve(
             &mut etcd_listener,
             &config.options,

@@ -72,7 +72,7 @@ fn headers_that_are_too_large_are_refused() {
     );
     let status = send(address, format!("GET /{long} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes());
     assert!(matches!(status, Some(414 | 431)), "{status:?}");
-    let long = "y".repeat(5000);
+    let long = "y".repeat(15 * 1024);
     let response =
         http::request(address, "GET", "/v1/whoami", &[("authorization", &format!("Bearer {long}"))], b"")
             .unwrap();

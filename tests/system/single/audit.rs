@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use vaylix_proto::{Code, Command};
 use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Server, wait};
+use vaylix_testkit::{Server, http, wait};
 
 use crate::support::{info_on, refusing_address, run, run_server, vaylix};
 
@@ -96,6 +96,29 @@ fn a_torn_tail_is_repaired_and_logged() {
     let (output, status) = verify(&data_dir);
     assert_eq!(status, Some(0), "{output}");
     assert!(output.contains("unfinished_line=none\n"), "{output}");
+}
+
+#[test]
+fn standard_output_gets_each_line_of_the_audit_log_once() {
+    let mut server = Server::start(&["--audit-stdout", "--log-format", "json"]).unwrap();
+    Connection::login(server.address()).unwrap();
+    let authorization = http::basic("vaylix", "vaylix");
+    wait::until("the copy has caught up", || {
+        let headers = [("authorization", authorization.as_str())];
+        let page = http::request(server.admin_address().unwrap(), "GET", "/metrics", &headers, b"").unwrap();
+        // This request may add an event itself.
+        let lag = |line: &str| line.strip_prefix("vaylix_audit_stdout_lag_events ")?.parse::<u64>().ok();
+        page.text().lines().find_map(lag).filter(|events| *events <= 1)
+    });
+    Connection::login(server.address()).unwrap();
+    server.signal("TERM").unwrap();
+    let mut output = server.startup_log().to_vec();
+    output.extend(std::iter::from_fn(|| server.next_line().unwrap()));
+    assert!(server.wait().unwrap().success());
+    output.retain(|line| serde_json::from_str::<Value>(line).unwrap().get("audit_version").is_some());
+    let file = fs::read_to_string(server.data_dir().join("audit.log")).unwrap();
+    assert!(output.len() >= 2, "{output:?}");
+    assert_eq!(output, Vec::from_iter(file.lines()));
 }
 
 /// A server that is killed while it audits many failing logins starts again with an intact hash chain.

@@ -36,6 +36,7 @@ mod pauses;
 mod piped;
 mod placeholders;
 mod prompt;
+mod proxies;
 mod quotas;
 mod readme;
 mod recovery;

@@ -15,8 +15,8 @@ use super::chain::ChainHead;
 const DIGITS: usize = 20;
 /// Longest record of an event that is read, in bytes.
 const RECORD_BYTES_MAX: u64 = 1024;
-/// The record of the head is padded to this length, so that it covers the previous one.
-const HEAD_BYTES: usize = 128;
+/// A record that is written in place is padded to this length, so that it covers the previous one.
+const IN_PLACE_BYTES: usize = 128;
 
 /// Where the chain begins.
 #[derive(Serialize, Deserialize)]
@@ -107,11 +107,30 @@ pub(super) fn write_anchor(path: &Path, anchor: &Anchor) -> io::Result<()> {
 /// Records an event that is on disk. This follows each sync of the log, so it writes in place and does not sync: after
 /// a loss of power, the record may be that of an earlier event.
 pub(super) fn write_head(path: &Path, head: &ChainHead) -> io::Result<()> {
-    let mut record = serde_json::to_vec(head)?;
-    record.resize(HEAD_BYTES, b' ');
-    let mut file =
-        File::options().write(true).create(true).truncate(false).mode(0o600).open(head_path(path))?;
-    file.write_all(&record)
+    write_in_place(&head_path(path), head)
+}
+
+/// The last event that was copied to standard output; none if there is no readable record of one.
+pub(super) fn read_mirrored(path: &Path) -> Option<u64> {
+    let path = mirrored_path(path);
+    read_record(&path).unwrap_or_else(|error| {
+        tracing::warn!(
+            target: "server.audit", %error, path = %path.display(),
+            "cannot read the position of --audit-stdout: copying only new events"
+        );
+        None
+    })
+}
+
+/// Records that event, without a sync as for the head.
+pub(super) fn write_mirrored(path: &Path, sequence: u64) -> io::Result<()> {
+    write_in_place(&mirrored_path(path), &sequence)
+}
+
+fn write_in_place(path: &Path, record: &impl Serialize) -> io::Result<()> {
+    let mut record = serde_json::to_vec(record)?;
+    record.resize(IN_PLACE_BYTES, b' ');
+    File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?.write_all(&record)
 }
 
 /// Durably replaces a file by what `write` writes.
@@ -135,6 +154,10 @@ pub(super) fn anchor_path(path: &Path) -> PathBuf {
 
 fn head_path(path: &Path) -> PathBuf {
     with_suffix(path, "head")
+}
+
+fn mirrored_path(path: &Path) -> PathBuf {
+    with_suffix(path, "stdout")
 }
 
 /// The name for what another program has left at `path`, when the last event was `sequence`.

@@ -1,9 +1,9 @@
 //! The gateway's handle to the audit log: it reserves queue slots for events, and queues events.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use vaylix_fairness::Rooms;
 
 use super::event::{Event, EventHeader};
+use super::mirror::Mirror;
 use super::rate_limit::{EventRateLimiter, SuppressionKind};
 use super::verify::{self, Chain, VerifyError};
 use super::writer::{self, Writer};
@@ -20,6 +21,15 @@ use crate::core::limits::{AUDIT_QUEUE_EVENTS, AUDIT_RESERVED_PER_USER_MAX};
 
 /// How long a reader waits for events that are being written.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The log that is copied to the standard output of this process.
+static ON_STDOUT: OnceLock<Weak<State>> = OnceLock::new();
+
+/// The events that are yet to be copied to standard output; 0 without [`Settings::stdout`].
+#[must_use]
+pub fn stdout_lag() -> u64 {
+    ON_STDOUT.get().and_then(Weak::upgrade).map_or(0, |state| state.mirror_lag())
+}
 
 /// Settings of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +46,8 @@ pub struct Settings {
     pub file_bytes_max: u64,
     /// Number of closed files to keep.
     pub closed_files_max: usize,
+    /// Whether the lines are also copied to standard output.
+    pub stdout: bool,
     /// The result of an earlier verification.
     pub(super) verified: Option<Arc<Chain>>,
 }
@@ -51,6 +63,7 @@ impl Settings {
             sync_interval: Duration::from_millis(100),
             file_bytes_max: 32 * 1024 * 1024,
             closed_files_max: 16,
+            stdout: false,
             verified: None,
         }
     }
@@ -90,6 +103,17 @@ pub(super) struct State {
     /// Whether the writer thread must end even if it cannot write.
     pub(super) is_closing: AtomicBool,
     pub(super) rate_limiter: EventRateLimiter,
+    /// Set if the lines are copied to a stream.
+    pub(super) mirror: OnceLock<Mirror>,
+}
+
+impl State {
+    /// The events that were written, and are yet to be copied to the stream.
+    fn mirror_lag(&self) -> u64 {
+        self.mirror
+            .get()
+            .map_or(0, |mirror| self.sequence.load(Ordering::Relaxed).saturating_sub(mirror.copied()))
+    }
 }
 
 /// Reserved queue slots for events. Boxed, because every request has a place for it and few have one.
@@ -147,15 +171,19 @@ impl Log {
             sequence: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             rate_limiter: EventRateLimiter::new(Instant::now()),
+            mirror: OnceLock::new(),
         });
         // Every queued event holds a slot, so the queue has room for all of them and for `Close`.
         let (queue, receiver) = sync_channel(AUDIT_QUEUE_EVENTS + 1);
         let mut writer = Writer::open(settings.clone(), Arc::clone(&state), receiver)?;
+        let io = |source| VerifyError::Io { path: settings.path.clone(), source };
+        if settings.stdout {
+            writer.mirror_to(Box::new(std::io::stdout())).map_err(io)?;
+            ON_STDOUT.get_or_init(|| Arc::downgrade(&state));
+        }
         prepare(&mut writer);
-        let thread = std::thread::Builder::new()
-            .name("audit".to_owned())
-            .spawn(move || writer.run())
-            .map_err(|source| VerifyError::Io { path: settings.path.clone(), source })?;
+        let thread =
+            std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run()).map_err(io)?;
         Ok(Self(Arc::new(Shared {
             settings,
             queue,
@@ -248,6 +276,11 @@ impl Log {
     /// The sequence number of the last event that was written.
     pub(crate) fn sequence(&self) -> u64 {
         self.0.state.sequence.load(Ordering::Relaxed)
+    }
+
+    #[cfg(test)]
+    pub(super) fn mirror_lag(&self) -> u64 {
+        self.0.state.mirror_lag()
     }
 
     /// Writes and syncs all events and ends the thread; blocks until then. Later events are lost, so close the log only

@@ -32,7 +32,8 @@
 //! name, a dot, and the sequence number of its first event in 20 digits. The oldest files beyond the number to keep are
 //! deleted, and `<name>.anchor` records the last deleted event: `{"sequence":N,"hash":"…"}`. The first remaining file
 //! must continue it. `<name>.kept` has [some of the deleted events](kept), and `<name>.tokens` the
-//! [last uses of tokens](token_uses).
+//! [last uses of tokens](token_uses). `<name>.stdout` has the number of the last event that was [copied](mirror) to
+//! standard output.
 //!
 //! # Rotation by other programs
 //! Before each batch, the writer checks that its file is still at the path, and has not become shorter. Otherwise it
@@ -63,6 +64,7 @@ mod gap;
 mod kept;
 mod log;
 pub(crate) mod membership;
+mod mirror;
 pub(crate) mod named_keys;
 pub(crate) mod prefixes;
 mod rate_limit;
@@ -73,7 +75,7 @@ mod verify;
 mod writer;
 
 pub use gap::Gap;
-pub use log::Settings;
+pub use log::{Settings, stdout_lag};
 pub use read::{AuditCursor, AuditEvent, AuditPage, may_have_executed};
 pub use verify::{IncompleteLine, Summary, VerifyError, verify};
 

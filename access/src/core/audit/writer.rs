@@ -18,6 +18,7 @@ use super::files::{self, Anchor, ClosedFile};
 use super::gap::{self, Gap};
 use super::kept;
 use super::log::{Message, Settings, State};
+use super::mirror::Mirror;
 use super::verify::{self, VerifyError};
 use crate::core::convert::now_ms;
 use crate::core::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
@@ -165,6 +166,13 @@ impl Writer {
         Ok(writer)
     }
 
+    /// Starts copying the lines to `output`. Call it at most once, before [`run`](Self::run).
+    pub(super) fn mirror_to(&self, output: Box<dyn io::Write + Send>) -> io::Result<()> {
+        let mirror = Mirror::start(&self.settings.path, self.head.sequence, output)?;
+        self.state.mirror.get_or_init(|| mirror);
+        Ok(())
+    }
+
     #[cfg(test)]
     pub(crate) fn replace_file(&mut self, wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>) {
         let placeholder = Box::new(self.directory.try_clone().unwrap());
@@ -189,8 +197,11 @@ impl Writer {
                 self.rotate();
             }
             if !is_open {
-                return;
+                break;
             }
+        }
+        if let Some(mirror) = self.state.mirror.get() {
+            mirror.finish();
         }
     }
 
@@ -377,6 +388,9 @@ impl Writer {
         self.unsynced.clear();
         self.sync_due = None;
         self.record_head();
+        if let Some(mirror) = self.state.mirror.get() {
+            mirror.advance(self.head.sequence);
+        }
     }
 
     /// Retries a failed write or sync until all lines are durable. After a failed sync the content of the file is
@@ -507,7 +521,7 @@ pub(super) fn check(path: &Path) -> io::Result<()> {
     if !path.is_file() {
         return Err(io::Error::other(
             "the audit log must be a regular file, because the server reads it back; use `vaylixctl \
-             audit tail` to stream it",
+             audit tail` or --audit-stdout to stream it",
         ));
     }
     let _locked = open_active(path)?;
