@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::options::Global;
 use crate::output::print_status;
 use crate::password;
-use crate::password_file::PasswordFile;
+use crate::password_file::{PasswordFile, is_from_single_sign_on};
 
 /// The default address of a server's control plane.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:9174";
@@ -45,7 +45,7 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<ClientFiles>,
     pub(crate) timeout: Option<Duration>,
     user: String,
-    /// Whether a user was configured.
+    /// Whether a user was configured. The one that `login` has saved with its token does not count.
     pub(crate) has_user: bool,
     password: Password,
     /// Whether a user or a password was configured.
@@ -124,6 +124,8 @@ impl Settings {
             given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
         let file_in_url = url.take_password_file().map(PathBuf::from);
 
+        let context_logins =
+            [&selected, &current].map(|context| (context.user.clone(), context.password_file.clone()));
         let user =
             options.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
         let password = Password::of(options.password.clone(), options.password_file.clone())
@@ -147,6 +149,8 @@ impl Settings {
             }
         };
 
+        let is_single_sign_on = matches!(&password, Password::File(file)
+            if is_from_single_sign_on(file) && context_logins.contains(&(user.clone(), Some(file.clone()))));
         let has_credentials = user.is_some() || password != Password::Unset;
         let is_from_environment = !is_elsewhere && !is_from_context;
         if is_from_environment
@@ -195,7 +199,7 @@ impl Settings {
             context: is_from_context.then_some(name),
             tls: tls(ssl, ca_cert, cert, key)?,
             timeout: options.timeout.map(Duration::from_secs),
-            has_user: user.is_some(),
+            has_user: user.is_some() && !is_single_sign_on,
             user: user.unwrap_or_else(|| DEFAULT_USER.to_owned()),
             password,
             has_credentials,

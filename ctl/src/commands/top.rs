@@ -15,7 +15,6 @@ use super::cluster::{get_status, leader, role};
 use crate::connection::{Client, Kind};
 use crate::error::{Error, FailedEndpoint};
 use crate::output::{Ui, write};
-use crate::password::is_token;
 use crate::password_file::PasswordFile;
 use crate::render::table::table;
 use crate::render::{bytes, time, yes_or_no};
@@ -39,7 +38,7 @@ const HEADS: [&str; 11] =
 struct MonitoredEndpoint {
     address: String,
     client: Client,
-    /// What is exchanged for the token of a login; none with a client certificate, an API token or a JWT.
+    /// What is exchanged for the token of a login; none with a client certificate or a bearer token.
     login: Option<Login>,
     /// Where the password of `login` comes from.
     password_file: Option<PasswordFile>,
@@ -82,8 +81,6 @@ struct SharedDashboard {
 }
 
 pub(super) async fn run(mut session: Session, login: Option<&Login>, once: bool) -> Result<(), Error> {
-    // A token is cheap to check, so only a password is exchanged.
-    let login = login.filter(|login| !is_token(&login.password));
     let password_file = session.client.password_file.take_if(|_| login.is_some());
     let monitor = |address: &String| MonitoredEndpoint {
         address: address.clone(),
