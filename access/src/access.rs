@@ -10,6 +10,7 @@ use crate::archive::Archive;
 use crate::backup::{Backups, Scope, verification_reply};
 use crate::configuration::Configuration;
 use crate::core::auth::cache_sharing;
+use crate::core::auth::jwt::{Accepted, Rejection};
 use crate::core::forwarding::commands;
 use crate::core::forwarding::format::Format;
 use crate::core::gateway::OpenError;
@@ -19,6 +20,7 @@ use crate::core::settings::{Authentication, Settings};
 use crate::core::{Gateway, audit, errors};
 use crate::etcd::{self, Etcd};
 use crate::flags::Flags;
+use crate::identity::{self, Issuers};
 use crate::maintenance::Maintenance;
 use crate::status::Reports;
 use crate::users::Users;
@@ -34,6 +36,7 @@ pub struct Access {
     pub configuration: Configuration,
     pub etcd: Etcd,
     pub flags: Flags,
+    pub issuers: Issuers,
     pub maintenance: Maintenance,
     pub reports: Reports,
     pub users: Users,
@@ -64,11 +67,13 @@ impl Access {
         let flags = Flags::new(gateway.clone());
         let maintenance = Maintenance::new(gateway.clone());
         let reports = Reports::new(gateway.clone(), backups.clone(), maintenance.clone());
+        let users = Users::new(gateway.clone());
         let access = Arc::new(Self {
             archive: Archive::new(),
             configuration: Configuration::new(gateway.clone(), flags.clone()),
             etcd: Etcd::new(gateway.clone(), reports.clone()),
-            users: Users::new(gateway.clone()),
+            issuers: Issuers::new(gateway.clone(), users.clone()),
+            users,
             gateway,
             backups,
             flags,
@@ -101,6 +106,9 @@ impl Access {
                 }
                 Format::Passwords => Box::pin(async move {
                     cache_sharing::answer(access.as_ref().map(|access| &access.gateway), &request)
+                }),
+                Format::Identity => Box::pin(async move {
+                    identity::leader::answer(access.as_ref().map(|access| &access.issuers), request).await
                 }),
                 Format::Operation | Format::Figures => control_plane(request),
             }
@@ -175,5 +183,13 @@ impl Hooks for Access {
 
     fn write_rule(&self) -> &dyn WriteRule {
         &self.flags
+    }
+
+    fn verify_jwt<'a>(
+        &'a self,
+        token: &'a str,
+        user: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Option<Result<Accepted, Rejection>>, ErrorReply>> {
+        Box::pin(self.issuers.verify(token, user))
     }
 }

@@ -35,6 +35,7 @@ mod configuration;
 mod core;
 pub mod etcd;
 pub mod flags;
+pub mod identity;
 pub mod keys;
 pub mod locks;
 mod maintenance;

@@ -57,8 +57,6 @@ pub(crate) const READ_PAUSE_MAX: Duration = Duration::from_secs(4);
 pub(crate) const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// How long readers remember that an object cannot be read.
 pub(crate) const UNREADABLE_REMEMBERED: Duration = Duration::from_secs(600);
-/// A connection to the store ends after this time without progress.
-pub(crate) const STALL_MAX: Duration = Duration::from_secs(30);
 /// Immediate repetitions of a request, within the time after its first attempt.
 pub(crate) const REQUEST_RETRIES_MAX: usize = 2;
 pub(crate) const REQUEST_RETRY_TIME_MAX: Duration = Duration::from_secs(10);

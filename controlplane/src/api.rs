@@ -37,8 +37,8 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
-    access, archive, audit, audit_merge, backup, cluster, configuration, flags, keys, locks, maintenance,
-    prefixes, sessions, tokens, txn, usage,
+    access, archive, audit, audit_merge, backup, cluster, configuration, flags, identity, keys, locks,
+    maintenance, prefixes, sessions, tokens, txn, usage,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -181,6 +181,24 @@ operations! {
             revoke_permission(RevokePermissionRequest) = access::revoke_permission;
         POST "/v1/roles/{role}/plan-revocation" [Leader ReadOnly] =>
             plan_revocation(PlanRevocationRequest) = access::plan_revocation;
+    }
+    service IdentityService {
+        GET "/v1/login/options" [Open] =>
+            get_login_options(GetLoginOptionsRequest) = identity::get_login_options;
+        POST "/v1/login/begin" [Open ReadOnly] => begin_login(BeginLoginRequest) = identity::begin_login;
+        POST "/v1/login/finish" [Open] => finish_login(FinishLoginRequest) = identity::finish_login;
+        // Only the leader knows the outcome of its fetches.
+        GET "/v1/issuers" [Leader] => list_issuers(ListIssuersRequest) = identity::list_issuers;
+        PUT "/v1/issuers/{name}" [Leader] => set_issuer(SetIssuerRequest) = identity::set_issuer;
+        DELETE "/v1/issuers/{name}" [Leader] => delete_issuer(DeleteIssuerRequest) = identity::delete_issuer;
+        GET "/v1/trust" => list_trust_rules(ListTrustRulesRequest) = identity::list_rules;
+        POST "/v1/trust" [Leader] => add_trust_rule(AddTrustRuleRequest) = identity::add_rule;
+        DELETE "/v1/trust/{id}" [Leader] => remove_trust_rule(RemoveTrustRuleRequest) = identity::remove_rule;
+        POST "/v1/trust/{id}/reset" [Leader] =>
+            reset_trust_rule(ResetTrustRuleRequest) = identity::reset_rule;
+        POST "/v1/trust/check" [ReadOnly] => check_jwt(CheckJwtRequest) = identity::check_jwt;
+        GET "/v1/token-limit" => get_token_limit(GetTokenLimitRequest) = identity::get_token_limit;
+        PUT "/v1/token-limit" [Leader] => set_token_limit(SetTokenLimitRequest) = identity::set_token_limit;
     }
 }
 

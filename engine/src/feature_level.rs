@@ -13,7 +13,7 @@
 //! | 4 | 5 | 6 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease, etcd's data model, the history in snapshots, plans, managed prefixes |
 //! | 5 | 6 | 6 | 4 | keys that are not UTF-8; `CLEAR` and restores end etcd's leases; leases and large revisions in the history of keys; stamps; quotas; patterns of secrets that ignore case; one author's share of a history; budgets count bytes and sorting; revisions below 10^14; deeper transactions of etcd |
 //! | 6 | 7 | 6 | 4 | a restore continues above the revision of its backup |
-//! | 7 | 7 | 6 | 4 | a margin above each quota, for locks and small updates |
+//! | 7 | 7 | 6 | 4 | a margin above each quota, for locks and small updates; issuers, trust rules, people, and a limit on API tokens |
 
 use std::fmt;
 
@@ -71,6 +71,8 @@ impl FeatureLevel {
     pub const IMPORTED_LEASES: Self = Self(6);
     /// Locks and small updates may use a [margin](crate::quotas::Quota::with_margin_bytes) above a quota.
     pub const QUOTA_MARGIN: Self = Self(7);
+    /// Issuers, trust rules, people, and the limit on the lifetime of API tokens.
+    pub const IDENTITY: Self = Self(7);
     /// The highest level that this release supports.
     pub const LATEST: Self = Self(7);
 

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use vaylix_access::errors::{busy, invalid};
 use vaylix_access::{Caller, ClientContext, errors};
 use vaylix_http::{Permit, ShareLimit, bearer_token};
+use vaylix_proto::jwt::is_jwt;
 use vaylix_proto::{Code, ErrorReply, Text, api_token};
 
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, LARGE_RESPONSE_BYTES};
@@ -99,11 +100,15 @@ impl Listener {
         let bearer = header(AUTHORIZATION.as_str())?.and_then(bearer_token);
         let request_id = Uuid::now_v7().into_bytes();
         let offered = [bearer, header("x-api-key")?, token].into_iter().flatten();
-        // A gateway in front of the node may have added a token of its own.
-        let client = match offered.min_by_key(|token| !token.starts_with(api_token::PREFIX)) {
+        // A gateway in front of the node may have added a token of its own, most likely as the bearer token.
+        let api_token = offered.clone().find(|token| token.starts_with(api_token::PREFIX));
+        let client = match api_token
+            .or_else(|| offered.clone().rfind(|token| is_jwt(token)))
+            .or_else(|| offered.clone().next())
+        {
             _ if !self.gateway.requires_login() => self.gateway.new_client(connection.shared.client),
             // A stream would outlive the token of a login.
-            Some(token) if api_token::id_of(token).is_some() => {
+            Some(token) if api_token::id_of(token).is_some() || is_jwt(token) => {
                 self.gateway.client_from_bearer(connection.shared.client, request_id, token).await?
             }
             token => {

@@ -11,7 +11,9 @@ const START: &str = "eyJ";
 pub fn is_jwt(text: &str) -> bool {
     // `{` followed by whitespace encodes to `ey` or `ew` as well.
     let starts_with_object = text.starts_with("ey") || text.starts_with("ew");
-    starts_with_object && text.bytes().all(is_token_byte) && text.bytes().filter(|byte| *byte == b'.').count() == 2
+    starts_with_object
+        && text.bytes().all(is_token_byte)
+        && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
 /// The text with `eyJ…` for each JWT in it; none if it has no JWT.

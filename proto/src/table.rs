@@ -863,6 +863,16 @@ operations! {
     ListTokens "LIST_TOKENS" shows(Everywhere(Permission::UserAdmin));
     // It needs `role_admin` too.
     CreateApplication "CREATE_APPLICATION" changes(Permission::UserAdmin);
+    ListIssuers "LIST_ISSUERS" shows(Everywhere(Permission::Admin));
+    SetIssuer "SET_ISSUER" changes(Permission::Admin).in_maintenance();
+    DeleteIssuer "DELETE_ISSUER" changes(Permission::Admin).in_maintenance();
+    ListTrustRules "LIST_TRUST_RULES" shows(Everywhere(Permission::Admin));
+    AddTrustRule "ADD_TRUST_RULE" changes(Permission::Admin);
+    RemoveTrustRule "REMOVE_TRUST_RULE" changes(Permission::Admin).in_maintenance();
+    ResetTrustRule "RESET_TRUST_RULE" changes(Permission::Admin).in_maintenance();
+    CheckJwt "CHECK_JWT" shows(Everywhere(Permission::Admin));
+    GetTokenLimit "GET_TOKEN_LIMIT" shows(Everywhere(Permission::UserAdmin));
+    SetTokenLimit "SET_TOKEN_LIMIT" changes(Permission::Admin);
     // The commands of these names are for holders. An administrator needs neither a right on the key nor the lease.
     BreakLock "UNLOCK" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
     EndLease "DROP_LEASE" writes(Everywhere(Permission::Admin)).in_maintenance().audited();

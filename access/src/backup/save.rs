@@ -34,7 +34,7 @@ pub enum SavedPart {
     /// The next bytes of the document.
     Chunk(Vec<u8>),
     /// Describes the whole document. No chunk follows.
-    Summary(Summary),
+    Summary(Box<Summary>),
 }
 
 type Parts = mpsc::Sender<Result<SavedPart, CallError>>;
@@ -68,7 +68,7 @@ impl Backups {
                 tokio::select! {
                     sent = backups.send_backup(view, scope, &sender) => {
                         // The client may have gone.
-                        _ = sender.send(sent.map(SavedPart::Summary)).await;
+                        _ = sender.send(sent.map(|summary| SavedPart::Summary(summary.into()))).await;
                     }
                     () = sender.closed() => {}
                 }

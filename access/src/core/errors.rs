@@ -313,6 +313,15 @@ named! {
     list_too_large, FrameTooLarge,
         "frame too large: the response exceeds maximum {} bytes; use `vaylixctl lease list` or `lock \
          list`, which paginate";
+    /// There is no such issuer.
+    no_such_issuer, InvalidArguments, "invalid arguments: there is no issuer {}";
+    /// The user of this name is a person.
+    person, InvalidArguments,
+        "invalid arguments: the user {} logs in through single sign-on, so it has no other credentials, and its roles \
+         come from trust rules";
+    /// A new API token would last longer than this.
+    token_too_long, InvalidArguments,
+        "invalid arguments: a new API token must expire within {} (`vaylixctl token limit`)";
     /// There is no such role.
     no_such_role, RoleNotFound, "role not found: {}";
     /// A transaction has this many commands already.

@@ -17,6 +17,7 @@ use vaylix_proto::{ErrorReply, api_token};
 use crate::core::audit::{self, token_uses};
 use crate::core::auth::abandoned::AbandonedChecks;
 use crate::core::auth::authentication::Authenticator;
+use crate::core::auth::jwt::Jwts;
 use crate::core::auth::lockout::Failures;
 use crate::core::auth::password::Hasher;
 use crate::core::auth::session::Sessions;
@@ -119,6 +120,7 @@ impl Gateway {
                 failures: Failures::new(settings.lockout),
                 abandoned_checks: AbandonedChecks::default(),
                 tokens: Tokens::default(),
+                jwts: Jwts::default(),
                 token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
                 unsettled_administrator: tokio::sync::watch::Sender::new(None),
             },

@@ -5,6 +5,7 @@ use vaylix_consensus::{BoxFuture, Payload};
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_proto::{ErrorReply, Reply, WriteId};
 
+use crate::core::auth::jwt::{Accepted, Rejection};
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::{Effects, Listener};
 
@@ -13,6 +14,13 @@ pub(crate) trait Hooks: Send + Sync {
     fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>>;
 
     fn write_rule(&self) -> &dyn WriteRule;
+
+    /// Decides whether a JWT stands for `user`, or else for any user. Returns none if no issuer is configured.
+    fn verify_jwt<'a>(
+        &'a self,
+        token: &'a str,
+        user: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Option<Result<Accepted, Rejection>>, ErrorReply>>;
 }
 
 /// A feature's rule for the writes under managed prefixes. Only the leader applies it, before it proposes.

@@ -21,10 +21,14 @@ use vaylix_proto::{ErrorReply, api_token};
 use zeroize::Zeroizing;
 
 use super::Etcd;
+use crate::core::auth::identity::Proof;
 use crate::core::convert::{hex, millis};
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};
 
 const PREFIX: &str = "vxe_";
+
+/// `vxj_USER_JWT` keeps the user of a login with a JWT, in hexadecimal digits: the JWT alone may stand for another.
+const JWT_PREFIX: &str = "vxj_";
 
 /// The time from a login to the `END` in its token.
 const LIFETIME: Duration = Duration::from_secs(60 * 60);
@@ -70,7 +74,7 @@ impl fmt::Debug for TokenKey {
 
 impl Etcd {
     /// Logs in, and returns a token for later calls; none if the server has no logins. If the password is an
-    /// API token, that token is returned, and keeps its own lifetime.
+    /// API token or a JWT, that token is returned, and keeps its own lifetime.
     pub fn sign_in<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -86,6 +90,10 @@ impl Etcd {
             caller.log_in(user, password).await?;
             if api_token::id_of(password).is_some() {
                 return Ok(Some(password.to_owned()));
+            }
+            let login = caller.logged_in()?;
+            if matches!(login.proof(), Proof::Jwt(_)) {
+                return Ok(Some(format!("{JWT_PREFIX}{}_{password}", hex(login.user().as_bytes()))));
             }
             let policy = self.gateway.policy()?;
             // The token must not outlive the password that was checked.
@@ -114,6 +122,12 @@ impl Etcd {
         Box::pin(async move {
             let mut client = self.gateway.new_client(connection);
             if !self.gateway.auth.requires_login {
+                return Ok(client);
+            }
+            if let Some((user, jwt)) = token.strip_prefix(JWT_PREFIX).and_then(|rest| rest.split_once('_'))
+                && let Some(user) = unhex(user).and_then(|bytes| String::from_utf8(bytes).ok())
+                && Box::pin(self.gateway.identify_by_jwt(&mut client, request, Some(&user), jwt)).await?
+            {
                 return Ok(client);
             }
             if !token.starts_with(PREFIX) {

@@ -1,8 +1,11 @@
-//! Saves and restores users, roles and API tokens.
+//! Saves and restores users, roles, API tokens, issuers and trust rules.
+//!
+//! A backup has no client secrets, and no people: a login creates them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use vaylix_engine::dump::access::{self, Access};
+use vaylix_engine::dump::identity::{Identity, Issuer, Login, Target};
 use vaylix_engine::state::StateView;
 use vaylix_proto::{Code, ErrorReply, Permission, Text};
 
@@ -25,6 +28,10 @@ pub struct AccessChanges {
     pub roles: NameChanges,
     /// The API tokens, by id.
     pub tokens: NameChanges,
+    /// The issuers, by name.
+    pub issuers: NameChanges,
+    /// The trust rules, by id.
+    pub trust_rules: NameChanges,
     /// The configured administrator, who stays. None if that is the operator, or was dropped.
     pub configured_administrator: Option<String>,
 }
@@ -58,7 +65,12 @@ impl NameChanges {
 /// The users, roles and tokens of a state, for a backup; `SRV-026` if a record is unreadable.
 pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
     let records = state.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
-    let Policy { users, roles, tokens, .. } = Policy::decode(state.access_revision(), records)?;
+    let Policy { users, roles, tokens, issuers, trust_rules, token_ttl_ms_max, .. } =
+        Policy::decode(state.access_revision(), records)?;
+    let issuer = |(name, issuer): (Text, Issuer)| {
+        let login = issuer.login.map(|login| Login { client_secret: String::new(), ..login });
+        (name.into(), Issuer { login, ..issuer })
+    };
     let user = |(name, user): (Text, User)| access::User {
         name: name.into(),
         password_hash: Some(user.password_hash).filter(|hash| !hash.is_empty()),
@@ -68,13 +80,18 @@ pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
     let role =
         |(name, grants): (Text, _)| access::Role { name: name.into(), grants: role_record(&grants).grants };
     let token = |(id, token): (Text, Token)| {
-        let Token { user, name, sha256, created_at_ms, expires_at_ms } = token;
+        let Token { user, name, sha256, created_at_ms, expires_at_ms, is_login: _ } = token;
         access::Token { id: id.into(), user, name, sha256, created_at_ms, expires_at_ms }
     };
     Ok(Access {
-        users: users.into_iter().map(user).collect(),
+        users: users.into_iter().filter(|(_, user)| user.person.is_none()).map(user).collect(),
         roles: roles.into_iter().map(role).collect(),
-        tokens: tokens.into_iter().map(token).collect(),
+        tokens: tokens.into_iter().filter(|(_, token)| !token.is_login).map(token).collect(),
+        identity: Identity {
+            issuers: issuers.into_iter().map(issuer).collect(),
+            rules: trust_rules.into_iter().map(|(id, rule)| (id.into(), rule)).collect(),
+            token_ttl_ms_max,
+        },
     })
 }
 
@@ -103,6 +120,8 @@ impl PolicyUpdate<'_> {
     /// gets the role `admin`: the passwords of the backup's administrators may be lost. The configured
     /// administrator stays too: probes log in as that user, and a start with the same settings would not bring it back.
     ///
+    /// People stay, unless a user of the backup has their name. Their roles follow from the restored trust rules.
+    ///
     /// A user who exists already keeps the leases, and the sessions if the password stays the same.
     pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {
         check_new_names(access, self.policy)?;
@@ -116,8 +135,9 @@ impl PolicyUpdate<'_> {
 
         let configured = before.bootstrap.as_ref().map(|applied| applied.user.as_str());
         let configured = configured.filter(|name| *name != &**operator && before.users.contains_key(*name));
-        let stays = |name: &str| name == &**operator || Some(name) == configured;
-        next.users.retain(|name, _| stays(name));
+        let operator = Some(&**operator).filter(|name| !before.is_person(name));
+        let stays = |name: &str| Some(name) == operator || Some(name) == configured;
+        next.users.retain(|name, user| stays(name) || user.person.is_some());
         for access::User { name, password_hash, roles, disabled } in &access.users {
             if password_hash.as_deref().is_some_and(|hash| !is_usable_hash(hash)) {
                 let problem =
@@ -127,10 +147,14 @@ impl PolicyUpdate<'_> {
             if Some(name.as_str()) == configured {
                 continue;
             }
-            let mut user =
-                before.users.get(name.as_str()).cloned().unwrap_or_else(|| User::new(before.revision()));
+            let mut user = before
+                .users
+                .get(name.as_str())
+                .filter(|user| user.person.is_none())
+                .cloned()
+                .unwrap_or_else(|| User::new(before.revision()));
             user.roles.clone_from(roles);
-            if operator != name {
+            if operator != Some(name) {
                 let hash = password_hash.as_deref().unwrap_or_default();
                 if user.password_hash != hash {
                     // The present user may be another person, whose sessions must not get these rights.
@@ -144,11 +168,17 @@ impl PolicyUpdate<'_> {
         for user in next.users.values_mut() {
             user.roles.retain(|role| next.roles.contains_key(role.as_str()));
         }
-        next.users.get_mut(operator).ok_or_else(errors::login_required)?.roles.insert(ADMIN_ROLE.to_owned());
+        if let Some(operator) = operator {
+            next.users
+                .get_mut(operator)
+                .ok_or_else(errors::login_required)?
+                .roles
+                .insert(ADMIN_ROLE.to_owned());
+        }
 
         let token = |token: &access::Token| {
             let access::Token { id, user, name, sha256, created_at_ms, expires_at_ms } = token.clone();
-            (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms })
+            (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms, is_login: false })
         };
         // A token that has ended must not come back with more rights than it ever had.
         let was_admin = |name: &str| {
@@ -160,12 +190,46 @@ impl PolicyUpdate<'_> {
         let may_return = |token: &&access::Token| {
             !stays(&token.user) || was_admin(&token.user) || before.tokens.contains_key(&*token.id)
         };
-        next.tokens = access.tokens.iter().filter(may_return).map(token).collect();
+        next.tokens.retain(|_, token| token.is_login);
+        next.tokens.extend(access.tokens.iter().filter(may_return).map(token));
+        let Identity { issuers, rules, token_ttl_ms_max } = &access.identity;
+        next.issuers = issuers
+            .iter()
+            .map(|(name, saved)| (name.as_str().into(), with_secret(saved, before.issuers.get(&**name))))
+            .collect();
+        next.trust_rules = rules.iter().map(|(id, rule)| (id.as_str().into(), rule.clone())).collect();
+        for (id, rule) in &mut next.trust_rules {
+            // A stolen token stays refused.
+            rule.reset_at_ms =
+                rule.reset_at_ms.max(before.trust_rules.get(id).map_or(0, |present| present.reset_at_ms));
+        }
+        next.trust_rules.retain(|id, rule| match &rule.target {
+            Target::User(user) => !stays(user) || was_admin(user) || before.trust_rules.contains_key(id),
+            Target::Role(_) => true,
+        });
+        next.token_ttl_ms_max = *token_ttl_ms_max;
+        next.settle_trust();
         Ok(AccessChanges {
             users: NameChanges::between(&before.users, &next.users),
             roles: NameChanges::between(&before.roles, &next.roles),
             tokens: NameChanges::between(&before.tokens, &next.tokens),
+            issuers: NameChanges::between(&before.issuers, &next.issuers),
+            trust_rules: NameChanges::between(&before.trust_rules, &next.trust_rules),
             configured_administrator: configured.map(str::to_owned),
         })
     }
+}
+
+/// A saved issuer with the present client secret, if that would go to the same provider.
+fn with_secret(saved: &Issuer, present: Option<&Issuer>) -> Issuer {
+    let mut issuer = saved.clone();
+    let present = present.filter(|present| present.url == saved.url && present.ca_pem == saved.ca_pem);
+    if let Some((login, present)) =
+        issuer.login.as_mut().zip(present.and_then(|present| present.login.as_ref()))
+        && login.client_id == present.client_id
+        && login.token_endpoint == present.token_endpoint
+    {
+        login.client_secret.clone_from(&present.client_secret);
+    }
+    issuer
 }

@@ -15,11 +15,12 @@ use crate::core::rbac::edit::Edit;
 use crate::core::rbac::grant::{EVERYWHERE, Grant, Rights};
 use crate::core::rbac::policy::{ADMIN_ROLE, role_record};
 use crate::core::rbac::record::{
-    self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, TOKEN_PREFIX, Token, USER_PREFIX, User,
+    self, BOOTSTRAP_KEY, Bootstrap, ISSUER_PREFIX, ROLE_PREFIX, TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX,
+    Token, TokenLimit, USER_PREFIX, User,
 };
 use crate::core::{Policy, errors};
 
-const API_TOKENS_PER_USER_MAX: usize = 32;
+pub(crate) const API_TOKENS_PER_USER_MAX: usize = 32;
 
 /// The edits that a command for users, roles or grants makes in `policy`; none if nothing would change.
 /// `password_hash` is the hash of its password; empty for none.
@@ -74,7 +75,12 @@ pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Re
             .map(|permission| Grant::new(permission, Text::from_static(EVERYWHERE)));
         update.next.roles.insert(Text::from_static(ADMIN_ROLE), everything.collect());
     }
-    if !policy.users.contains_key(user) {
+    // The person's logins must not become those of the administrator.
+    if policy.is_person(user) {
+        update.next.users.remove(user);
+        update.next.settle_trust();
+    }
+    if !update.next.users.contains_key(user) {
         update.create_user(user, password_hash)?;
     }
     let administrator = update.user(user)?;
@@ -91,7 +97,7 @@ pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Re
 const NAME_BYTES_MAX: usize = 256;
 
 /// Checks the name of a new user or role: it must be readable in logs and lists. Existing names are not checked.
-pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
+pub(crate) fn check_name(name: &str) -> Result<(), ErrorReply> {
     if name.is_empty()
         || name.len() > NAME_BYTES_MAX
         || name.contains(char::is_control)
@@ -102,7 +108,7 @@ pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
              or trailing whitespace"
         )));
     }
-    if api_token::redact(name) != name {
+    if api_token::redact_api_tokens(name) != name {
         return Err(errors::membership(
             "a name must not contain an API token, because names appear in listings and backups",
         ));
@@ -110,7 +116,7 @@ pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
     Ok(())
 }
 
-pub(super) fn check_user_name(name: &str) -> Result<(), ErrorReply> {
+pub(crate) fn check_user_name(name: &str) -> Result<(), ErrorReply> {
     if name == ANONYMOUS {
         return Err(errors::membership(format_args!(
             "the name {ANONYMOUS} is reserved for unauthenticated clients"
@@ -125,8 +131,8 @@ fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
 
 /// The next policy, and the one that it is made from.
 pub(crate) struct PolicyUpdate<'a> {
-    pub(super) policy: &'a Policy,
-    pub(super) next: Policy,
+    pub(crate) policy: &'a Policy,
+    pub(crate) next: Policy,
 }
 
 impl<'a> PolicyUpdate<'a> {
@@ -150,7 +156,11 @@ impl<'a> PolicyUpdate<'a> {
     /// Adds a token, and removes the expired ones of its user.
     pub(super) fn add_token(&mut self, id: &Text, token: Token, actor: &Rights) -> Result<(), ErrorReply> {
         self.check_tokens_of(&token.user, actor)?;
-        self.user(&token.user.as_str().into())?;
+        self.local_user(&token.user.as_str().into())?;
+        let ttl_ms = token.expires_at_ms.map_or(u64::MAX, |at_ms| at_ms.saturating_sub(token.created_at_ms));
+        if let Some(ttl_ms_max) = self.next.token_ttl_ms_max.filter(|ttl_ms_max| ttl_ms > *ttl_ms_max) {
+            return Err(errors::token_too_long(format_args!("{} seconds", ttl_ms_max / 1000)));
+        }
         if !token.name.is_empty() {
             check_name(&token.name)?;
         }
@@ -182,12 +192,13 @@ impl<'a> PolicyUpdate<'a> {
                 self.create_user(user, password_hash)?;
             }
             Command::AlterUserPassword { user, .. } => {
-                self.user(user)?.set_password_hash(password_hash);
+                self.local_user(user)?.set_password_hash(password_hash);
             }
             Command::DropUser { user } => {
                 self.user(user)?;
                 self.next.users.remove(user);
                 self.next.tokens.retain(|_, token| *user != token.user);
+                self.next.settle_trust();
             }
             Command::CreateRole { role } => {
                 check_name(role)?;
@@ -199,10 +210,10 @@ impl<'a> PolicyUpdate<'a> {
             Command::DropRole { role } => self.drop_role(role)?,
             Command::GrantRole { role, user } => {
                 self.role(role)?;
-                self.user(user)?.roles.insert(role.to_string());
+                self.local_user(user)?.roles.insert(role.to_string());
             }
             Command::RevokeRole { role, user } => {
-                self.user(user)?.roles.remove(&**role);
+                self.local_user(user)?.roles.remove(&**role);
             }
             Command::GrantPermission { permission, pattern, role } => {
                 let permission = parse_permission(permission)?;
@@ -222,6 +233,11 @@ impl<'a> PolicyUpdate<'a> {
 
     fn user(&mut self, name: &Text) -> Result<&mut User, ErrorReply> {
         self.next.users.get_mut(name).ok_or_else(|| errors::no_such_user(name))
+    }
+
+    /// A user whose credentials and roles administrators manage.
+    fn local_user(&mut self, name: &Text) -> Result<&mut User, ErrorReply> {
+        if self.next.is_person(name) { Err(errors::person(name)) } else { self.user(name) }
     }
 
     fn role(&mut self, name: &Text) -> Result<&mut BTreeSet<Grant>, ErrorReply> {
@@ -246,6 +262,7 @@ impl<'a> PolicyUpdate<'a> {
         for user in self.next.users.values_mut() {
             user.roles.remove(&**name);
         }
+        self.next.settle_trust();
         Ok(())
     }
 
@@ -257,6 +274,21 @@ impl<'a> PolicyUpdate<'a> {
         let mut edits = differences(USER_PREFIX, &self.policy.users, &self.next.users, User::clone)?;
         edits.extend(differences(ROLE_PREFIX, &self.policy.roles, &self.next.roles, role_record)?);
         edits.extend(differences(TOKEN_PREFIX, &self.policy.tokens, &self.next.tokens, Token::clone)?);
+        edits.extend(differences(ISSUER_PREFIX, &self.policy.issuers, &self.next.issuers, Clone::clone)?);
+        edits.extend(differences(
+            TRUST_PREFIX,
+            &self.policy.trust_rules,
+            &self.next.trust_rules,
+            Clone::clone,
+        )?);
+        if self.policy.token_ttl_ms_max != self.next.token_ttl_ms_max {
+            let record = self
+                .next
+                .token_ttl_ms_max
+                .map(|ttl_ms| record::encode(&TokenLimit { ttl_ms }))
+                .transpose()?;
+            edits.push(Edit { key: TOKEN_LIMIT_KEY.to_owned(), record });
+        }
         edits.extend(self.stamps());
         Ok(edits)
     }

@@ -26,6 +26,8 @@ pub struct TokenView {
     pub expires_at_ms: Option<u64>,
     /// Whether the expiry has passed, by the time of the log.
     pub has_expired: bool,
+    /// Whether a single sign-on created the token.
+    pub is_login: bool,
     /// The last use that this node knows, in unix milliseconds. Only lists set this field.
     pub last_used_at_ms: Option<u64>,
 }
@@ -58,6 +60,7 @@ impl TokenView {
             created_at_ms: token.created_at_ms,
             expires_at_ms: token.expires_at_ms,
             has_expired: token.has_expired(now_ms),
+            is_login: token.is_login,
             last_used_at_ms: None,
         }
     }
@@ -90,20 +93,21 @@ impl Users {
     }
 
     /// Creates a user without a password, a role of the same name with these permissions and patterns, and an
-    /// API token: all or nothing.
+    /// API token if `with_token`: all or nothing.
     pub fn create_application<'a>(
         &'a self,
         caller: &'a mut Caller,
         request: TokenRequest,
         grants: Vec<(Text, Text)>,
-    ) -> CallFuture<'a, NewToken> {
+        with_token: bool,
+    ) -> CallFuture<'a, Option<NewToken>> {
         Box::pin(async move {
             let (id, record, new) = self.new_token(&request)?;
             let name = request.user;
             let listed =
                 comma_list(grants.iter().map(|(permission, pattern)| format!("{permission} on {pattern}")));
-            let details =
-                [("grants", &*listed), ("role", &name), ("target_token", &id), ("target_user", &name)];
+            let mut details = vec![("grants", &*listed), ("role", &name), ("target_user", &name)];
+            details.extend(with_token.then_some(("target_token", &*id)));
             let operation =
                 Operation::audited(OperationKind::CreateApplication, "rbac_create_application", &details);
             let grant =
@@ -124,9 +128,9 @@ impl Users {
                     size_limits::check(command, &limits)?;
                     update.execute(command, "", actor.rights())?;
                 }
-                update.add_token(&id, record.clone(), actor.rights())
+                if with_token { update.add_token(&id, record.clone(), actor.rights()) } else { Ok(()) }
             });
-            created.await.map(|()| new)
+            created.await.map(|()| with_token.then_some(new))
         })
     }
 
@@ -144,12 +148,12 @@ impl Users {
             let context = caller.authorize_operation(&operation).await?;
             let removed = change_rules(caller, &operation, |update, actor| {
                 // The thief of a token could otherwise revoke its replacement.
-                let is_other = actor.token_id().is_some_and(|own| *own != *id);
+                let is_other = actor.is_restricted() && actor.credential_id() != Some(&*id);
                 if is_other && !actor.rights().allow_everywhere(Permission::UserAdmin.into()) {
                     return Err(errors::denied());
                 }
                 // An evaluate-only token is public in web pages: any visitor could revoke it for all.
-                if actor.token_id().is_some() && actor.rights().only_evaluate() {
+                if actor.is_restricted() && actor.rights().only_evaluate() {
                     return Err(errors::denied());
                 }
                 update.remove_token(&id, actor.rights())
@@ -231,6 +235,7 @@ impl Users {
             sha256: api_token::digest(text.expose()),
             created_at_ms: now_ms,
             expires_at_ms: request.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)),
+            is_login: false,
         };
         let view = TokenView::of(&id, &record, now_ms);
         Ok((id, record, NewToken { view, text }))

@@ -21,6 +21,8 @@ pub struct UserView {
     pub enabled: bool,
     /// Whether the user has a password.
     pub has_password: bool,
+    /// Whether the user logs in through single sign-on.
+    pub is_person: bool,
     /// The roles, by name.
     pub roles: Vec<String>,
 }
@@ -74,6 +76,7 @@ impl Users {
             name: name.to_string(),
             enabled: !user.disabled,
             has_password: !user.password_hash.is_empty(),
+            is_person: user.person.is_some(),
             roles: user.roles.iter().map(ToString::to_string).collect(),
         };
         caller.query(Command::ShowUsers, move |gateway, _| {

@@ -20,13 +20,14 @@ use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
 use object_store::{ClientOptions, GetOptions, MultipartId, ObjectStore as _, PutMode, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
+use vaylix_outbound::{Dialer, Proxies, TlsSource};
 use vaylix_settings::clean;
 
 use self::answer::{Judged, Kind};
 pub(super) use self::renewed::Renewed;
 pub use self::settings::S3Settings;
 use super::credentials::Variables;
-use super::http::{Dialer, Proxies, Shared};
+use super::http::{Shared, client};
 use super::{Listed, Store, Upload};
 use crate::error::{Error, Result, one_line};
 use crate::limits::{REQUEST_RETRIES_MAX, REQUEST_RETRY_TIME_MAX};
@@ -66,7 +67,7 @@ impl S3 {
         let builder = settings.builder(bucket, variables)?.with_retry(retry);
         let source = settings.credentials.apply(builder.clone(), variables)?;
         let to_store = Dialer {
-            tls: settings.tls(variables)?.map(Arc::new),
+            tls: settings.tls(variables)?.map(|config| -> TlsSource { Arc::new(move || config.get()) }),
             proxies: Arc::new(Proxies::from_variables(variables)),
         };
         let mut to_source = to_store.clone();
@@ -74,10 +75,10 @@ impl S3 {
             to_source.proxies = Arc::new(Proxies::none());
         }
         // `object_store` makes its providers of credentials only as parts of a client.
-        let source = build(source.with_http_connector(Shared(to_source.client())))?;
+        let source = build(source.with_http_connector(Shared(client(to_source))))?;
         let builder = builder
             .with_credentials(source.credentials().clone())
-            .with_http_connector(Shared(HttpClient::new(Judged(to_store.client()))));
+            .with_http_connector(Shared(HttpClient::new(Judged(client(to_store)))));
         let client = build(builder.clone())?;
         let runtime =
             Builder::new_multi_thread().worker_threads(1).thread_name("vaylix-s3").enable_all().build();

@@ -23,9 +23,9 @@ mod openraft_suite;
 mod origin;
 pub(crate) mod quarantine;
 pub(crate) mod raft_status;
+mod read_ahead;
 #[cfg(test)]
 pub(crate) mod recorded;
-mod read_ahead;
 mod sent_snapshots;
 mod snapshot_file;
 pub(crate) mod start;

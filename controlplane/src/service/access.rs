@@ -4,7 +4,7 @@ use std::any::Any;
 
 use vaylix_access::{FeatureLevel, LostKeys, Permission, RightView, Token, WhoAmI};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, Command, Text, api_token};
+use vaylix_proto::{Code, Command, Text, api_token, jwt};
 
 use crate::auth::{RequestAuth, header};
 use crate::cookie;
@@ -37,6 +37,7 @@ pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Resu
         rights: who.rights.into_iter().map(right).collect(),
         csrf_token: token.filter(|_| auth.uses_cookie()).map(cookie::csrf_token).unwrap_or_default(),
         expires_at_ms: token.and_then(|token| caller.gateway().token_ends_at_ms(token)).unwrap_or(0),
+        single_sign_on: caller.client().identity().is_some_and(vaylix_access::Identity::is_signed_on),
     })
 }
 
@@ -84,7 +85,15 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
     // The browser's cookie is removed too if its token has already expired.
     auth.clear_cookie();
     let caller = auth.identify().await?;
+    let was_signed_on = auth.access()?.issuers.log_out(&caller).await?;
     match auth.token() {
+        _ if was_signed_on => {}
+        Some(token) if jwt::is_jwt(token) => {
+            return Err(ApiError::field(
+                "authorization",
+                "a JWT cannot be logged out; reset its trust rule instead",
+            ));
+        }
         Some(token) if api_token::id_of(token).is_some() => {
             return Err(ApiError::field(
                 "authorization",
@@ -112,6 +121,7 @@ pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> 
         enabled: user.enabled,
         roles: user.roles,
         no_password: !user.has_password,
+        single_sign_on: user.is_person,
     });
     Ok(ListUsersResponse { header: header(&caller), users: users.collect(), next_token })
 }

@@ -133,7 +133,7 @@ pub(crate) async fn restore(
     let restored =
         auth.access()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
-    let AccessChanges { users, roles, tokens, configured_administrator } =
+    let AccessChanges { users, roles, tokens, issuers, trust_rules, configured_administrator } =
         restored.changes.unwrap_or_default();
     let PrefixPlan { changes, mut warnings } = restored.prefixes;
     let warning_count = warnings.len() as u64;
@@ -143,7 +143,13 @@ pub(crate) async fn restore(
         entry_count,
         done: !validate_only,
         access: access(&restored.summary),
-        access_changes: listed([("user", users), ("role", roles), ("token", tokens)]),
+        access_changes: listed([
+            ("user", users),
+            ("role", roles),
+            ("token", tokens),
+            ("issuer", issuers),
+            ("trust rule", trust_rules),
+        ]),
         prefixes: Some(PrefixRestore {
             in_backup: prefixes(&restored.summary),
             changes: listed([("prefix", changes)]),

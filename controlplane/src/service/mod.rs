@@ -8,6 +8,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod configuration;
 pub(crate) mod flags;
+pub(crate) mod identity;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod maintenance;

@@ -59,7 +59,7 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     let id = id.trim_end_matches(&format!("@{}", caller.executor().node_name)).to_owned();
     if auth.is_forwarded() || local || user.is_empty() && !id.contains('@') {
         let choice = if user.is_empty() { SessionChoice::Id(id) } else { SessionChoice::User(user) };
-        let ended_count = auth.access()?.users.end_sessions(&mut caller, choice).await? as u64;
+        let ended_count = auth.access()?.issuers.end_sessions(&mut caller, choice).await? as u64;
         return Ok(EndSessionsResponse { header: header(&caller), ended_count, missing: Vec::new() });
     }
     let (id, node) = id.split_once('@').unzip();

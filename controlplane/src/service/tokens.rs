@@ -71,7 +71,7 @@ pub(crate) async fn create_application(
     auth: RequestAuth,
     request: CreateApplicationRequest,
 ) -> Result<CreateApplicationResponse> {
-    let CreateApplicationRequest { name, grants, ttl_ms } = request;
+    let CreateApplicationRequest { name, grants, ttl_ms, no_token } = request;
     let ttl_ms = (ttl_ms > 0).then_some(ttl_ms);
     let wanted = TokenRequest { user: required("name", name)?, name: String::new(), ttl_ms };
     if grants.is_empty() {
@@ -79,7 +79,10 @@ pub(crate) async fn create_application(
     }
     let grants = grants.into_iter().map(Some).map(required_grant).collect::<Result<_>>()?;
     let mut caller = auth.identify().await?;
-    let new = auth.access()?.users.create_application(&mut caller, wanted, grants).await?;
+    let new = auth.access()?.users.create_application(&mut caller, wanted, grants, !no_token).await?;
+    let Some(new) = new else {
+        return Ok(CreateApplicationResponse { header: header(&caller), ..Default::default() });
+    };
     let CreateTokenResponse { header, token, info, data_plane } = created(&*auth.access()?, &caller, new);
     Ok(CreateApplicationResponse { header, token, info, data_plane })
 }
@@ -96,7 +99,8 @@ fn created(access: &Access, caller: &Caller, NewToken { view, text }: NewToken) 
 }
 
 fn to_proto(view: TokenView) -> ApiToken {
-    let TokenView { id, user, name, created_at_ms, expires_at_ms, has_expired, last_used_at_ms } = view;
+    let TokenView { id, user, name, created_at_ms, expires_at_ms, has_expired, is_login, last_used_at_ms } =
+        view;
     ApiToken {
         id,
         user,
@@ -106,5 +110,6 @@ fn to_proto(view: TokenView) -> ApiToken {
         expired: has_expired,
         last_used_at_ms: last_used_at_ms.unwrap_or(0),
         last_use_known: false,
+        single_sign_on: is_login,
     }
 }

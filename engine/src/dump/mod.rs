@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use vaylix_backup::Entry;
 pub use vaylix_backup::{
     Access, Checked, DumpError, ENTRY_BYTES_MAX, Header, Manifest, ManifestError, Purpose, Settings, Summary,
-    access, check, is_live, leases, prefixes,
+    access, check, identity, is_live, leases, prefixes,
 };
 
 use crate::op::RestoreEntry;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use vaylix_proto::{Permission, api_token};
 use vaylix_settings::Utf8Reader;
 
+use super::identity::Identity;
 use super::source::BYTES_AT_ONCE_MAX;
 
 /// The member `access`. An unknown member in it is refused, because it could limit what is allowed.
@@ -21,6 +22,9 @@ pub struct Access {
     pub roles: Vec<Role>,
     /// The API tokens.
     pub tokens: Vec<Token>,
+    /// The issuers and trust rules. In a document they are a member of their own.
+    #[serde(skip)]
+    pub identity: Identity,
 }
 
 /// A user.

@@ -4,6 +4,7 @@
 //! One compact JSON object without a final newline, members in this order:
 //! ```text
 //! access                 only in a backup with users: an object of users, roles and tokens, see `access`
+//! identity               only beside `access`, if there are issuers or a limit on tokens: an object, see `identity`
 //! prefixes               only in a backup with prefixes or users: an array, see `prefixes`
 //! quotas                 only beside `prefixes`, if there are any: an array, see `prefixes`
 //! version                2
@@ -29,6 +30,7 @@
 //!
 //! Only `access` has a fixed place, the first: so the start of a file tells who may read it. Earlier releases
 //! ignore it. `prefixes` stands beside `access`, not in it, so that release 0.12 restores keys and users of any backup.
+//! So does `identity`.
 //!
 //! Documents are written and read entry by entry: neither needs memory in proportion to the document.
 //!
@@ -36,6 +38,7 @@
 
 pub mod access;
 mod error;
+pub mod identity;
 pub mod leases;
 mod lookahead;
 mod manifest;

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::identity::Identity;
 use super::leases::Leases;
 use super::lookahead::Lookahead;
 use super::source::Measured;
@@ -90,7 +91,9 @@ fn check_document(mut source: Measured<&mut dyn Read>, now_ms: u64) -> Result<Ch
         entry_count,
         byte_len,
         sha256,
-        access: members.access,
+        access: members
+            .access
+            .map(|access| Access { identity: members.identity.unwrap_or_default(), ..access }),
         prefixes: members.prefixes,
         quotas: members.quotas.unwrap_or_default(),
         etcd_leases: members.etcd_leases.map(Into::into),
@@ -156,6 +159,7 @@ struct DocumentHeader {
     source_revision: Option<u64>,
     has_entries: bool,
     access: Option<Access>,
+    identity: Option<Identity>,
     prefixes: Option<Vec<Prefix>>,
     quotas: Option<Vec<Quota>>,
     etcd_leases: Option<Leases>,
@@ -165,6 +169,7 @@ struct DocumentHeader {
 #[serde(field_identifier, rename_all = "snake_case")]
 enum Member {
     Access,
+    Identity,
     Prefixes,
     Quotas,
     EtcdLeases,
@@ -204,6 +209,10 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_, '_> {
                 Member::Access => {
                     return Err(A::Error::custom("`access` must be the first member of the JSON document"));
                 }
+                Member::Identity if members.access.is_some() => {
+                    once(&mut members.identity, "identity", &mut map)?;
+                    members.identity.iter().try_for_each(Identity::check).map_err(A::Error::custom)?;
+                }
                 Member::Prefixes => {
                     once(&mut members.prefixes, "prefixes", &mut map)?;
                     prefixes::check(members.prefixes.as_deref().unwrap_or_default())
@@ -239,7 +248,7 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_, '_> {
                     map.next_value_seed(entries)?;
                     self.among_entries = false;
                 }
-                Member::Unknown => {
+                Member::Identity | Member::Unknown => {
                     map.next_value::<IgnoredAny>()?;
                 }
             }

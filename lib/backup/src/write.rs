@@ -54,6 +54,11 @@ pub fn write<'a>(
         sink.write_all(b"\"access\":")?;
         serde_json::to_writer(&mut sink, access)?;
         sink.write_all(b",")?;
+        if access.identity != crate::identity::Identity::default() {
+            sink.write_all(b"\"identity\":")?;
+            serde_json::to_writer(&mut sink, &access.identity)?;
+            sink.write_all(b",")?;
+        }
     }
     if let Some(prefixes) = &prefixes {
         sink.write_all(b"\"prefixes\":")?;

@@ -45,7 +45,15 @@ impl ClientFiles {
 /// # Errors
 /// Why the file has none.
 pub fn certificates_in(file: &Path) -> Result<String, Error> {
-    let found = certificates::parse(file, &certificates::read(file)?)?;
+    clean_certificates(file, &certificates::read(file)?)
+}
+
+/// The same for a PEM text. Errors call the text `name`.
+///
+/// # Errors
+/// Why the text has none.
+pub fn clean_certificates(name: &Path, text: &[u8]) -> Result<String, Error> {
+    let found = certificates::parse(name, text)?;
     Ok(found
         .iter()
         .map(|found| pem::Certificate { line: found.line, der: found.der.to_vec() }.to_pem())

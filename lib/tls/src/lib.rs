@@ -12,6 +12,7 @@
 //! | `expiry` | warnings that a certificate expires |
 //! | `reloader` | reloads the files |
 //! | `client` | the files of a client that runs for a short time |
+//! | `named_authorities` | a client of Kubernetes or of an identity provider |
 //! | `user` | which user the certificate of a client stands for |
 //! | `error` | why files cannot be used |
 //!
@@ -38,6 +39,7 @@ mod config;
 mod error;
 mod expiry;
 mod file_watch;
+mod named_authorities;
 mod peers_view;
 mod pem_files;
 mod reloader;
@@ -46,9 +48,10 @@ mod user;
 
 pub use automatic::{Automatic, is_host_name};
 pub use certificate::{Certificate, fingerprint, host_names, not_after_ms};
-pub use client::{ClientFiles, certificates_in};
+pub use client::{ClientFiles, certificates_in, clean_certificates};
 pub use config::TlsConfig;
 pub use error::Error;
+pub use named_authorities::trusting_only;
 pub use reloader::{CertReloader, SharedTlsConfig};
 pub use source::{Identity, Source};
 pub use user::UserRule;

@@ -97,7 +97,9 @@ impl AuditDetails {
     }
 
     pub(crate) fn is_of_token_login(&self) -> bool {
-        self.details.iter().any(|(name, value)| *name == "method" && value == "token")
+        self.details
+            .iter()
+            .any(|(name, value)| *name == "method" && ["token", "jwt", "sso"].contains(&&**value))
     }
 
     pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {

@@ -14,8 +14,11 @@ use vaylix_proto::Text;
 const PERIOD: Duration = Duration::from_secs(60 * 60);
 
 /// The events of one user in one period. Beyond it, only the first use of each further token gets an event. This
-/// bounds the table too: the number of tokens and the rate of their creation are limited.
+/// goes on up to [`TOKENS_PER_USER_MAX`].
 const EVENTS_PER_USER_MAX: usize = 1024;
+
+/// More API tokens than a user can create in a period. An issuer can sign any number of JWTs.
+const TOKENS_PER_USER_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct TokenAddresses(Mutex<Option<Period>>);
@@ -44,7 +47,7 @@ impl TokenAddresses {
     pub(crate) fn note(
         &self,
         user: &Text,
-        token: &Text,
+        token: &str,
         address: IpAddr,
         now: Instant,
         record: impl FnOnce(FirstUse) -> bool,
@@ -53,7 +56,10 @@ impl TokenAddresses {
         current.take_if(|period| now.saturating_duration_since(period.begun) >= PERIOD);
         let period = current.get_or_insert_with(|| Period { begun: now, by_user: HashMap::new() });
         let Recorded { count, by_token } = period.by_user.entry(user.clone()).or_default();
-        let addresses = by_token.entry(token.clone()).or_default();
+        if !by_token.contains_key(token) && by_token.len() < TOKENS_PER_USER_MAX {
+            by_token.insert(token.into(), HashSet::new());
+        }
+        let Some(addresses) = by_token.get_mut(token) else { return };
         let has_room = *count < EVENTS_PER_USER_MAX || addresses.is_empty();
         if has_room
             && !addresses.contains(&address)
@@ -78,10 +84,10 @@ mod tests {
         let event = |user: &str, token: &str, address: usize, now| {
             let address = Ipv4Addr::from_bits(address.try_into().unwrap()).into();
             let mut event = None;
-            addresses.note(&user.into(), &token.into(), address, now, |first| event.replace(first).is_none());
+            addresses.note(&user.into(), token, address, now, |first| event.replace(first).is_none());
             event.map(|first| first.reaches_limit)
         };
-        addresses.note(&"page".into(), &"a".into(), Ipv4Addr::UNSPECIFIED.into(), start, |_| false);
+        addresses.note(&"page".into(), "a", Ipv4Addr::UNSPECIFIED.into(), start, |_| false);
         assert_eq!([event("page", "a", 0, start), event("page", "a", 0, start)], [Some(false), None]);
         assert_eq!(event("page", "b", 0, start), Some(false));
 

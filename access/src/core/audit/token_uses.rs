@@ -127,7 +127,7 @@ impl TokenUses {
         let oldest_use_ms = now_ms.saturating_sub(millis(IN_USE_FOR));
         let (expires_at_ms, id, token) = tokens
             .into_iter()
-            .filter(|(_, token)| !token.has_expired(now_ms))
+            .filter(|(_, token)| !token.is_login && !token.has_expired(now_ms))
             .filter_map(|(id, token)| Some((token.expires_at_ms?, id, token)))
             .filter(|(_, id, _)| self.last_ms(id).is_some_and(|at_ms| at_ms >= oldest_use_ms))
             .min_by_key(|(expires_at_ms, ..)| *expires_at_ms)?;
@@ -241,6 +241,7 @@ mod tests {
                 sha256: String::new(),
                 created_at_ms: 0,
                 expires_at_ms,
+                is_login: false,
             };
             tokens.insert(Text::from(id), token);
             uses.uses

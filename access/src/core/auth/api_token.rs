@@ -10,10 +10,12 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_proto::api_token::{ID_BYTES, PREFIX, SECRET_BYTES, claimed_id, compose, id_of};
+use vaylix_proto::jwt::is_jwt;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
 use zeroize::Zeroizing;
 
+use super::identity::Proof;
 use super::secret::Secret;
 use super::{claimed_name, token};
 use crate::core::audit::SuppressionKind;
@@ -21,7 +23,9 @@ use crate::core::convert::hex;
 use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
-use crate::core::{AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, errors};
+use crate::core::{
+    AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, RequestContext, errors,
+};
 
 /// The id and the text of a new token.
 pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
@@ -39,7 +43,7 @@ pub(crate) fn digest(text: &str) -> String {
 }
 
 impl Gateway {
-    /// The context of a client that sends an API token, or the token of a login, with its request.
+    /// The context of a client that sends an API token, a JWT, or the token of a login, with its request.
     ///
     /// # Errors
     /// `SRV-007` when it is not valid, `SRV-005` when this node cannot tell.
@@ -51,6 +55,12 @@ impl Gateway {
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
             let mut client = self.new_client(connection);
+            if self.auth.requires_login
+                && is_jwt(token)
+                && Box::pin(self.identify_by_jwt(&mut client, request, None, token)).await?
+            {
+                return Ok(client);
+            }
             let identity = match id_of(token) {
                 None => token::identity(self, token)?.ok_or_else(errors::token_expired),
                 Some(_) if !self.auth.requires_login => return Ok(client),
@@ -60,21 +70,28 @@ impl Gateway {
                 identity.map_err(|refusal| self.refuse_token(connection, request, token, refusal))?,
             ));
             if id_of(token).is_some() {
-                self.audit_bearer(&client, request);
+                self.audit_bearer(&client, request, "bearer", &[]);
             }
             Ok(client)
         })
     }
 
-    /// Writes an event if the client's API token has none for its address in this hour. The request does not wait
+    /// Writes an event if the client's token has none for its address in this hour. The request does not wait
     /// for the audit log, so reads go on while that cannot be written.
-    fn audit_bearer(&self, client: &ClientContext, request: RequestId) {
+    pub(super) fn audit_bearer(
+        &self,
+        client: &ClientContext,
+        request: RequestId,
+        method: &str,
+        about: &[(&'static str, Text)],
+    ) {
         let Some(identity) = client.identity() else { return };
-        let Some(id) = identity.token_id() else { return };
+        let Some(id) = identity.credential_id() else { return };
         let now = Instant::now();
         self.recorder.token_addresses.note(identity.user(), id, client.peer().ip(), now, |first| {
             let Some(mut context) = client.context(request, Some(Opcode::Auth), now) else { return false };
-            let mut details = vec![("method", "bearer"), ("username", &**identity.user())];
+            let mut details = vec![("method", method), ("username", &**identity.user())];
+            details.extend(about.iter().map(|(name, value)| (*name, &**value)));
             if first.reaches_limit {
                 details.push(("limit_reached", "true"));
             }
@@ -92,11 +109,21 @@ impl Gateway {
         token: &str,
         refusal: ErrorReply,
     ) -> ErrorReply {
+        self.refuse_bearer(connection, request, || refusal_details(self, token, None), refusal)
+    }
+
+    pub(super) fn refuse_bearer(
+        &self,
+        connection: Connection,
+        request: RequestId,
+        details: impl FnOnce() -> AuditDetails,
+        refusal: ErrorReply,
+    ) -> ErrorReply {
         self.counters().increment(Metric::LoginsFailed);
         // The client is refused in any case, so it waits for no slot.
         match self.new_client(connection).context(request, Some(Opcode::Auth), Instant::now()) {
             Some(mut context) => {
-                context.set_audit_details(Some(refusal_details(self, token, None)));
+                context.set_audit_details(Some(details()));
                 drop(context.answer_without_timing(Err(refusal.clone())));
             }
             None => self.recorder.audit.suppress(SuppressionKind::TokenLogin, None),
@@ -104,9 +131,12 @@ impl Gateway {
         refusal
     }
 
-    /// Whether the API token of a login has expired. An expiry changes no rule, so each request checks.
+    /// Whether the token of a login has expired. An expiry changes no rule, so each request checks.
     pub(crate) fn has_expired(&self, identity: &Identity) -> bool {
-        identity.expires_at_ms().is_some_and(|at| at <= self.now_ms())
+        match identity.proof() {
+            Proof::Jwt(proof) => self.auth.jwts.has_expired(proof),
+            _ => identity.expires_at_ms().is_some_and(|at| at <= self.now_ms()),
+        }
     }
 
     /// Removes the identity of a client whose API token has expired.
@@ -150,14 +180,7 @@ pub(super) async fn log_in(
     context.set_audit_details(Some(AuditDetails::new("auth", &details)));
     let refusal = match confirm(gateway, &password).await {
         Ok(Some(identity)) if *identity.user() == user => {
-            // These logins cost next to nothing, and must not fill the audit log.
-            if !gateway.auth.token_logins.take(id) {
-                gateway.recorder.audit.suppress(SuppressionKind::TokenLogin, Some(&user));
-                context = context.without_audit_details();
-            }
-            gateway.counters().increment(Metric::LoginsSucceeded);
-            client.set_identity(Some(identity));
-            return context.answer(Ok(Reply::Ok));
+            return accept(gateway, client, identity, id, context);
         }
         Ok(_) => {
             context.set_audit_details(Some(refusal_details(gateway, &password, Some(&user))));
@@ -169,6 +192,29 @@ pub(super) async fn log_in(
     context.refuse(refusal)
 }
 
+/// Completes a login by a token. These logins cost next to nothing, so each `source` of tokens has a limit on audit events.
+pub(super) fn accept(
+    gateway: &Gateway,
+    client: &mut ClientContext,
+    identity: Identity,
+    source: &str,
+    mut context: RequestContext,
+) -> AuditedResponse {
+    if !gateway.auth.token_logins.take(source) {
+        gateway.recorder.audit.suppress(SuppressionKind::TokenLogin, Some(identity.user()));
+        context = context.without_audit_details();
+    }
+    gateway.counters().increment(Metric::LoginsSucceeded);
+    client.set_identity(Some(identity));
+    context.answer(Ok(Reply::Ok))
+}
+
+/// Waits for the newest access rules, for a token that this node does not accept. Returns whether it has them.
+pub(crate) async fn confirm_rules(gateway: &Gateway) -> bool {
+    let read = timeout(TOKEN_CONFIRMATION_TIMEOUT, gateway.node.read(Consistency::Linearizable)).await;
+    read.is_ok_and(|read| read.is_ok())
+}
+
 /// The login of an API token; none if the cluster has no such valid token.
 ///
 /// # Errors
@@ -178,17 +224,15 @@ async fn confirm(gateway: &Gateway, token: &str) -> Result<Option<Identity>, Err
         return Err(errors::users_unknown());
     }
     // The leader may have created the token a moment ago.
-    if !gateway.policy()?.tokens.contains_key(id_of(token).unwrap_or_default()) {
-        let read = timeout(TOKEN_CONFIRMATION_TIMEOUT, gateway.node.read(Consistency::Linearizable)).await;
-        if !read.is_ok_and(|read| read.is_ok()) {
-            return identity(gateway, token)?.map(Some).ok_or_else(errors::users_unknown);
-        }
+    let is_known = gateway.policy()?.tokens.contains_key(id_of(token).unwrap_or_default());
+    if !is_known && !confirm_rules(gateway).await {
+        return identity(gateway, token)?.map(Some).ok_or_else(errors::users_unknown);
     }
     identity(gateway, token)
 }
 
 /// The login of an API token that is valid by the rules of this node.
-pub(super) fn identity(gateway: &Gateway, token: &str) -> Result<Option<Identity>, ErrorReply> {
+pub(crate) fn identity(gateway: &Gateway, token: &str) -> Result<Option<Identity>, ErrorReply> {
     let policy = gateway.policy()?;
     if !gateway.auth.requires_login {
         return Ok(Some(Identity::anonymous(policy.revision())));

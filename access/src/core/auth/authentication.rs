@@ -7,11 +7,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_proto::api_token::{claimed_id, id_of};
+use vaylix_proto::jwt::is_jwt;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
+use vaylix_proto::{Code, ErrorReply, Opcode, Reply, Text};
 
 use super::abandoned::AbandonedChecks;
 use super::api_token;
+use super::jwt::{self, Jwts};
 use super::lockout::{Attempt, Failures};
 use super::password::Hasher;
 use super::secret::Secret;
@@ -37,7 +39,8 @@ pub(crate) struct Authenticator {
     pub(crate) abandoned_checks: AbandonedChecks,
     /// Logins of clients without a lasting connection.
     pub(crate) tokens: Tokens,
-    /// Limits the rate of login events in the audit log, for each API token.
+    pub(crate) jwts: Jwts,
+    /// Limits the rate of login events in the audit log, for each API token and trust rule.
     pub(crate) token_logins: Buckets,
     /// The administrator of a cluster that is being rebuilt, while it may still have the password of the archive.
     pub(crate) unsettled_administrator: watch::Sender<Option<Text>>,
@@ -72,6 +75,7 @@ impl Gateway {
                 let policy = self.policy()?;
                 match policy.identify(user) {
                     _ if !self.node.has_current_access_rules() => Err(errors::users_unknown()),
+                    Some(_) if policy.is_person(user) => Err(errors::login_failed()),
                     Some(identity) => Ok(identity),
                     None if is_caught_up && !policy.users.is_empty() => Err(errors::login_failed()),
                     None => Err(errors::users_unknown()),
@@ -100,7 +104,7 @@ impl Gateway {
         })
     }
 
-    /// Checks a password, or an API token in its place. On success the client context gets the identity of
+    /// Checks a password, or an API token or a JWT in its place. On success the client context gets the identity of
     /// that user. On a server without authentication every client is `anonymous`.
     ///
     /// A wrong password and an unknown or disabled user take the same time and get the same answer (`SRV-008`). After
@@ -117,13 +121,31 @@ impl Gateway {
             {
                 return api_token::log_in(self, client, &Text::from(id), login).await;
             }
-            let Login { user, password, mut context } = login;
+            let (Login { user, password, mut context }, rejection) =
+                if self.auth.requires_login && is_jwt(&login.password) {
+                    match Box::pin(jwt::log_in(self, client, login)).await {
+                        Ok(response) => return response,
+                        Err(as_password) => as_password,
+                    }
+                } else {
+                    (login, None)
+                };
             match authenticate(self, &user, &password, client.connection()).await {
                 Ok(identity) => {
                     client.set_identity(Some(identity));
                     context.answer(Ok(Reply::Ok))
                 }
-                Err(refusal) => {
+                Err(mut refusal) => {
+                    if let Some(rejection) = rejection {
+                        let mut details = rejection.audit_details("jwt");
+                        details
+                            .details
+                            .push(("username", super::claimed_name::for_audit(self, &user, &password)));
+                        context.set_audit_details(Some(details));
+                        if refusal.known_code() == Some(Code::AuthenticationFailed) {
+                            refusal = rejection.reply(Code::AuthenticationFailed);
+                        }
+                    }
                     // A password may look like a token. It counts as a truncated token only after it failed.
                     if claimed_id(&password).is_some() {
                         context.set_audit_details(Some(api_token::refusal_details(

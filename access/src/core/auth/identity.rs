@@ -8,6 +8,7 @@ use vaylix_engine::state::ScanCursors;
 use vaylix_fairness::{Claim, User};
 use vaylix_proto::{Permission, Text};
 
+use super::jwt::JwtProof;
 use crate::core::limits::SCAN_CURSORS_MAX;
 use crate::core::rbac::grant::Rights;
 
@@ -41,8 +42,10 @@ pub(crate) enum Proof {
     Lasting,
     /// The login holds while the user's password has this hash.
     Password(String),
-    /// The login holds while this API token is valid.
-    Token { id: Text, expires_at_ms: Option<u64> },
+    /// The login holds while this API token is valid. `is_login` if a single sign-on created the token.
+    Token { id: Text, expires_at_ms: Option<u64>, is_login: bool },
+    /// The login holds while this JWT is valid.
+    Jwt(Arc<JwtProof>),
 }
 
 /// The user name of all sessions on a server without authentication.
@@ -107,10 +110,31 @@ impl Identity {
         }
     }
 
-    /// When the login's API token expires, in unix milliseconds by the time of the log.
+    /// How the audit log names the login's API token or JWT; none for a password or a certificate.
+    pub(crate) fn credential_id(&self) -> Option<&str> {
+        match self.proof() {
+            Proof::Token { id, .. } => Some(id),
+            Proof::Jwt(proof) => Some(&proof.id),
+            Proof::Lasting | Proof::Password(_) => None,
+        }
+    }
+
+    /// Whether a person has logged in through single sign-on.
+    #[must_use]
+    pub fn is_signed_on(&self) -> bool {
+        matches!(self.proof(), Proof::Token { is_login: true, .. })
+    }
+
+    /// Whether the login is by a program's API token or JWT, which must not get credentials that outlive it.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.credential_id().is_some() && !self.is_signed_on()
+    }
+
+    /// When the login's token expires, in unix milliseconds: by the time of the log, or for a JWT by the wall clock.
     pub(crate) fn expires_at_ms(&self) -> Option<u64> {
         match self.proof() {
             Proof::Token { expires_at_ms, .. } => *expires_at_ms,
+            Proof::Jwt(proof) => Some(proof.expires_at_ms),
             _ => None,
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod cache_sharing;
 pub(crate) mod claimed_name;
 mod hash_queues;
 pub(crate) mod identity;
+pub(crate) mod jwt;
 pub(crate) mod lockout;
 pub(crate) mod password;
 pub(crate) mod password_cache;

@@ -13,9 +13,10 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use vaylix_proto::ErrorReply;
 use vaylix_proto::api_token::id_of;
+use vaylix_proto::jwt::is_jwt;
 
-use super::api_token;
 use super::session::SessionView;
+use super::{api_token, jwt};
 use crate::core::convert::{hex, unix_ms};
 use crate::core::{ClientContext, Gateway, Identity, Policy, errors};
 
@@ -148,7 +149,7 @@ impl Gateway {
     /// `SRV-007` when it is not valid, or cannot be extended any further; `SRV-030` for one that is not renewable.
     pub fn renew_token(&self, token: &str) -> Result<u64, ErrorReply> {
         self.check_token(token)?;
-        if id_of(token).is_some() {
+        if id_of(token).is_some() || is_jwt(token) {
             return Err(errors::not_renewable());
         }
         let now = Instant::now();
@@ -162,21 +163,25 @@ impl Gateway {
     /// When a token expires, in unix milliseconds; none if it is not valid, or never does.
     #[must_use]
     pub fn token_ends_at_ms(&self, token: &str) -> Option<u64> {
-        if id_of(token).is_some() {
-            return api_token::identity(self, token).ok()??.expires_at_ms();
+        if id_of(token).is_some() || is_jwt(token) {
+            return self.check_token(token).ok()?.expires_at_ms();
         }
         let tokens = self.auth.tokens.0.lock();
         let record = tokens.get(&digest_of(token)).filter(|record| record.ends_at > Instant::now());
         record.map(TokenRecord::ends_at_ms)
     }
 
-    /// Checks that a token or an API token is still valid.
+    /// Checks that a token or an API token is still valid. A JWT passes only if this node has verified it under the
+    /// present access rules.
     ///
     /// # Errors
     /// `SRV-007` when it is not.
     pub fn check_token(&self, token: &str) -> Result<Identity, ErrorReply> {
         if id_of(token).is_some() {
             return api_token::identity(self, token)?.ok_or_else(errors::api_token_invalid);
+        }
+        if is_jwt(token) {
+            return jwt::known_login(self, token).ok_or_else(errors::token_expired);
         }
         identity(self, token)?.ok_or_else(errors::token_expired)
     }
@@ -200,7 +205,7 @@ pub(super) fn identity(gateway: &Gateway, token: &str) -> Result<Option<Identity
 }
 
 fn identity_of(gateway: &Gateway, record: &TokenRecord, policy: &Policy) -> Option<Identity> {
-    let holds = match record.identity.token_id() {
+    let holds = match record.identity.credential_id() {
         Some(_) => !gateway.has_expired(&record.identity),
         None => policy.password_hash(record.identity.user()) == record.password_hash.as_deref(),
     };

@@ -7,8 +7,9 @@
 //! | [`Passwords`](Format::Passwords) | | a map whose first field is `passwords_after` | 0.15 |
 //! | [`Commands`](Format::Commands) | `C1` | maps | 0.12 |
 //! | [`Etcd`](Format::Etcd) | `C1 C1` | arrays | 0.12, at feature level 4 |
+//! | [`Identity`](Format::Identity) | `C1 C0` | maps | 0.15, at feature level 7 |
 //!
-//! No MessagePack value begins with `C1`, so a leader of release 0.11 refuses these two. An answer has the
+//! No MessagePack value begins with `C1`, so a leader of release 0.11 refuses these three. An answer has the
 //! format of its request; that to `Figures` has the format of operations.
 
 use std::fmt::Display;
@@ -34,6 +35,8 @@ pub enum Format {
     Commands,
     /// A call of etcd's data model.
     Etcd,
+    /// A fetch of an issuer's keys, a single sign-on, or its end.
+    Identity,
 }
 
 impl Format {
@@ -42,6 +45,7 @@ impl Format {
     pub fn of(message: &[u8]) -> Self {
         match message {
             [0xC1, 0xC1, ..] => Self::Etcd,
+            [0xC1, 0xC0, ..] => Self::Identity,
             [0xC1, ..] => Self::Commands,
             [_, field @ ..] if field.starts_with(b"\xB0figures_after_ms") => Self::Figures,
             [_, field @ ..] if field.starts_with(b"\xAFpasswords_after") => Self::Passwords,
@@ -54,6 +58,7 @@ impl Format {
             Self::Operation | Self::Figures | Self::Passwords => &[],
             Self::Commands => &[0xC1],
             Self::Etcd => &[0xC1, 0xC1],
+            Self::Identity => &[0xC1, 0xC0],
         }
     }
 
@@ -62,7 +67,7 @@ impl Format {
         let mut bytes = Vec::with_capacity(USUAL_MESSAGE_BYTES);
         bytes.extend_from_slice(self.marker());
         let written = match self {
-            Self::Operation | Self::Figures | Self::Passwords | Self::Commands => {
+            Self::Operation | Self::Figures | Self::Passwords | Self::Commands | Self::Identity => {
                 rmp_serde::encode::write_named(&mut bytes, message)
             }
             Self::Etcd => rmp_serde::encode::write(&mut bytes, message),

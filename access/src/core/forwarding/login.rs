@@ -1,17 +1,19 @@
 //! The login of a client whose request another node forwards.
 //!
 //! No password travels between nodes: the leader is told who logged in, and which password that user had then,
-//! as a digest of its stored hash, or the id of the API token. So a login ends for the leader when it ends for
+//! as a digest of its stored hash, the id of the API token, or what a JWT was accepted by. So a login ends for the leader when it ends for
 //! every other node.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use vaylix_fairness::User;
 use vaylix_proto::ErrorReply;
 
-use crate::core::auth::identity::ANONYMOUS;
+use crate::core::auth::identity::{ANONYMOUS, Proof};
+use crate::core::auth::jwt::JwtProof;
 use crate::core::{ClientContext, Connection, Gateway, Identity, Listener, Policy, errors};
 
 /// A client that another node has authenticated.
@@ -44,24 +46,35 @@ struct ForwardedUser {
     name: String,
     /// Tells the user from a later one of the same name.
     created_revision: u64,
-    /// All zeros for a login by an API token, which a new password does not end.
+    /// All zeros for a login by an API token or a JWT, which a new password does not end.
     password_digest: [u8; 32],
     /// The id of the login's API token. A cluster with tokens has no node that lacks this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token: Option<String>,
+    /// The same holds for a cluster with issuers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    jwt: Option<Box<JwtProof>>,
 }
 
 impl ForwardedUser {
     fn of(policy: &Policy, identity: &Identity) -> Option<Self> {
         let (name, user) = policy.enabled_user(identity.user())?;
         let token = identity.token_id().map(ToString::to_string);
-        let password_digest =
-            if token.is_some() { [0; 32] } else { Sha256::digest(user.password_hash.as_bytes()).into() };
+        let password_digest = if identity.credential_id().is_some() {
+            [0; 32]
+        } else {
+            Sha256::digest(user.password_hash.as_bytes()).into()
+        };
         Some(Self {
             name: name.to_string(),
             created_revision: identity.created_revision()?,
             password_digest,
             token,
+            jwt: if let Proof::Jwt(proof) = identity.proof() {
+                Some(Box::new(JwtProof::clone(proof)))
+            } else {
+                None
+            },
         })
     }
 }
@@ -95,9 +108,12 @@ impl Gateway {
         let mut client = self.new_client(login.connection());
         if let Some(user) = &login.user {
             let policy = self.policy()?;
-            let identity = match &user.token {
-                Some(id) => policy.identify_by_token(id, self.now_ms()),
-                None => policy.identify(&user.name),
+            let identity = match (&user.token, &user.jwt) {
+                (Some(id), _) => policy.identify_by_token(id, self.now_ms()),
+                (None, Some(proof)) => {
+                    policy.identify_with(&user.name, Proof::Jwt(Arc::new(JwtProof::clone(proof))))
+                }
+                (None, None) => policy.identify(&user.name),
             };
             let identity =
                 identity.filter(|identity| ForwardedUser::of(&policy, identity).as_ref() == Some(user));

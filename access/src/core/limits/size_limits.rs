@@ -2,6 +2,7 @@
 
 use vaylix_engine::glob::{GAPPED_CHARS_MAX, Pattern};
 use vaylix_engine::key::Shown;
+use vaylix_proto::jwt::{BYTES_MAX as JWT_BYTES_MAX, is_jwt};
 use vaylix_proto::{Command, Dump, ErrorReply, Operand};
 
 use crate::core::{Limits, errors};
@@ -61,6 +62,7 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
         | C::ShowGrantsForUser { user: name }
         | C::ShowGrantsForRole { role: name }
         | C::ClusterRemove { node: name } => key(name),
+        C::Auth { user, password } if password.len() <= JWT_BYTES_MAX && is_jwt(password) => key(user),
         C::Auth { user, password }
         | C::CreateUser { user, password }
         | C::AlterUserPassword { user, password } => key(user).and_then(|()| value(password.as_bytes())),

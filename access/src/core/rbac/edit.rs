@@ -9,7 +9,9 @@ use vaylix_engine::op::SystemChange;
 use vaylix_proto::ErrorReply;
 use vaylix_proto::permission::{Permission, Permissions};
 
-use super::record::{self, ROLE_PREFIX, Role, TOKEN_PREFIX, USER_PREFIX, User};
+use super::record::{
+    self, ISSUER_PREFIX, ROLE_PREFIX, Role, TOKEN_LIMIT_KEY, TOKEN_PREFIX, USER_PREFIX, User,
+};
 use crate::core::execute::proposal_error;
 use crate::core::leases::{self, lost_grants};
 use crate::core::{Attempt, Authority, Draft, Gateway, Policy, errors};
@@ -92,9 +94,19 @@ impl Gateway {
 
     /// Refuses records that not all nodes of the cluster may understand.
     pub(crate) fn check_feature_level(&self, edits: &[Edit]) -> Result<(), ErrorReply> {
-        let needed = FeatureLevel::TOKENS;
+        // Trust rules and people cannot exist without an issuer.
+        let is_of_identity = |edit: &Edit| edit.key.starts_with(ISSUER_PREFIX) || edit.key == TOKEN_LIMIT_KEY;
+        if edits.iter().any(is_of_identity) {
+            return self.check_level(FeatureLevel::IDENTITY);
+        }
+        self.check_level(FeatureLevel::TOKENS)
+            .or_else(|refusal| if edits.iter().any(Edit::needs_level_4) { Err(refusal) } else { Ok(()) })
+    }
+
+    /// Fails with `SRV-104` below this feature level.
+    pub(crate) fn check_level(&self, needed: FeatureLevel) -> Result<(), ErrorReply> {
         let current = self.reader.feature_level();
-        if current < needed && edits.iter().any(Edit::needs_level_4) {
+        if current < needed {
             return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
         }
         Ok(())

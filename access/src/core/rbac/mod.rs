@@ -4,3 +4,4 @@ pub(crate) mod edit;
 pub(crate) mod grant;
 pub(crate) mod policy;
 pub(crate) mod record;
+mod trust;

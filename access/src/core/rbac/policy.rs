@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vaylix_engine::dump::identity::{Issuer, Rule};
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::SystemRecords;
 use vaylix_proto::permission::Permission;
@@ -9,8 +10,8 @@ use vaylix_proto::{ErrorReply, Text};
 
 use super::grant::{Grant, Rights};
 use super::record::{
-    self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, TOKEN_PREFIX, Token,
-    USER_PREFIX, User,
+    self, BOOTSTRAP_KEY, Bootstrap, ISSUER_PREFIX, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX,
+    TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX, Token, TokenLimit, USER_PREFIX, User,
 };
 use crate::core::audit::prefixes::AuditedPrefixes;
 use crate::core::auth::identity::Proof;
@@ -27,6 +28,12 @@ pub(crate) struct Policy {
     pub(crate) roles: BTreeMap<Text, BTreeSet<Grant>>,
     /// By id.
     pub(crate) tokens: BTreeMap<Text, Token>,
+    /// The maximum lifetime of new API tokens, in milliseconds.
+    pub(crate) token_ttl_ms_max: Option<u64>,
+    /// By name.
+    pub(crate) issuers: BTreeMap<Text, Issuer>,
+    /// By id.
+    pub(crate) trust_rules: BTreeMap<Text, Rule>,
     pub(crate) bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
     /// Up to two users without `admin` who may write a key. Set only by [`decode`](Self::decode).
@@ -54,6 +61,12 @@ impl Policy {
                 policy.roles.insert(name.into(), grants_of(key, record::decode(key, bytes)?)?);
             } else if let Some(id) = key.strip_prefix(TOKEN_PREFIX) {
                 policy.tokens.insert(id.into(), record::decode(key, bytes)?);
+            } else if let Some(name) = key.strip_prefix(ISSUER_PREFIX) {
+                policy.issuers.insert(name.into(), record::decode(key, bytes)?);
+            } else if let Some(id) = key.strip_prefix(TRUST_PREFIX) {
+                policy.trust_rules.insert(id.into(), record::decode(key, bytes)?);
+            } else if key == TOKEN_LIMIT_KEY {
+                policy.token_ttl_ms_max = Some(record::decode::<TokenLimit>(key, bytes)?.ttl_ms);
             } else if key == BOOTSTRAP_KEY {
                 policy.bootstrap = Some(record::decode(key, bytes)?);
             } else if key == MAINTENANCE_KEY {
@@ -102,29 +115,38 @@ impl Policy {
     /// A new login with the API token of this id, if that is valid. The caller has checked the secret.
     pub(crate) fn identify_by_token(&self, id: &str, now_ms: u64) -> Option<Identity> {
         let (id, token) = self.tokens.get_key_value(id).filter(|(_, token)| !token.has_expired(now_ms))?;
-        self.identify_with(&token.user, Proof::Token { id: id.clone(), expires_at_ms: token.expires_at_ms })
+        let Token { user, expires_at_ms, is_login, .. } = token;
+        self.identify_with(
+            user,
+            Proof::Token { id: id.clone(), expires_at_ms: *expires_at_ms, is_login: *is_login },
+        )
     }
 
-    fn identify_with(&self, name: &str, proof: Proof) -> Option<Identity> {
-        let (name, user) = self.enabled_user(name)?;
+    /// A new login, if the user may log in and the proof holds under these rules.
+    pub(crate) fn identify_with(&self, name: &str, proof: Proof) -> Option<Identity> {
+        let (name, user) = self.enabled_user(name).filter(|(name, user)| self.holds(&proof, name, user))?;
         let rights = Rights::of(self.grants(user));
         Some(Identity::new(name.clone(), Some(user.created_revision), proof, self.revision, rights))
     }
 
     /// The same login under these rules. None if its user was removed, disabled or replaced by one of the same name, or
-    /// if the login is bound to a password hash that has changed, or to a token that was revoked.
+    /// if the login is bound to a password hash that has changed, or to a token that was revoked or is no longer trusted.
     pub(crate) fn renew(&self, identity: &Identity) -> Option<Identity> {
         let Some(created_revision) = identity.created_revision() else {
             return Some(identity.renewed(self.revision, Rights::all()));
         };
         let (name, user) = self.enabled_user(identity.user())?;
-        let holds = match identity.proof() {
+        let is_same = user.created_revision == created_revision && self.holds(identity.proof(), name, user);
+        is_same.then(|| identity.renewed(self.revision, Rights::of(self.grants(user))))
+    }
+
+    fn holds(&self, proof: &Proof, name: &str, user: &User) -> bool {
+        match proof {
             Proof::Lasting => true,
             Proof::Password(hash) => *hash == user.password_hash,
-            Proof::Token { id, .. } => self.tokens.get(id).is_some_and(|token| *name == token.user),
-        };
-        let is_same = user.created_revision == created_revision && holds;
-        is_same.then(|| identity.renewed(self.revision, Rights::of(self.grants(user))))
+            Proof::Token { id, .. } => self.tokens.get(id).is_some_and(|token| name == token.user),
+            Proof::Jwt(proof) => self.trusts(proof, name),
+        }
     }
 
     pub(crate) fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {

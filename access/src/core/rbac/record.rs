@@ -8,13 +8,17 @@
 //! | `access/user/<name>` | [`User`] |
 //! | `access/role/<name>` | [`Role`] |
 //! | `access/token/<id>` | [`Token`] |
+//! | `access/issuer/<name>` | [`Issuer`](vaylix_engine::dump::identity::Issuer) |
+//! | `access/trust/<id>` | [`Rule`](vaylix_engine::dump::identity::Rule) |
+//! | `access/token-limit` | [`TokenLimit`] |
 //! | `access/bootstrap` | [`Bootstrap`] |
 //! | `access/maintenance` | [`Maintenance`] |
 //!
 //! A record is one byte of format version ([`VERSION`]) followed by a MessagePack map with named fields.
 //! Fields may be added with a default; everything else takes a new version. An unknown version or permission
 //! is refused (`SRV-026`): access rules are never applied in part. Tokens, users without a password and the
-//! permissions `inspect` and `evaluate` need feature level 4.
+//! permissions `inspect` and `evaluate` need feature level 4. Issuers, trust rules, people and the
+//! limit on tokens need level 7.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +35,9 @@ pub(crate) const PREFIX: &str = "access/";
 pub(crate) const USER_PREFIX: &str = "access/user/";
 pub(crate) const ROLE_PREFIX: &str = "access/role/";
 pub(crate) const TOKEN_PREFIX: &str = "access/token/";
+pub(crate) const ISSUER_PREFIX: &str = "access/issuer/";
+pub(crate) const TRUST_PREFIX: &str = "access/trust/";
+pub(crate) const TOKEN_LIMIT_KEY: &str = "access/token-limit";
 pub(crate) const MAINTENANCE_KEY: &str = "access/maintenance";
 pub(crate) const BOOTSTRAP_KEY: &str = "access/bootstrap";
 
@@ -47,6 +54,23 @@ pub(crate) struct User {
     /// The hash of the password before this one. It allows no login, and does not count for the lockout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) previous_password_hash: Option<String>,
+    /// Set for a user who logs in through single sign-on, and has no other credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) person: Option<Person>,
+}
+
+/// Who a user is at the identity provider.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Person {
+    /// The `iss` claim.
+    pub(crate) issuer_url: String,
+    /// The `sub` claim.
+    pub(crate) subject: String,
+    /// The ids of the trust rules that matched at the last login. The user's roles are theirs.
+    pub(crate) rules: BTreeSet<String>,
+    /// The time of the log at the last login, in unix milliseconds.
+    pub(crate) seen_at_ms: u64,
 }
 
 impl User {
@@ -58,6 +82,7 @@ impl User {
             roles: BTreeSet::new(),
             disabled: false,
             previous_password_hash: None,
+            person: None,
         }
     }
 
@@ -90,6 +115,16 @@ pub(crate) struct Token {
     pub(crate) created_at_ms: u64,
     /// Time of the log, in unix milliseconds; none if the token never expires.
     pub(crate) expires_at_ms: Option<u64>,
+    /// Whether a single sign-on created the token.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_login: bool,
+}
+
+/// The maximum lifetime of new API tokens. Without the record there is no limit.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TokenLimit {
+    pub(crate) ttl_ms: u64,
 }
 
 impl Token {
@@ -145,6 +180,7 @@ mod tests {
             roles: ["admin".into()].into(),
             disabled: false,
             previous_password_hash: None,
+            person: None,
         }
     }
 

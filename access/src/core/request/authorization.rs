@@ -395,7 +395,7 @@ fn is_covered<'a>(
     }
 }
 
-/// Refuses a login by an API token: a thief could otherwise keep the access after the revocation.
+/// Refuses a login by a program's API token or JWT: a thief could otherwise keep the access after the revocation.
 pub(crate) fn check_not_by_token(actor: &Identity) -> Result<(), ErrorReply> {
-    if actor.token_id().is_some() { Err(errors::by_token()) } else { Ok(()) }
+    if actor.is_restricted() { Err(errors::by_token()) } else { Ok(()) }
 }

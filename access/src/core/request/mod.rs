@@ -71,10 +71,10 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// The user and the id of its API token.
+    /// The user and the id of its API token or JWT.
     fn names(&self) -> (Option<Text>, Option<Text>) {
         match &*self.login.lock() {
-            Some(login) => (Some(login.user().clone()), login.token_id().cloned()),
+            Some(login) => (Some(login.user().clone()), login.credential_id().map(Text::from)),
             None => (None, None),
         }
     }

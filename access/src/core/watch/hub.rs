@@ -357,6 +357,7 @@ fn check_watches(gateway: &Gateway, checks: &mut Checks, is_tick: bool) {
     if is_tick {
         let expired_tokens = api_token::expired_count(gateway);
         has_news |= std::mem::replace(&mut checks.expired_tokens, expired_tokens) != expired_tokens;
+        has_news |= gateway.auth.jwts.take_expiry();
         let obstacle = watch_obstacle(gateway, &mut checks.leaderless_since);
         let mut known = hub.obstacle.lock();
         has_news |= *known != obstacle;

@@ -200,7 +200,14 @@ fn what_earlier_releases_cannot_read_needs_feature_level_4() {
         assert_eq!(needs_level(plan(&command, hash, &policy, &all).unwrap()), is_new, "{command:?} {hash}");
     }
     let (name, sha256) = (String::new(), String::new());
-    let token = record::Token { user: "root".into(), name, sha256, created_at_ms: 1, expires_at_ms: None };
+    let token = record::Token {
+        user: "root".into(),
+        name,
+        sha256,
+        created_at_ms: 1,
+        expires_at_ms: None,
+        is_login: false,
+    };
     let mut update = PolicyUpdate::new(&policy);
     update.add_token(&"1".into(), token, &all).unwrap();
     assert!(needs_level(update.edits().unwrap()));

@@ -15,8 +15,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::trust;
-
 /// Where the kubelet mounts the credentials of the service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
@@ -89,7 +87,9 @@ impl Object<'_> {
 async fn send(request: Request<String>) -> Result<(StatusCode, Value), BoxError> {
     let host = variable("KUBERNETES_SERVICE_HOST")?;
     let port: u16 = variable("KUBERNETES_SERVICE_PORT")?.parse()?;
-    let connector = TlsConnector::from(Arc::new(trust::config(&Path::new(ACCOUNT_DIR).join("ca.crt"))?));
+    let ca_file = Path::new(ACCOUNT_DIR).join("ca.crt");
+    let ca_pem = vaylix_tls::certificates_in(&ca_file)?;
+    let connector = TlsConnector::from(Arc::new(vaylix_tls::trusting_only(&ca_file, ca_pem.as_bytes())?));
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     let stream = connector.connect(ServerName::try_from(host)?, stream).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

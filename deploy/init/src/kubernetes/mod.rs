@@ -9,7 +9,6 @@
 
 mod api;
 mod secret;
-mod trust;
 
 use std::io::{self, Write as _};
 use std::time::Duration;

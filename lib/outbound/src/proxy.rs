@@ -4,19 +4,20 @@ use http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use url::Url;
 
-use crate::store::credentials::Variables;
-
 /// Chooses the proxy for an address. `Debug` shows no login.
 #[derive(Debug)]
-pub(in crate::store) struct Proxies(Matcher);
+pub struct Proxies(Matcher);
 
 impl Proxies {
-    pub(in crate::store) fn none() -> Self {
+    /// Connects to every address directly.
+    #[must_use]
+    pub fn none() -> Self {
         Self(Matcher::builder().build())
     }
 
     /// Reads the variables, in capitals or else in small letters.
-    pub(in crate::store) fn from_variables(variables: Variables<'_>) -> Self {
+    #[must_use]
+    pub fn from_variables(variables: &dyn Fn(&str) -> Option<String>) -> Self {
         let value = |name: &str| variables(name).or_else(|| variables(&name.to_ascii_lowercase()));
         let exempt = value("NO_PROXY").unwrap_or_default();
         // The matcher applies `*` to names only, and not to addresses.
@@ -27,7 +28,7 @@ impl Proxies {
             let url = usable(&value(name)?);
             if url.is_none() {
                 // No refusal: the variable may be meant for other programs. Its value may have a password.
-                tracing::warn!("the archive ignores {name}: expected http://[USER:PASSWORD@]HOST[:PORT]");
+                tracing::warn!("the server ignores {name}: expected http://[USER:PASSWORD@]HOST[:PORT]");
             }
             url
         };
@@ -36,7 +37,9 @@ impl Proxies {
         Self(Matcher::builder().http(http).https(https).no(exempt).build())
     }
 
-    pub(super) fn of(&self, address: &Uri) -> Option<Intercept> {
+    /// The proxy for this address, if it has one.
+    #[must_use]
+    pub fn of(&self, address: &Uri) -> Option<Intercept> {
         self.0.intercept(address)
     }
 }

@@ -1,25 +1,30 @@
-//! Verifies the API server's certificate as Kubernetes' own client does: it is issued by a trusted certificate, or is
-//! one itself. rustls alone refuses the second case, a self-signed CA certificate that the server presents.
+//! Verifies a server's certificate as Go programs do: it is issued by a trusted certificate, or is one itself. rustls
+//! alone refuses the second case, a self-signed CA certificate that the server presents.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::ring::default_provider;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use vaylix_client::protocol::certificates;
 
-use super::api::BoxError;
+use crate::config::provider;
 
-/// The TLS settings of a client that trusts the certificates in this file.
-pub(super) fn config(ca_file: &Path) -> Result<ClientConfig, BoxError> {
-    let provider = Arc::new(default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(Verifier::read(ca_file)?);
-    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+/// The TLS settings of a client that trusts only the certificates in this PEM text. Errors call the text `name`.
+///
+/// # Errors
+/// Why the text has no usable certificates.
+pub fn trusting_only(name: &Path, pem: &[u8]) -> Result<ClientConfig, crate::Error> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let verifier = Arc::new(Verifier::parse(name, pem)?);
+    Ok(builder
+        .map_err(crate::Error::refused)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth())
 }
 
 #[derive(Debug)]
@@ -29,14 +34,12 @@ struct Verifier {
 }
 
 impl Verifier {
-    fn read(ca_file: &Path) -> Result<Self, BoxError> {
-        let found = certificates::parse(ca_file, &certificates::read(ca_file)?)?;
-        let roots = Arc::new(certificates::authorities(Some(ca_file))?);
-        Ok(Self {
-            trusted: found.into_iter().map(|certificate| certificate.der).collect(),
-            standard: WebPkiServerVerifier::builder_with_provider(roots, Arc::new(default_provider()))
-                .build()?,
-        })
+    fn parse(name: &Path, pem: &[u8]) -> Result<Self, crate::Error> {
+        let trusted: Vec<_> = certificates::parse(name, pem)?.into_iter().map(|found| found.der).collect();
+        let mut roots = RootCertStore::empty();
+        trusted.iter().try_for_each(|der| roots.add(der.clone())).map_err(crate::Error::refused)?;
+        let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+        Ok(Self { trusted, standard: standard.map_err(crate::Error::refused)? })
     }
 }
 
@@ -52,7 +55,7 @@ impl ServerCertVerifier for Verifier {
         if !self.trusted.iter().any(|trusted| trusted[..] == leaf[..]) {
             return self.standard.verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
-        if vaylix_tls::not_after_ms(leaf).is_none_or(|end_ms| end_ms / 1000 < now.as_secs()) {
+        if crate::not_after_ms(leaf).is_none_or(|end_ms| end_ms / 1000 < now.as_secs()) {
             return Err(CertificateError::Expired.into());
         }
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
@@ -99,9 +102,7 @@ mod tests {
     #[test]
     fn only_the_trusted_certificate_and_those_that_it_issued_are_accepted() {
         let trusted = authority();
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, trusted.pem()).unwrap();
-        let verifier = Verifier::read(file.path()).unwrap();
+        let verifier = Verifier::parse(Path::new("ca"), trusted.pem().as_bytes()).unwrap();
         let accepts = |leaf: &CertificateDer<'_>, name: &'static str, now| {
             verifier.verify_server_cert(leaf, &[], &name.try_into().unwrap(), &[], now).is_ok()
         };

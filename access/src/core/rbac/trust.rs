@@ -1,0 +1,59 @@
+//! The part of the access rules that logins through issuers depend on. `identity` verifies the tokens.
+
+use std::collections::BTreeSet;
+
+use vaylix_engine::dump::identity::{Rule, Target};
+
+use crate::core::Policy;
+use crate::core::auth::jwt::JwtProof;
+
+impl Policy {
+    /// Whether the rule and the key that accepted a JWT for this user are still in force.
+    pub(super) fn trusts(&self, proof: &JwtProof, user: &str) -> bool {
+        let Some(rule) = self.trust_rules.get(&*proof.rule) else { return false };
+        let issuer = self.issuers.get(&*rule.issuer);
+        matches!(&rule.target, Target::User(name) if name == user)
+            && proof.issued_at_ms > rule.reset_at_ms
+            && issuer.is_some_and(|issuer| issuer.keys.iter().any(|key| key.fingerprint == proof.key))
+    }
+
+    /// Whether this user logs in through single sign-on.
+    pub(crate) fn is_person(&self, name: &str) -> bool {
+        self.users.get(name).is_some_and(|user| user.person.is_some())
+    }
+
+    /// Removes the rules whose issuer, user or role is gone, gives each person the roles of their remaining rules, and
+    /// ends the logins of people without one. Call it after any change that can affect a rule.
+    pub(crate) fn settle_trust(&mut self) {
+        let Self { users, roles, tokens, issuers, trust_rules, .. } = self;
+        trust_rules.retain(|_, rule| {
+            let has_target = match &rule.target {
+                Target::User(name) => users.get(&**name).is_some_and(|user| user.person.is_none()),
+                Target::Role(name) => roles.contains_key(&**name),
+            };
+            has_target && issuers.contains_key(&*rule.issuer)
+        });
+        for user in users.values_mut() {
+            let Some(person) = &mut user.person else { continue };
+            let is_own = |rule: &Rule| {
+                issuers.get(&*rule.issuer).is_some_and(|issuer| issuer.url == person.issuer_url)
+            };
+            let mut granted = BTreeSet::new();
+            person.rules.retain(|id| match trust_rules.get(&**id) {
+                Some(rule @ Rule { target: Target::Role(role), .. }) if is_own(rule) => {
+                    granted.insert(role.clone());
+                    true
+                }
+                _ => false,
+            });
+            user.roles = granted;
+        }
+        let has_rule = |name: &str| {
+            users
+                .get(name)
+                .and_then(|user| user.person.as_ref())
+                .is_some_and(|person| !person.rules.is_empty())
+        };
+        tokens.retain(|_, token| !token.is_login || has_rule(&token.user));
+    }
+}

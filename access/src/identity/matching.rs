@@ -1,0 +1,56 @@
+//! Compares the claims of a verified token with trust rules.
+
+use serde_json::Value;
+use vaylix_engine::dump::identity::Rule;
+use vaylix_proto::Text;
+
+use super::verification::Verified;
+use crate::core::Policy;
+
+/// Why a rule does not match.
+pub(super) enum Mismatch<'r> {
+    /// The token was issued before the rule was reset.
+    Reset,
+    Condition {
+        claim: &'r str,
+        value: &'r str,
+    },
+}
+
+/// The rules of the token's issuer that match it, with their ids.
+pub(super) fn rules<'p>(
+    policy: &'p Policy,
+    token: &Verified<'_>,
+) -> impl Iterator<Item = (&'p Text, &'p Rule)> {
+    policy
+        .trust_rules
+        .iter()
+        .filter(|(_, rule)| *token.issuer == rule.issuer && mismatch(rule, token).is_none())
+}
+
+pub(super) fn mismatch<'r>(rule: &'r Rule, token: &Verified<'_>) -> Option<Mismatch<'r>> {
+    let fails = |(name, value): &&(String, String)| {
+        !claim(&token.claims, name).is_some_and(|found| holds(found, value))
+    };
+    match rule.conditions.iter().find(fails) {
+        Some((claim, value)) => Some(Mismatch::Condition { claim, value }),
+        None => (token.issued_at_ms <= rule.reset_at_ms).then_some(Mismatch::Reset),
+    }
+}
+
+/// A claim by its name, or by a JSON pointer.
+pub(super) fn claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
+    if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) }
+}
+
+/// Whether the claim, or an element of it, is the wanted text.
+fn holds(found: &Value, wanted: &str) -> bool {
+    let is_wanted =
+        |text: &str| wanted.strip_suffix('*').map_or(text == wanted, |prefix| text.starts_with(prefix));
+    let matches = |value: &Value| match value {
+        Value::String(text) => is_wanted(text),
+        Value::Bool(_) | Value::Number(_) => is_wanted(&value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => false,
+    };
+    found.as_array().map_or_else(|| matches(found), |elements| elements.iter().any(matches))
+}

@@ -1,0 +1,262 @@
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use vaylix_engine::dump::identity::{Issuer, Login, Rule, Target};
+
+use super::administration::{IssuerSettings, put_issuer, put_rule};
+use super::explanation::explain;
+use super::verification::{self, Purpose};
+use super::{keys, people};
+use crate::core::Policy;
+use crate::core::auth::api_token;
+use crate::core::auth::identity::Proof;
+use crate::core::convert::now_ms;
+use crate::core::rbac::record::User;
+use crate::users::change::PolicyUpdate;
+
+const URL: &str = "https://issuer.test";
+
+struct Signer(EcdsaKeyPair);
+
+impl Signer {
+    fn new() -> Self {
+        let random = SystemRandom::new();
+        let document = EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap();
+        Self(EcdsaKeyPair::from_pkcs8(&ES256, document.as_ref(), &random).unwrap())
+    }
+
+    fn jwk(&self) -> Value {
+        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        json!({ "kty": "EC", "crv": "P-256", "kid": "k", "x": BASE64.encode(x), "y": BASE64.encode(y) })
+    }
+
+    fn issuer(&self, audience: &str) -> Issuer {
+        let keys_json = json!({ "keys": [self.jwk()] }).to_string();
+        let settings =
+            IssuerSettings { url: URL.into(), audience: audience.into(), keys_json, ..Default::default() };
+        settings.into_issuer().unwrap()
+    }
+
+    /// A valid token with these changes. Null removes a claim.
+    fn token(&self, changes: &Value) -> String {
+        self.with_header(&json!({ "alg": "ES256", "kid": "k" }), changes)
+    }
+
+    fn with_header(&self, header: &Value, changes: &Value) -> String {
+        let now = now_ms() / 1000;
+        let mut claims = json!({ "iss": URL, "aud": "db", "sub": "pod", "iat": now, "exp": now + 600 });
+        claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        claims.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        let message = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims.to_string()));
+        let signature = self.0.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
+        format!("{message}.{}", BASE64.encode(signature))
+    }
+}
+
+fn trust(policy: &mut Policy, id: &str, issuer: &str, (claim, value): (&str, &str), target: Target) {
+    match &target {
+        Target::User(name) => drop(policy.users.insert(name.as_str().into(), User::new(0))),
+        Target::Role(name) => drop(policy.roles.insert(name.as_str().into(), Default::default())),
+    }
+    let conditions = vec![(claim.to_owned(), value.to_owned())];
+    put_rule(
+        policy,
+        id,
+        Rule { issuer: issuer.into(), conditions, target, created_at_ms: 1, reset_at_ms: 0 },
+    )
+    .unwrap();
+}
+
+fn policy_for(signer: &Signer, condition: (&str, &str)) -> Policy {
+    let mut policy = Policy::default();
+    put_issuer(&mut policy, &"k8s".into(), &signer.issuer("db")).unwrap();
+    trust(&mut policy, "r1", "k8s", condition, Target::User("shop".into()));
+    policy
+}
+
+/// The user, or the reason of the refusal.
+fn verdict(policy: &Policy, token: &str, user: Option<&str>) -> String {
+    verification::of_program(policy, token, user)
+        .map_or_else(|refused| refused.reason.into(), |ok| ok.user.to_string())
+}
+
+#[test]
+fn each_invalid_token_has_its_reason() {
+    let signer = Signer::new();
+    let policy = policy_for(&signer, ("sub", "pod"));
+    let now = now_ms() / 1000;
+    for (changes, expected) in [
+        (json!({}), "shop"),
+        (json!({ "aud": ["other", "db"], "exp": now - 10, "nbf": now + 10 }), "shop"),
+        (json!({ "exp": u64::MAX / 2 }), "shop"),
+        (json!({ "exp": now - 120 }), "expired"),
+        (json!({ "nbf": now + 600 }), "not_yet_valid"),
+        (json!({ "iat": now + 600 }), "not_yet_valid"),
+        (json!({ "aud": "other" }), "wrong_audience"),
+        (json!({ "aud": [] }), "wrong_audience"),
+        (json!({ "iss": "https://issuer.test/" }), "unknown_issuer"),
+        (json!({ "iss": [URL] }), "unknown_issuer"),
+        (json!({ "sub": "other" }), "no_rule"),
+        (json!({ "padding": "x".repeat(12 * 1024) }), "oversized"),
+        (json!({ "aud": null }), "missing_claim"),
+        (json!({ "exp": null }), "missing_claim"),
+        (json!({ "iat": null }), "missing_claim"),
+        (json!({ "sub": "" }), "missing_claim"),
+    ] {
+        assert_eq!(verdict(&policy, &signer.token(&changes), None), expected, "{:.80}", changes.to_string());
+    }
+    let stranger = Signer::new();
+    for (by, header, expected) in [
+        (&signer, json!({ "alg": "ES256" }), "shop"),
+        (&signer, json!({ "alg": "none", "kid": "k" }), "unsigned"),
+        (&signer, json!({ "alg": "HS256", "kid": "k" }), "wrong_algorithm"),
+        (&signer, json!({ "alg": "RS256", "kid": "k" }), "bad_signature"),
+        (&signer, json!({ "alg": "ES256", "kid": "k", "crit": ["x"], "x": 1 }), "malformed"),
+        (&stranger, json!({ "alg": "ES256", "kid": "k" }), "bad_signature"),
+        (&stranger, json!({ "alg": "ES256", "jwk": stranger.jwk() }), "unknown_key"),
+        (&signer, json!([]), "unsigned"),
+    ] {
+        assert_eq!(verdict(&policy, &by.with_header(&header, &json!({})), None), expected, "{header}");
+    }
+}
+
+#[test]
+fn a_condition_compares_a_claim_or_its_elements_as_text() {
+    let signer = Signer::new();
+    let claims = json!({
+        "groups": ["a", "shop-devs"], "id": 42, "protected": true, "k8s.io": { "ns": "shop" },
+        "email": "ann@example.com", "email_verified": false,
+    });
+    let token = signer.token(&claims);
+    let matches = |condition| verdict(&policy_for(&signer, condition), &token, None) == "shop";
+    for condition in [
+        ("groups", "shop-devs"),
+        ("groups", "shop-*"),
+        ("id", "42"),
+        ("protected", "true"),
+        ("/k8s.io/ns", "shop"),
+    ] {
+        assert!(matches(condition), "{condition:?}");
+    }
+    for condition in [
+        ("groups", "shop"),
+        ("groups", "*-devs"),
+        ("id", "4"),
+        ("k8s.io", "{*"),
+        ("email", "ann@*"),
+        ("/email", "ann@*"),
+    ] {
+        assert!(!matches(condition), "{condition:?}");
+    }
+}
+
+#[test]
+fn the_oldest_rule_decides_without_a_name_and_the_key_decides_between_issuers_with_one_url() {
+    let (signer, other) = (Signer::new(), Signer::new());
+    let mut policy = policy_for(&signer, ("sub", "pod"));
+    trust(&mut policy, "r0", "k8s", ("sub", "p*"), Target::User("later".into()));
+    put_issuer(&mut policy, &"a-second".into(), &other.issuer("db")).unwrap();
+    trust(&mut policy, "r2", "a-second", ("sub", "pod"), Target::User("staging".into()));
+    let token = signer.token(&json!({}));
+    assert_eq!(
+        [None, Some("later"), Some("staging")].map(|user| verdict(&policy, &token, user)),
+        ["shop", "later", "no_rule"]
+    );
+    assert_eq!(verdict(&policy, &other.token(&json!({})), None), "staging");
+
+    let explained = explain(&policy, &signer.token(&json!({ "sub": "pipe" })), None);
+    let results: Vec<_> = explained.rules.iter().map(|(id, _, why)| (&**id, why.as_deref())).collect();
+    assert_eq!(results, [("r0", None), ("r1", Some(r#"sub is "pipe", not "pod""#))]);
+    assert_eq!((explained.user.as_deref(), &*explained.issuer), (Some("later"), "k8s"));
+}
+
+#[test]
+fn a_login_ends_with_its_rule_key_audience_or_user() {
+    let signer = Signer::new();
+    let policy = policy_for(&signer, ("sub", "pod"));
+    let accepted = verification::of_program(&policy, &signer.token(&json!({})), None).ok().unwrap();
+    let login = policy.identify_with("shop", Proof::Jwt(accepted.proof)).unwrap();
+    let holds_after = |change: &dyn Fn(&mut Policy)| {
+        let mut next = policy.clone();
+        change(&mut next);
+        next.settle_trust();
+        next.renew(&login).is_some()
+    };
+    let set = |issuer: Issuer| move |next: &mut Policy| put_issuer(next, &"k8s".into(), &issuer).unwrap();
+    assert!(holds_after(&set(signer.issuer("db"))));
+    assert!(!holds_after(&set(signer.issuer("other"))));
+    assert!(!holds_after(&set(Signer::new().issuer("db"))));
+    assert!(!holds_after(&|next| next.issuers.clear()));
+    assert!(!holds_after(&|next| next.trust_rules.clear()));
+    assert!(!holds_after(&|next| next.trust_rules.get_mut("r1").unwrap().reset_at_ms = now_ms()));
+    assert!(!holds_after(&|next| next.users.clear()));
+}
+
+#[test]
+fn unusable_keys_are_skipped_and_a_set_needs_one_usable_key() {
+    let usable = Signer::new().jwk();
+    let rsa = |bytes: usize| json!({ "kty": "RSA", "n": BASE64.encode(vec![0xff; bytes]), "e": "AQAB" });
+    let mut encrypting = rsa(256);
+    encrypting["use"] = json!("enc");
+    let unusable = [rsa(128), encrypting, json!({ "kty": "oct", "k": "c2VjcmV0" }), json!(7)];
+    let count = |keys: &[Value]| {
+        keys::parse(json!({ "keys": keys }).to_string().as_bytes(), URL, None).map(|keys| keys.len())
+    };
+    assert!(count(&unusable).is_err() && count(&[]).is_err());
+    assert_eq!(count(&[&unusable[..], &[usable.clone(), usable, rsa(256)]].concat()), Ok(2));
+}
+
+#[test]
+fn a_person_keeps_the_first_name_and_has_the_roles_of_the_last_login() {
+    let signer = Signer::new();
+    let text = String::new;
+    let login = Login {
+        client_id: "db".into(),
+        client_secret: text(),
+        scopes: Vec::new(),
+        name_claim: "email".into(),
+        lifetime_ms: 1000,
+        authorization_endpoint: text(),
+        token_endpoint: text(),
+        posts_secret: false,
+    };
+    let mut policy = Policy::default();
+    put_issuer(&mut policy, &"corp".into(), &Issuer { login: Some(login), ..signer.issuer("other") })
+        .unwrap();
+    trust(&mut policy, "r1", "corp", ("groups", "devs"), Target::Role("shop".into()));
+    trust(&mut policy, "r2", "corp", ("groups", "ops"), Target::Role("ops".into()));
+    let log_in = |policy: &mut Policy, claims: Value| {
+        let before = policy.clone();
+        let verified =
+            verification::verify(&before, &signer.token(&claims), Purpose::Person).unwrap().remove(0);
+        let (id, token) = api_token::generate().unwrap();
+        let mut update = PolicyUpdate::new(&before);
+        let outcome = people::log_in(&mut update, &verified, (&id, &token), 5);
+        *policy = update.next;
+        outcome
+            .map_or_else(|refused| refused.reason.into(), |ok| format!("{} {}", ok.user, ok.roles.join(",")))
+    };
+    assert_eq!(log_in(&mut policy, json!({ "email": "ann", "groups": ["devs", "ops"] })), "ann ops,shop");
+    assert_eq!(log_in(&mut policy, json!({ "sub": "2", "email": "ann", "groups": ["devs"] })), "name_taken");
+    assert_eq!(
+        log_in(&mut policy, json!({ "sub": "2", "email": "b", "email_verified": false, "groups": "devs" })),
+        "no_name"
+    );
+    assert_eq!(log_in(&mut policy, json!({ "_claim_names": { "groups": "src1" } })), "claims_omitted");
+    assert_eq!((policy.users.len(), policy.tokens.len()), (1, 1));
+    for _ in 0..33 {
+        assert_eq!(log_in(&mut policy, json!({ "email": "renamed", "groups": ["devs"] })), "ann shop");
+    }
+    assert_eq!(policy.tokens.len(), 32);
+
+    let mut swept = policy.clone();
+    people::sweep(&mut swept, 1005);
+    assert_eq!((swept.users.len(), swept.tokens.len()), (1, 0));
+    people::sweep(&mut swept, 91 * 24 * 3_600_000);
+    assert!(swept.users.is_empty());
+
+    assert_eq!(log_in(&mut policy, json!({ "groups": [] })), "no_rule");
+    assert!(policy.tokens.is_empty() && policy.users["ann"].roles.is_empty());
+}
