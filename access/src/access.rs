@@ -17,7 +17,7 @@ use crate::core::gateway::OpenError;
 use crate::core::hooks::{Hooks, WriteRule};
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::settings::{Authentication, Settings};
-use crate::core::{Gateway, audit, errors};
+use crate::core::{Gateway, Policy, audit, errors};
 use crate::etcd::{self, Etcd};
 use crate::flags::Flags;
 use crate::identity::{self, Issuers};
@@ -183,6 +183,10 @@ impl Hooks for Access {
 
     fn write_rule(&self) -> &dyn WriteRule {
         &self.flags
+    }
+
+    fn accept_jwt(&self, policy: &Policy, token: &str) -> Option<Accepted> {
+        identity::verification::of_program(policy, token, None).ok()
     }
 
     fn verify_jwt<'a>(

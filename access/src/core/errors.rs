@@ -45,6 +45,10 @@ fixed! {
     /// A login by an API token must not get credentials that outlive the token.
     by_token, PermissionDenied,
         "permission denied: an API token cannot create tokens or change passwords; log in with a password";
+    /// The same for issuers and trust rules.
+    trust_by_token, PermissionDenied,
+        "permission denied: an API token or a JWT cannot set issuers or add trust rules; log in with a password or \
+         through single sign-on";
     /// A login would take this password for a token.
     token_as_password, PasswordPolicyViolation,
         "password does not satisfy the configured policy: an API token cannot be set as a user's password";

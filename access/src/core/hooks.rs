@@ -7,13 +7,16 @@ use vaylix_proto::{ErrorReply, Reply, WriteId};
 
 use crate::core::auth::jwt::{Accepted, Rejection};
 use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{Effects, Listener};
+use crate::core::{Effects, Listener, Policy};
 
 pub(crate) trait Hooks: Send + Sync {
     /// Executes a command that the core has authorized, and does not execute itself.
     fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>>;
 
     fn write_rule(&self) -> &dyn WriteRule;
+
+    /// Accepts a bearer JWT if these rules do, without waiting for newer rules or keys.
+    fn accept_jwt(&self, policy: &Policy, token: &str) -> Option<Accepted>;
 
     /// Decides whether a JWT stands for `user`, or else for any user. Returns none if no issuer is configured.
     fn verify_jwt<'a>(

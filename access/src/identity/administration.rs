@@ -11,7 +11,7 @@ use super::rotation::FetchStatus;
 use super::{Issuers, keys};
 use crate::core::convert::{hex, now_ms};
 use crate::core::entries::comma_list;
-use crate::core::{CallFuture, Caller, Operation, Policy, errors};
+use crate::core::{CallFuture, Caller, Identity, Operation, Policy, errors};
 use crate::users::change::{PolicyUpdate, check_name};
 use crate::users::credentials::change_rules;
 
@@ -71,6 +71,7 @@ impl Issuers {
             let stored = async {
                 drop(self.gateway.policy_with_users()?);
                 self.gateway.check_level(FeatureLevel::IDENTITY)?;
+                check_may_trust(caller.logged_in()?)?;
                 check_name(&name)?;
                 let mut issuer = settings.into_issuer().map_err(errors::invalid)?;
                 let is_fetched = issuer.key_source != KeySource::Uploaded;
@@ -135,7 +136,8 @@ impl Issuers {
             let details = [("conditions", &*listed), ("issuer", &rule.issuer), ("rule", &id), target];
             let operation = Operation::audited(OperationKind::AddTrustRule, "trust_add", &details);
             let context = caller.authorize_operation(&operation).await?;
-            let added = change_rules(caller, &operation, |update, _| {
+            let added = change_rules(caller, &operation, |update, actor| {
+                check_may_trust(actor)?;
                 self.gateway.check_level(FeatureLevel::IDENTITY)?;
                 put_rule(&mut update.next, &id, rule.clone())
             });
@@ -190,6 +192,11 @@ impl Issuers {
             Ok(true)
         })
     }
+}
+
+/// The thief of a program's token could otherwise trust a key of their own, and keep the access.
+fn check_may_trust(actor: &Identity) -> Result<(), ErrorReply> {
+    if actor.is_restricted() { Err(errors::trust_by_token()) } else { Ok(()) }
 }
 
 /// Authorizes, makes and audits a change that returns whether it found its object.

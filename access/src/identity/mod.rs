@@ -30,7 +30,7 @@ mod rotation;
 mod sign_on;
 #[cfg(test)]
 mod tests;
-mod verification;
+pub(crate) mod verification;
 
 use std::sync::Arc;
 
@@ -54,6 +54,9 @@ use crate::users::Users;
 /// How fast one address may begin and finish logins. An office may be behind one address.
 const SIGN_ON_RATE: Rate = Rate { per_second: 10, burst: 200 };
 
+/// How fast one person may log in. Each login changes the access rules, which reauthorizes all writes in flight.
+const PERSON_RATE: Rate = Rate { per_second: 1, burst: 64 };
+
 /// Authorization codes that the leader redeems at once.
 const REDEMPTIONS_AT_ONCE_MAX: usize = 64;
 
@@ -63,7 +66,10 @@ pub struct Issuers {
     gateway: Gateway,
     users: Users,
     fetches: Arc<Fetches>,
+    /// By address.
     sign_ons: Arc<Buckets>,
+    /// By subject.
+    logins: Arc<Buckets>,
     redemptions: Arc<Semaphore>,
 }
 
@@ -74,6 +80,7 @@ impl Issuers {
             users,
             fetches: Arc::default(),
             sign_ons: Arc::new(Buckets::new(SIGN_ON_RATE)),
+            logins: Arc::new(Buckets::new(PERSON_RATE)),
             redemptions: Arc::new(Semaphore::new(REDEMPTIONS_AT_ONCE_MAX)),
         };
         if issuers.gateway.requires_login() {

@@ -63,12 +63,11 @@ pub(super) fn log_in(
 
     let next = &mut update.next;
     let has_rule = !rules.is_empty();
-    let person = Person {
-        issuer_url: issuer_url.clone(),
-        subject: id_token.subject.clone(),
-        rules,
-        seen_at_ms: now_ms,
-    };
+    // A repeated refusal must neither write nor postpone the person's removal.
+    let last_login = known.and_then(|(_, user)| user.person.as_ref());
+    let seen_at_ms = if has_rule { now_ms } else { last_login.map_or(now_ms, |person| person.seen_at_ms) };
+    let person =
+        Person { issuer_url: issuer_url.clone(), subject: id_token.subject.clone(), rules, seen_at_ms };
     next.users.entry(name.clone()).or_insert_with(|| User::new(policy.revision())).person = Some(person);
     next.settle_trust();
     if !has_rule {

@@ -15,6 +15,7 @@ use super::keys::KID_BYTES_MAX;
 use super::leader::Request;
 use super::verification::Unverified;
 use super::{Issuers, provider};
+use crate::core::auth::api_token::digest;
 use crate::core::convert::now_ms;
 use crate::core::entries::comma_list;
 
@@ -94,7 +95,9 @@ impl Issuers {
         else {
             return true;
         };
-        let request = Request::Keys { url: parsed.issuer_url().to_owned(), kid: parsed.kid().to_owned() };
+        // Without a name for the key, each token may have another one.
+        let kid = if parsed.kid().is_empty() { digest(token) } else { parsed.kid().to_owned() };
+        let request = Request::Keys { url: parsed.issuer_url().to_owned(), kid };
         self.ask_leader(request).await.is_ok_and(|response| response.is_done())
     }
 

@@ -188,8 +188,11 @@ impl Issuers {
             Ok(id_token) => id_token,
             Err(rejection) => return Ok(Err(rejection)),
         };
-        let lacks_key =
-            verify(&policy, &id_token, verifier).is_err_and(|rejection| rejection.reason == UNKNOWN_KEY);
+        let subject = verify(&policy, &id_token, verifier).map(|verified| verified.subject);
+        if subject.as_ref().is_ok_and(|subject| !self.logins.take(subject)) {
+            return Err(errors::busy("a person can log in at most once per second"));
+        }
+        let lacks_key = subject.is_err_and(|rejection| rejection.reason == UNKNOWN_KEY);
         let is_final = !lacks_key || Box::pin(self.refresh_keys_for(&id_token)).await;
         let (id, token) = api_token::generate()?;
         let now_ms = self.gateway.now_ms();

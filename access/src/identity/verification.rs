@@ -91,7 +91,7 @@ pub(super) fn depends_on_rules(rejection: &Rejection) -> bool {
 }
 
 /// The user for which a program's token stands: `user`, or else that of the oldest matching rule.
-pub(super) fn of_program(policy: &Policy, token: &str, user: Option<&str>) -> Result<Accepted, Rejection> {
+pub(crate) fn of_program(policy: &Policy, token: &str, user: Option<&str>) -> Result<Accepted, Rejection> {
     if token.len() > jwt::BYTES_MAX {
         return Err(Rejection::new("oversized", format!("a JWT can have at most {} bytes", jwt::BYTES_MAX)));
     }

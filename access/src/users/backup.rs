@@ -135,6 +135,7 @@ impl PolicyUpdate<'_> {
 
         let configured = before.bootstrap.as_ref().map(|applied| applied.user.as_str());
         let configured = configured.filter(|name| *name != &**operator && before.users.contains_key(*name));
+        let restorer = operator;
         let operator = Some(&**operator).filter(|name| !before.is_person(name));
         let stays = |name: &str| Some(name) == operator || Some(name) == configured;
         next.users.retain(|name, user| stays(name) || user.person.is_some());
@@ -195,7 +196,7 @@ impl PolicyUpdate<'_> {
         let Identity { issuers, rules, token_ttl_ms_max } = &access.identity;
         next.issuers = issuers
             .iter()
-            .map(|(name, saved)| (name.as_str().into(), with_secret(saved, before.issuers.get(&**name))))
+            .map(|(name, saved)| (name.as_str().into(), with_present(saved, before.issuers.get(&**name))))
             .collect();
         next.trust_rules = rules.iter().map(|(id, rule)| (id.as_str().into(), rule.clone())).collect();
         for (id, rule) in &mut next.trust_rules {
@@ -209,6 +210,12 @@ impl PolicyUpdate<'_> {
         });
         next.token_ttl_ms_max = *token_ttl_ms_max;
         next.settle_trust();
+        if operator.is_none() && configured.is_none() && !next.is_privileged(restorer) {
+            return Err(errors::invalid(
+                "this restore would end your single sign-on, and only the backup's passwords would work; restore as a \
+                 user with a password",
+            ));
+        }
         Ok(AccessChanges {
             users: NameChanges::between(&before.users, &next.users),
             roles: NameChanges::between(&before.roles, &next.roles),
@@ -220,16 +227,20 @@ impl PolicyUpdate<'_> {
     }
 }
 
-/// A saved issuer with the present client secret, if that would go to the same provider.
-fn with_secret(saved: &Issuer, present: Option<&Issuer>) -> Issuer {
+/// A saved issuer with the present keys and client secret, if it is the same provider. The saved keys may have been
+/// withdrawn since.
+fn with_present(saved: &Issuer, present: Option<&Issuer>) -> Issuer {
     let mut issuer = saved.clone();
-    let present = present.filter(|present| present.url == saved.url && present.ca_pem == saved.ca_pem);
-    if let Some((login, present)) =
-        issuer.login.as_mut().zip(present.and_then(|present| present.login.as_ref()))
-        && login.client_id == present.client_id
-        && login.token_endpoint == present.token_endpoint
+    let Some(present) = present.filter(|present| present.url == saved.url) else { return issuer };
+    if present.audience == saved.audience && present.key_source == saved.key_source {
+        issuer.keys.clone_from(&present.keys);
+    }
+    if let Some((login, own)) = issuer.login.as_mut().zip(present.login.as_ref())
+        && login.client_id == own.client_id
+        && login.token_endpoint == own.token_endpoint
+        && saved.ca_pem == present.ca_pem
     {
-        login.client_secret.clone_from(&present.client_secret);
+        login.client_secret.clone_from(&own.client_secret);
     }
     issuer
 }

@@ -85,9 +85,7 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
     // The browser's cookie is removed too if its token has already expired.
     auth.clear_cookie();
     let caller = auth.identify().await?;
-    let was_signed_on = auth.access()?.issuers.log_out(&caller).await?;
     match auth.token() {
-        _ if was_signed_on => {}
         Some(token) if jwt::is_jwt(token) => {
             return Err(ApiError::field(
                 "authorization",
@@ -95,10 +93,12 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
             ));
         }
         Some(token) if api_token::id_of(token).is_some() => {
-            return Err(ApiError::field(
-                "authorization",
-                "an API token cannot be logged out; revoke it instead",
-            ));
+            if !auth.access()?.issuers.log_out(&caller).await? {
+                return Err(ApiError::field(
+                    "authorization",
+                    "an API token cannot be logged out; revoke it instead",
+                ));
+            }
         }
         Some(token) => caller.log_out(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),

@@ -180,7 +180,7 @@ pub(super) async fn log_in(
     context.set_audit_details(Some(AuditDetails::new("auth", &details)));
     let refusal = match confirm(gateway, &password).await {
         Ok(Some(identity)) if *identity.user() == user => {
-            return accept(gateway, client, identity, id, context);
+            return accept(gateway, client, identity, id, context).0;
         }
         Ok(_) => {
             context.set_audit_details(Some(refusal_details(gateway, &password, Some(&user))));
@@ -193,20 +193,22 @@ pub(super) async fn log_in(
 }
 
 /// Completes a login by a token. These logins cost next to nothing, so each `source` of tokens has a limit on audit events.
+/// Also returns whether this login gets one.
 pub(super) fn accept(
     gateway: &Gateway,
     client: &mut ClientContext,
     identity: Identity,
     source: &str,
     mut context: RequestContext,
-) -> AuditedResponse {
-    if !gateway.auth.token_logins.take(source) {
+) -> (AuditedResponse, bool) {
+    let is_audited = gateway.auth.token_logins.take(source);
+    if !is_audited {
         gateway.recorder.audit.suppress(SuppressionKind::TokenLogin, Some(identity.user()));
         context = context.without_audit_details();
     }
     gateway.counters().increment(Metric::LoginsSucceeded);
     client.set_identity(Some(identity));
-    context.answer(Ok(Reply::Ok))
+    (context.answer(Ok(Reply::Ok)), is_audited)
 }
 
 /// Waits for the newest access rules, for a token that this node does not accept. Returns whether it has them.

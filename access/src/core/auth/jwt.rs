@@ -152,9 +152,14 @@ impl Gateway {
     }
 }
 
-/// The login of a bearer token that this node has verified under the present rules.
+/// The login of a bearer token that the rules of this node accept.
 pub(super) fn known_login(gateway: &Gateway, token: &str) -> Option<Identity> {
-    verified(gateway, &bearer_digest(None, token)).map(|(_, identity)| identity)
+    let digest = bearer_digest(None, token);
+    let verify = || {
+        let accepted = gateway.hooks().ok()?.accept_jwt(&*gateway.policy().ok()?, token)?;
+        remember(gateway, digest, accepted).ok()
+    };
+    verified(gateway, &digest).or_else(verify).map(|(_, identity)| identity)
 }
 
 /// Answers a login whose password is a JWT. Gives the login back if its password may be an ordinary one, together with
@@ -179,7 +184,7 @@ pub(super) async fn log_in(
         }
         Ok(Some(Ok(accepted))) => {
             details.details.extend_from_slice(&accepted.details);
-            identity(gateway, &accepted).map(|identity| (identity, accepted.proof))
+            identity(gateway, &accepted).map(|identity| (identity, accepted))
         }
         Err(refusal) => Err(refusal),
     };
@@ -189,7 +194,16 @@ pub(super) async fn log_in(
         .push(("username", outcome.as_ref().map_or(name, |(identity, _)| identity.user().clone())));
     context.set_audit_details(Some(details));
     Ok(match outcome {
-        Ok((identity, proof)) => api_token::accept(gateway, client, identity, &proof.rule, context),
+        Ok((identity, accepted)) => {
+            let request = context.request_id();
+            let (response, is_audited) =
+                api_token::accept(gateway, client, identity, &accepted.proof.rule, context);
+            // The tokens of a rule share a limit, which must not hide the first use of one of them.
+            if !is_audited {
+                gateway.audit_bearer(client, request, "jwt", &accepted.details);
+            }
+            response
+        }
         Err(refusal) => {
             gateway.counters().increment(Metric::LoginsFailed);
             context.refuse(refusal)

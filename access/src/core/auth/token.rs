@@ -171,8 +171,7 @@ impl Gateway {
         record.map(TokenRecord::ends_at_ms)
     }
 
-    /// Checks that a token or an API token is still valid. A JWT passes only if this node has verified it under the
-    /// present access rules.
+    /// Checks that a token or an API token is still valid, or a JWT by the rules of this node.
     ///
     /// # Errors
     /// `SRV-007` when it is not.

@@ -306,7 +306,7 @@ impl Authority<'_> {
 pub(crate) fn author(identity: &Identity, message: Option<&Arc<str>>) -> Arc<Author> {
     Arc::new(Author {
         user: identity.user().clone(),
-        token: identity.token_id().cloned().unwrap_or_default(),
+        token: identity.credential_id().map(Text::from).unwrap_or_default(),
         message: message.map(|message| Text::from(&**message)).unwrap_or_default(),
     })
 }
