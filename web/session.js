@@ -46,7 +46,7 @@ export const cluster = { name: "" };
 const listeners = new Set();
 let lastUse = Date.now();
 let timer = 0;
-/** When an unused single sign-on session is logged out. */
+/** When an unused single sign-on session is logged out; 0 until a login or input on this page. */
 let idleAt = 0;
 /** The CSRF token of the last session. */
 let lastCsrfToken = "";
@@ -91,7 +91,6 @@ function take(answer) {
   session.ended = null;
   session.loggedIn = Boolean(answer.csrfToken);
   session.singleSignOn = Boolean(answer.singleSignOn);
-  if (session.singleSignOn && answer.csrfToken !== lastCsrfToken) postponeLogout();
   lastCsrfToken = answer.csrfToken;
   isLogoutDue = false;
   setCsrfToken(answer.csrfToken);
@@ -118,6 +117,8 @@ export async function load() {
   await loadLabel();
   try {
     take(await get("/v1/session", { quiet: true }));
+    // The stored deadline may have passed while no page was open.
+    void logOutIfIdle();
   } catch (refusal) {
     if (!refusal.signedOut) throw refusal;
     session.user = null;
@@ -182,6 +183,7 @@ export async function finishSingleSignOn() {
   }
   const body = { code: redirect.get("code"), verifier, redirectUri, cookie: true };
   await post("/v1/login/finish", body, { quiet: true, timeoutMs: FINISH_TIMEOUT_MS });
+  postponeLogout();
   pages.postMessage("login");
 }
 
@@ -257,12 +259,21 @@ async function logOutIfIdle() {
 
 async function renew() {
   if (!session.loggedIn || document.hidden || Date.now() - lastUse > IN_USE_MS || isIdle()) return;
-  if (session.singleSignOn) return postponeLogout();
+  if (session.singleSignOn) {
+    // Loading the page does not count as use.
+    if (idleAt !== 0) postponeLogout();
+    return;
+  }
   try {
     await post("/v1/session/renew");
   } catch (_refusal) {
     // An ended session is reported to the listeners; the live view handles an unreachable node.
   }
+}
+
+function noteUse() {
+  lastUse = Date.now();
+  if (session.singleSignOn && !isIdle()) postponeLogout();
 }
 
 onCsrfRefresh(async () => {
@@ -282,5 +293,5 @@ onSignedOut(async () => {
   }
 });
 for (const name of ["keydown", "pointerdown"]) {
-  addEventListener(name, () => (lastUse = Date.now()), { passive: true, capture: true });
+  addEventListener(name, noteUse, { passive: true, capture: true });
 }

@@ -103,7 +103,7 @@ impl Settings {
         };
         let is_elsewhere = !options.endpoint.is_empty() || options.url.is_some();
         // The current context has the lowest precedence, and is ignored if another one was selected.
-        let (name, selected, current) =
+        let (name, mut selected, mut current) =
             match options.context.clone().or(text("VAYLIX_CONTEXT").filter(|_| !is_elsewhere)) {
                 Some(name) => {
                     let contexts = contexts::read(&config_path(options, &variable)?)?;
@@ -126,27 +126,26 @@ impl Settings {
 
         let context_logins =
             [&selected, &current].map(|context| (context.user.clone(), context.password_file.clone()));
-        let user =
-            options.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
+        let user = options.user.clone().or(url.user);
         let password = Password::of(options.password.clone(), options.password_file.clone())
             .or(options.password_stdin.then_some(Password::Input))
             .or(options.ask_password.then_some(Password::Asked))
-            .or(Password::of(url.password, file_in_url.or(selected.password_file)));
-        let mut password_warning = None;
-        let mut password = match password {
-            Some(password) => password,
-            None => {
-                let given = variable("VAYLIX_PASSWORD").map(|value| Secret::new(&value).expose().to_owned());
-                let given = given.filter(|given| !given.is_empty());
-                match (Password::of(given, path("VAYLIX_PASSWORD_FILE")?), current.password_file) {
-                    (Some(password), _) => password,
-                    (None, Some(file)) => {
-                        password_warning = warning_of_unlisted(&name, &current.endpoints, &endpoints);
-                        Password::File(file)
-                    }
-                    (None, None) => Password::Unset,
-                }
+            .or(Password::of(url.password, file_in_url));
+        ignore_overridden_sign_on(&mut selected, user.as_deref(), password.is_some());
+        let user = user.or(selected.user).or(text("VAYLIX_USER"));
+        let mut password = password.or(selected.password_file.map(Password::File));
+        if password.is_none() {
+            let given = variable("VAYLIX_PASSWORD").map(|value| Secret::new(&value).expose().to_owned());
+            password = Password::of(given.filter(|given| !given.is_empty()), path("VAYLIX_PASSWORD_FILE")?);
+        }
+        ignore_overridden_sign_on(&mut current, user.as_deref(), password.is_some());
+        let user = user.or(current.user);
+        let (mut password, password_warning) = match (password, current.password_file) {
+            (Some(password), _) => (password, None),
+            (None, Some(file)) => {
+                (Password::File(file), warning_of_unlisted(&name, &current.endpoints, &endpoints))
             }
+            (None, None) => (Password::Unset, None),
         };
 
         let is_single_sign_on = matches!(&password, Password::File(file)
@@ -269,6 +268,15 @@ impl Settings {
         }
         let message = "a password is required: set VAYLIX_PASSWORD or use --password-file";
         Err(Error::usage(message))
+    }
+}
+
+/// The user and the token that `login` has saved work only together, so overriding either discards both.
+fn ignore_overridden_sign_on(context: &mut Context, user: Option<&str>, has_password: bool) {
+    let is_overridden = has_password || (user.is_some() && user != context.user.as_deref());
+    if is_overridden && context.password_file.as_deref().is_some_and(is_from_single_sign_on) {
+        context.user = None;
+        context.password_file = None;
     }
 }
 
@@ -696,6 +704,44 @@ mod tests {
         assert!(warning("127.0.0.1:9274", &[]).is_some());
         assert_eq!([warning("P1:9174", &[]), warning("localhost", &[])], [None, None]);
         assert_eq!(warning("test", &[("VAYLIX_PASSWORD", "own")]), None);
+    }
+
+    #[test]
+    fn the_user_and_the_token_of_a_single_sign_on_are_overridden_together() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let login = "user = 'ann'\npassword_file = '/p.sso-token'";
+        std::fs::write(&file, format!("current = 'prod'\n[contexts.prod]\nendpoints = ['p']\n{login}"))
+            .unwrap();
+        let check = |options: Global,
+                     variables: &[(&str, &str)],
+                     user: &str,
+                     has_user: bool,
+                     password: Password| {
+            let options = Global { config: Some(file.path().to_owned()), ..options };
+            let settings = resolve(&options, variables).unwrap();
+            assert_eq!((settings.user(), settings.has_user, &settings.password), (user, has_user, &password));
+        };
+        let saved = || Password::File("/p.sso-token".into());
+        let given = || Password::Given("x".to_owned());
+        for context in [None, Some("prod")] {
+            let base = || Global { context: context.map(str::to_owned), ..Global::default() };
+            check(base(), &[], "ann", false, saved());
+            check(Global { user: Some("ann".to_owned()), ..base() }, &[], "ann", false, saved());
+            check(Global { user: Some("vaylix".to_owned()), ..base() }, &[], "vaylix", true, Password::Unset);
+            let options = Global { password_file: Some("/jwt".into()), ..base() };
+            check(options, &[], DEFAULT_USER, false, Password::File("/jwt".into()));
+            check(
+                Global { url: Some("vaylix://ops@p".to_owned()), ..base() },
+                &[],
+                "ops",
+                true,
+                Password::Unset,
+            );
+        }
+        check(Global::default(), &[("VAYLIX_USER", "ops")], "ops", true, Password::Unset);
+        check(Global::default(), &[("VAYLIX_PASSWORD", "x")], DEFAULT_USER, false, given());
+        let selected = Global { context: Some("prod".to_owned()), ..Global::default() };
+        check(selected, &[("VAYLIX_PASSWORD", "x")], "ann", false, saved());
     }
 
     #[test]

@@ -83,6 +83,13 @@ async fn finish(session: &mut Session, store: &Store<'_>, message: FinishLoginRe
     })?;
     let token = std::mem::take(&mut answer.token);
     let saved = store.save(&answer.user, &token)?;
+    if let Some(replaced) = &saved.replaced_token
+        && let Err(error) = revoke(session, replaced).await
+    {
+        let warning =
+            format!("warning: the token of the previous login may be valid until it expires: {error}");
+        print_status(&escaped(&warning))?;
+    }
     let context = saved.context.as_str();
     if let Some(previous) = &saved.previous {
         print_status(&format!(
@@ -106,16 +113,24 @@ async fn finish(session: &mut Session, store: &Store<'_>, message: FinishLoginRe
     session.ui.show(&WithContext { response: &answer, context }, &escaped(&text))
 }
 
+async fn revoke(session: &mut Session, token: &str) -> Result<LogoutResponse, Error> {
+    // Otherwise a refused request would be repeated with a newer token from the file.
+    session.client.password_file = None;
+    session.client.use_token(token)?;
+    match session.client.call(Kind::CHANGE, LogoutRequest {}).await {
+        // The token has expired, or was revoked before.
+        Err(error) if error.is(Code::AuthenticationRequired) => Ok(LogoutResponse::default()),
+        outcome => outcome,
+    }
+}
+
 pub(super) async fn logout(mut session: Session, global: &Global, settings: &Settings) -> Result<(), Error> {
     let store = Store::find(global, settings)?;
     let login = store.load()?;
     let mut answer = LogoutResponse::default();
     if let Some(token) = &login.token {
-        session.client.use_token(token)?;
-        match session.client.call(Kind::CHANGE, LogoutRequest {}).await {
+        match revoke(&mut session, token).await {
             Ok(response) => answer = response,
-            // The token has expired, or was revoked before.
-            Err(error) if error.is(Code::AuthenticationRequired) => {}
             Err(error) => {
                 print_status("the token may still be valid, so it is kept; run `vaylixctl logout` again")?;
                 return Err(error);

@@ -32,6 +32,8 @@ pub(super) struct Saved {
     pub(super) is_current: bool,
     /// The context that now has the login which was replaced.
     pub(super) previous: Option<String>,
+    /// The token that was overwritten.
+    pub(super) replaced_token: Option<String>,
 }
 
 /// The single sign-on of a context.
@@ -49,15 +51,21 @@ impl<'a> Store<'a> {
         let in_force = global.config.clone().or_else(|| file_in_force(variable, Contexts::FILE));
         let in_force = in_force.unwrap_or_else(|| path.clone());
         let context = global.context.clone().or_else(|| settings.context.clone());
-        Ok(Self { path, in_force, context, settings })
+        let store = Self { path, in_force, context, settings };
+        // A context of another cluster is refused before the person logs in.
+        store.context_in(&store.read()?)?;
+        Ok(store)
     }
 
     /// Makes this the login of the cluster's context, which is created if there is none.
     pub(super) fn save(&self, user: &str, token: &str) -> Result<Saved, Error> {
         let _lock = contexts::lock(&self.path)?;
         let mut all = self.read()?;
-        let name = self.context_in(&all).unwrap_or_else(|| {
+        let name = self.context_in(&all)?.unwrap_or_else(|| {
             first_free(&self.settings.endpoints[0], |name| !all.contexts.contains_key(name))
+        });
+        let had_login = all.contexts.get(&name).is_some_and(|context| {
+            context.user.is_some() || context.password_file.is_some() || context.tls_cert.is_some()
         });
         let before = match all.contexts.remove(&name) {
             Some(context) => context,
@@ -65,8 +73,9 @@ impl<'a> Store<'a> {
         };
         let own_file = own_file(&before);
         let mut previous = None;
-        if own_file.is_none() && (before.user.is_some() || before.password_file.is_some()) {
-            let wanted = format!("{name}-{}", before.user.as_deref().unwrap_or("password"));
+        if own_file.is_none() && had_login {
+            let method = if before.password_file.is_some() { "password" } else { "certificate" };
+            let wanted = format!("{name}-{}", before.user.as_deref().unwrap_or(method));
             let kept =
                 first_free(&wanted, |name| all.contexts.get(name).is_none_or(|other| *other == before));
             all.contexts.insert(kept.clone(), before.clone());
@@ -84,17 +93,18 @@ impl<'a> Store<'a> {
                 (path_of(&first_free(&percent_encoded(&name), is_free)), Existing::Refuse)
             }
         };
+        let replaced_token = token_in(&file);
         write_token(&file, token, existing).map_err(file_error(&file))?;
         let context = Context { user: Some(user.to_owned()), password_file: Some(file), ..before };
         all.contexts.insert(name.clone(), context);
         let is_current = *all.current.get_or_insert_with(|| name.clone()) == name;
         contexts::write(&all, &self.path)?;
-        Ok(Saved { context: name, is_current, previous })
+        Ok(Saved { context: name, is_current, previous, replaced_token })
     }
 
     pub(super) fn load(&self) -> Result<Login, Error> {
         let all = self.read()?;
-        let name = self.context_in(&all);
+        let name = self.context_in(&all)?;
         let file = name.as_ref().and_then(|name| own_file(all.contexts.get(name)?));
         let (Some(context), Some(file)) = (name, file) else {
             let message = "there is no login from `vaylixctl login` for this cluster; nothing was changed";
@@ -126,14 +136,20 @@ impl<'a> Store<'a> {
 
     /// The chosen context, or else one that lists the endpoints: the current one, or one with a single sign-on, if
     /// several do.
-    fn context_in(&self, all: &Contexts) -> Option<String> {
-        if self.context.is_some() {
-            return self.context.clone();
+    fn context_in(&self, all: &Contexts) -> Result<Option<String>, Error> {
+        if let Some(name) = &self.context {
+            if self.settings.is_within(&all.named(name).map_err(Error::Usage)?.endpoints) {
+                return Ok(Some(name.clone()));
+            }
+            return Err(Error::Usage(format!(
+                "context {name} does not list {}; omit --context, or add the endpoints to that context",
+                self.settings.endpoints.join(",")
+            )));
         }
         let listing = all.contexts.iter().filter(|(_, context)| self.settings.is_within(&context.endpoints));
         let best = listing
             .min_by_key(|(name, context)| (all.current.as_ref() != Some(*name), own_file(context).is_none()));
-        best.map(|(name, _)| name.clone())
+        Ok(best.map(|(name, _)| name.clone()))
     }
 
     fn new_context(&self) -> Result<Context, Error> {
@@ -206,7 +222,8 @@ mod tests {
 
         assert_eq!(store.save("ann", &token("1")).unwrap().previous.as_deref(), Some("prod-vaylix"));
         let file = store.load().unwrap().file;
-        assert_eq!(store.save("bob", &token("2")).unwrap().previous, None);
+        let saved = store.save("bob", &token("2")).unwrap();
+        assert_eq!((saved.previous, saved.replaced_token), (None, Some(token("1"))));
         let login = store.load().unwrap();
         assert_eq!((&login.file, &login.token), (&file, &Some(token("2"))));
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -217,6 +234,38 @@ mod tests {
         assert!(!file.exists() && all.contexts["prod"].password_file.is_none());
         assert_eq!(all.contexts["prod-vaylix"], original);
         assert_eq!(fs::read_to_string(&password).unwrap(), "secret");
+    }
+
+    #[test]
+    fn a_login_keeps_the_certificate_login_of_its_context() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ctl.toml");
+        let context = "endpoints = ['p']\nssl = true\ntls_cert = '/c.pem'\ntls_key = '/c.key'";
+        fs::write(&path, format!("current = 'prod'\n[contexts.prod]\n{context}")).unwrap();
+        let original = contexts::read(&path).unwrap().contexts["prod"].clone();
+        let global = Global { config: Some(path), ..Global::default() };
+        let settings = Settings::resolve(&global, |_| None).unwrap();
+        let store = Store::find(&global, &settings).unwrap();
+        let saved = store.save("ann", &token("1")).unwrap();
+        assert_eq!((saved.previous.as_deref(), saved.replaced_token), (Some("prod-certificate"), None));
+        assert_eq!(store.read().unwrap().contexts["prod-certificate"], original);
+        assert_eq!(store.save("ann", &token("2")).unwrap().previous, None);
+    }
+
+    #[test]
+    fn a_selected_context_must_list_the_endpoints() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "[contexts.prod]\nendpoints = ['p1', 'p2']").unwrap();
+        for (endpoint, status) in [("p2", None), ("staging", Some(2))] {
+            let global = Global {
+                config: Some(file.path().to_owned()),
+                context: Some("prod".to_owned()),
+                endpoint: vec![endpoint.to_owned()],
+                ..Global::default()
+            };
+            let settings = Settings::resolve(&global, |_| None).unwrap();
+            assert_eq!(Store::find(&global, &settings).err().map(|error| error.exit_status()), status);
+        }
     }
 
     #[test]
