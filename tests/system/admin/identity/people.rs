@@ -176,10 +176,12 @@ fn a_backup_has_issuers_rules_and_the_token_limit_but_no_client_secret_or_people
     }
     let restore = || change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
 
-    // The provider accepts this login only with the client secret, which the restore has kept.
     restore();
+    assert_eq!(user_of(&server, &text(&login["token"])).unwrap(), ANN, "a restore keeps present people");
+    // The provider accepts this login only with the client secret, which the restore has kept.
     log_in(&server, &provider, &ann(&["shop-devs"]));
 
+    change(&server, "DELETE", &format!("/v1/users/{ANN}"), Value::Null);
     change(&server, "DELETE", "/v1/issuers/corp", Value::Null);
     change(&server, "PUT", "/v1/token-limit", json!({ "ttlMs": 0 }));
     create_token(&server, "shop", 0);
