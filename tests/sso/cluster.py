@@ -63,8 +63,8 @@ class Cluster:
 
     def wait_for_audit(self, **details: str) -> None:
         def is_recorded() -> bool:
-            listing = json.loads(self.admin("audit", "list", "--type", "auth", "--limit", "1000", "--json"))
-            return any(details.items() <= event["details"].items() for event in listing["events"])
+            lines = self.admin("audit", "list", "--type", "auth", "--limit", "1000", "--json").splitlines()
+            return any(details.items() <= json.loads(line).get("details", {}).items() for line in lines)
 
         wait_for(f"the audit log has {details}", is_recorded)
 

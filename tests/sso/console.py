@@ -35,13 +35,15 @@ def a_person_logs_in_and_out(cluster: Cluster, browser: Browser) -> None:
     log_in(browser, "ann")
     browser.find("#user")
     assert browser.evaluate("location.search") == "", "the code remains in the address"
-    assert browser.evaluate("document.cookie") == "", "scripts can read the token"
     browser.ask("refresh")
     browser.find("#user")
     assert browser.evaluate("document.querySelector('.user-name').textContent") == "ann@example.com"
     assert session(browser)["roles"] == [ROLE]
 
-    (cookie,) = browser.chromium("Network.getCookies")["cookies"]
+    # The provider has the same host, and cookies ignore ports.
+    cookies = browser.chromium("Network.getCookies")["cookies"]
+    (cookie,) = (one for one in cookies if one["name"].startswith("vaylix"))
+    assert cookie["httpOnly"], "scripts can read the token"
     cluster.wait_for_status(cookie["value"], 200)
     browser.click("#user")
     browser.click("#logout")

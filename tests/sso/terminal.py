@@ -117,6 +117,7 @@ def a_person_with_200_groups_logs_in_without_a_browser(cluster: Cluster) -> None
 def a_pasted_address_with_a_wrong_state_is_refused(cluster: Cluster) -> None:
     terminal = Terminal()
     assert paste_redirect(cluster, terminal, "ann", state="another") != 0
+    assert "does not belong to this login" in terminal.output.read_text(), terminal.output.read_text()
     assert "ann@example.com" not in terminal.attempt("whoami")[1]
 
 

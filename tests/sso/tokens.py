@@ -49,7 +49,8 @@ def an_id_token_is_the_password_of_a_program(cluster: Cluster) -> None:
     cluster.wait_for_status(jwt, 200)
     status, output = write(jwt)
     assert status == 0, output
-    assert cluster.admin("key", "get", "shop/job").strip() == "done"
+    stored = cluster.admin("key", "get", "shop/job", "--raw")
+    assert stored.strip() == "done", stored
     assert ROLE in cluster.admin("trust", "check", str(file))
     cluster.wait_for_audit(method="jwt", subject=subject)
 
