@@ -28,6 +28,7 @@ def main() -> None:
     release.exec("vaylixctl app create shop --write shop/ --no-token")
     release.exec(f"vaylixctl trust add k8s sub={subject} --user shop")
 
+    # The service may choose a follower, which rejects the write.
     eventually("the pod writes", lambda: write(release, "web", f"{PROJECTED}/{AUDIENCE}") == "")
     release.exec("vaylixctl key get shop/city", "Rome")
     wait_for_audit(subject)
