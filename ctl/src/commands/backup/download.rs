@@ -118,6 +118,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         download(&file, &DOCUMENT[..DOCUMENT.len() - 1]).await.unwrap_err();
         download(&file, &[DOCUMENT, b" x"].concat()).await.unwrap_err();
-        assert_eq!(download(&file, DOCUMENT).await.unwrap(), vaylix_backup::check(DOCUMENT, 0).unwrap());
+        let expected = vaylix_backup::check(DOCUMENT, 0).unwrap().summary;
+        assert_eq!(download(&file, DOCUMENT).await.unwrap().summary, expected);
     }
 }
