@@ -154,8 +154,15 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
 ];
 
 /// What the bearer of an API token may not do, whatever its permissions are.
-const NOT_BY_API_TOKEN: [&str; 5] =
-    ["SetPassword", "RemovePassword", "CreateToken", "CreateApplication", "RestoreBackupWithUsers"];
+const NOT_BY_API_TOKEN: [&str; 7] = [
+    "AddTrustRule",
+    "SetIssuer",
+    "SetPassword",
+    "RemovePassword",
+    "CreateToken",
+    "CreateApplication",
+    "RestoreBackupWithUsers",
+];
 
 /// Calls a method as the bearer of `token`, with arguments that change nothing where that can be had.
 async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Result<(), Status> {
@@ -431,11 +438,15 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "DeleteIssuer" => call!(identity.delete_issuer(DeleteIssuerRequest { name: name() })),
         "ListTrustRules" => call!(identity.list_trust_rules(ListTrustRulesRequest::default())),
         "AddTrustRule" => {
-            call!(identity.add_trust_rule(AddTrustRuleRequest { issuer: name(), ..Default::default() }))
+            call!(identity.add_trust_rule(AddTrustRuleRequest {
+                issuer: name(),
+                user: name(),
+                ..Default::default()
+            }))
         }
         "RemoveTrustRule" => call!(identity.remove_trust_rule(RemoveTrustRuleRequest { id: name() })),
         "ResetTrustRule" => call!(identity.reset_trust_rule(ResetTrustRuleRequest { id: name() })),
-        "CheckJwt" => call!(identity.check_jwt(CheckJwtRequest::default())),
+        "CheckJwt" => call!(identity.check_jwt(CheckJwtRequest { token: name(), ..Default::default() })),
         "GetTokenLimit" => call!(identity.get_token_limit(GetTokenLimitRequest {})),
         "SetTokenLimit" => call!(identity.set_token_limit(SetTokenLimitRequest { ttl_ms: 0 })),
         other => panic!("no such method: {other}"),
