@@ -40,7 +40,8 @@ impl Cluster {
         let state = &self.0.leadership_state;
         let is_confirmed = state.may_write() == Some(LeaderId::from(vote.leader_id))
             && self.is_quorum(&BTreeSet::from([self.id(), caller]));
-        let index = state.commit_index();
+        let index =
+            if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         // Otherwise the follower needs a heartbeat anyway, to apply that index without delay.
         let is_announced = self.0.peers.commit_notifier.of(caller).is_sent(index);
         (is_confirmed && is_announced).then_some(index)
