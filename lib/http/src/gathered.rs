@@ -3,10 +3,6 @@
 //! One log entry answers many calls, and each has a task of its own. The connection lets all of them run before
 //! it encodes their frames. The library for HTTP/2 flushes after each frame of more than 256 bytes, so a flush
 //! does nothing here: the bytes leave when the poll of the connection has ended.
-//!
-//! gRPC clients measure the bandwidth with a ping after each response, unless their last ping is still unacknowledged.
-//! An acknowledgement that would go alone waits for the next response, as a delayed ACK does in TCP. That saves a
-//! write here and a read in the client for each call.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -18,13 +14,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep};
 
-use crate::limits::{GATHERED_BYTES_KEPT, GATHERED_BYTES_MAX, PING_ACK_DELAY};
-
-/// The header of the HTTP/2 frame that acknowledges a ping, and the length of its payload.
-const PING_ACK_HEADER: &[u8] = &[0, 0, 8, 6, 1, 0, 0, 0, 0];
-const PING_PAYLOAD_LEN: usize = 8;
+use crate::limits::{GATHERED_BYTES_KEPT, GATHERED_BYTES_MAX};
 
 /// How a connection has ended.
 pub(crate) type Ended = Result<(), Box<dyn Error + Send + Sync>>;
@@ -38,9 +29,6 @@ struct Buffered<S> {
     /// The most that `unsent` has held since it was allocated.
     peak_len: usize,
     needs_flush: bool,
-    /// Whether nothing but the acknowledgement of a ping was written since the last flush.
-    has_only_ping_ack: bool,
-    ping_ack_due: Pin<Box<Sleep>>,
 }
 
 impl<S> Clone for Gathered<S> {
@@ -51,14 +39,7 @@ impl<S> Clone for Gathered<S> {
 
 impl<S: AsyncWrite + Unpin> Gathered<S> {
     pub(crate) fn new(stream: S) -> Self {
-        let buffered = Buffered {
-            stream,
-            unsent: BytesMut::new(),
-            peak_len: 0,
-            needs_flush: false,
-            has_only_ping_ack: false,
-            ping_ack_due: Box::pin(sleep(PING_ACK_DELAY)),
-        };
+        let buffered = Buffered { stream, unsent: BytesMut::new(), peak_len: 0, needs_flush: false };
         Self(Arc::new(Mutex::new(buffered)))
     }
 
@@ -74,12 +55,8 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
                 return Poll::Pending;
             }
             let polled = poll(context);
-            let mut buffered = self.0.lock();
-            if buffered.has_only_ping_ack && buffered.ping_ack_due.as_mut().poll(context).is_pending() {
-                return polled;
-            }
             // A connection that ends in order has shut the stream down, and so has sent all.
-            match buffered.poll_send(context) {
+            match self.0.lock().poll_send(context) {
                 Poll::Ready(Err(error)) if polled.is_pending() => Poll::Ready(Err(error.into())),
                 _ => polled,
             }
@@ -114,8 +91,7 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
 
     fn poll_write(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let len: usize = parts.iter().map(|part| part.len()).sum();
-        let was_flushed = !std::mem::replace(&mut self.needs_flush, true);
-        self.has_only_ping_ack = false;
+        self.needs_flush = true;
         if self.unsent.len() + len > GATHERED_BYTES_MAX {
             ready!(self.poll_drain(context))?;
         }
@@ -125,13 +101,6 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
         self.unsent.reserve(len);
         parts.iter().for_each(|part| self.unsent.extend_from_slice(part));
         self.peak_len = self.peak_len.max(self.unsent.len());
-        if was_flushed
-            && len == PING_ACK_HEADER.len() + PING_PAYLOAD_LEN
-            && self.unsent.starts_with(PING_ACK_HEADER)
-        {
-            self.has_only_ping_ack = true;
-            self.ping_ack_due.as_mut().reset(Instant::now() + PING_ACK_DELAY);
-        }
         Poll::Ready(Ok(len))
     }
 }
@@ -198,29 +167,6 @@ mod tests {
             _ = gathered.drive(|_| Poll::Pending) => panic!("the connection goes on"),
             len = there.read(&mut received) => assert_eq!(&received[..len.unwrap()], b"abcd"),
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_acknowledgement_of_a_ping_leaves_with_the_next_response_or_after_its_delay() {
-        let (here, mut there) = tokio::io::duplex(1024);
-        let gathered = Gathered::new(here);
-        let mut stream = gathered.clone();
-        let ack = [PING_ACK_HEADER, b"12345678"].concat();
-        let mut receive_within = async |time| {
-            let mut received = Vec::new();
-            tokio::select! {
-                _ = gathered.drive(|_| Poll::Pending) => panic!("the connection goes on"),
-                len = there.read_buf(&mut received) => assert!(len.unwrap() > 0),
-                () = sleep(time) => {}
-            }
-            received
-        };
-        stream.write_all(&ack).await.unwrap();
-        assert_eq!(receive_within(PING_ACK_DELAY / 4).await, b"");
-        stream.write_all(b"response").await.unwrap();
-        assert_eq!(receive_within(PING_ACK_DELAY / 4).await, [&ack[..], b"response"].concat());
-        stream.write_all(&ack).await.unwrap();
-        assert_eq!(receive_within(PING_ACK_DELAY * 2).await, ack);
     }
 
     #[tokio::test]

@@ -102,9 +102,6 @@ pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
 pub(crate) const GATHERED_BYTES_MAX: usize = 60 * 1024;
 pub(crate) const GATHERED_BYTES_KEPT: usize = 2 * 1024;
 
-/// How long the acknowledgement of a ping waits for other bytes to the same client.
-pub(crate) const PING_ACK_DELAY: Duration = Duration::from_millis(40);
-
 /// A larger message goes to HTTP/2 in pieces, so that its stream can end when it is not read.
 pub(crate) const WHOLE_BYTES_MAX: usize = 4 * 1024;
 pub(crate) const PIECE_BYTES: usize = 64 * 1024;
