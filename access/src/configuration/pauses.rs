@@ -8,6 +8,7 @@ use vaylix_engine::state::StateView;
 use vaylix_flags::Flag;
 
 use super::name_some;
+use super::placeholders::{Meaning, Rule};
 
 /// What a plan does to a flag.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,6 +42,22 @@ pub(super) fn outcome(name: &str, stored: Option<&[u8]>, wanted: Option<&[u8]>, 
         (None, Some(new)) if from_file && new.paused_value().is_some() => mark(name, new),
         (None, _) => Outcome::AsWanted,
     }
+}
+
+/// What `given` means for a masked flag. A file has neither an operator's pause, nor the mark of its own, nor the
+/// spelling that a pause leaves behind, so these do not make it a misfit.
+pub(super) fn meaning(rule: &Rule<'_>, name: &str, stored: Option<&[u8]>, given: &[u8]) -> Meaning {
+    let literal = rule.meaning(stored, given);
+    if literal != Meaning::Misfit {
+        return literal;
+    }
+    let Some(mut old) = stored.and_then(|value| Flag::parse(name, value).ok()) else { return literal };
+    if operators_pause(&old).is_some() {
+        old.resume();
+    }
+    // A placeholder in the place of a number makes the flag invalid, but can still fit.
+    let new = Flag::parse(name, given).map_or_else(|_| given.to_vec(), |flag| unmarked(&flag).into_bytes());
+    rule.meaning(Some(unmarked(&old).as_bytes()), &new)
 }
 
 /// The value that all users get because an operator has paused the flag.

@@ -399,12 +399,16 @@ impl<'a> Planner<'a> {
             let old = present.map(|(old, _)| old);
             if prefixes.masks(key, old.unwrap_or(value)) && !self.is_ignored(key) {
                 // Empty variants and templates are usual in a flag, so only `${NAME}` counts there.
-                let is_flag = pauses::flag_name(self.root, key).is_some();
+                let flag_name = pauses::flag_name(self.root, key);
                 let rule = Rule {
                     masks: &|value| prefixes.masks(key, value),
-                    keeps_secrets: keeps_secrets && !is_flag,
+                    keeps_secrets: keeps_secrets && flag_name.is_none(),
                 };
-                match rule.meaning(old, value) {
+                let meaning = match flag_name {
+                    Some(name) => pauses::meaning(&rule, name, old, value),
+                    None => rule.meaning(old, value),
+                };
+                match meaning {
                     Meaning::Fits if keeps_secrets => {
                         wanted.keys.push((key, present));
                         wanted.kept_secrets.push(key);

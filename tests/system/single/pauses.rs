@@ -101,6 +101,29 @@ fn a_masked_flag_is_neither_copied_nor_replaced_by_a_placeholder() {
 }
 
 #[test]
+fn a_placeholder_fits_a_flag_during_and_after_a_pause() {
+    let (desk, _) = paused();
+    desk.run("prefix set f/ --secret *token").ok();
+    let apply = |file: &str, options: &str| {
+        desk.write("flags.yaml", file);
+        desk.run(&format!("key apply {SOURCE} --yes{options}"))
+    };
+    let start = "state: ENABLED, variants: {a: real, b: other}, defaultVariant: a";
+    let file = format!(
+        "{FILE}  token: {{{start}, targeting: {{}}}}\n  own_token: {{{start}, targeting: {{if: [true, a, b]}}}}\n"
+    );
+    apply(&file, "").ok();
+    let file = file.replace("real", "'${TOKEN}'");
+    for (command, served) in [("pause token --variant b", "\"other\""), ("resume token", "\"real\"")] {
+        desk.run(&format!("flag {command}")).ok();
+        apply(&file, " --skip-secrets").ok();
+        apply(&file, "").failed(1, "a placeholder would replace the secret");
+        apply(&file.replace("other", "changed"), " --skip-secrets").failed(1, "no matching value");
+        assert_eq!([value(&desk, "token"), value(&desk, "own_token")], [served, "\"real\""]);
+    }
+}
+
+#[test]
 fn an_export_keeps_a_masked_flag_only_if_it_fits() {
     let (desk, _) = paused();
     desk.run("prefix set f/ --secret wallet").ok();
