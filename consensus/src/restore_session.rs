@@ -135,8 +135,8 @@ impl RestoreSession {
         access_revision: Option<u64>,
         author: Option<Arc<Author>>,
     ) -> Pending {
-        let (restore, parts) = (self.restore, self.parts);
-        let change = Change::RestoreCommit { restore, parts, leases: self.leases.clone() }.by(author);
+        let leases = self.leases.clone();
+        let change = Change::RestoreCommit { restore: self.restore, parts: self.parts, leases }.by(author);
         self.queue.enqueue(span, NODE_ITSELF, access_revision, change).await
     }
 

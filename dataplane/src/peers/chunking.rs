@@ -154,7 +154,8 @@ mod tests {
     fn a_batch_is_compressed_only_for_a_distant_peer() {
         let is_compressed = |len, round_trip| {
             let mut encoder = request_encoder(Compression::Zstd, round_trip);
-            let (mut out, chunk) = (BytesMut::new(), (LAST, vec![0; len].into()));
+            let mut out = BytesMut::new();
+            let chunk = (LAST, vec![0; len].into());
             put_request(&mut encoder, &mut out, [0; 16], Opcode::ReplicationAppend, &chunk).unwrap();
             out.len() < len
         };

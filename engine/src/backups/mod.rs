@@ -160,9 +160,10 @@ impl BackupDir {
         Ok(summary)
     }
 
-    /// Copies a document from `source` and writes its manifest. Replaces a backup of that name. The document is checked
-    /// while it arrives, and gets its name after that. Durable on return. `now_ms` (unix milliseconds) decides which entries are
-    /// live. `may_publish` is asked last, because a transfer can outlast the permission for it.
+    /// Copies a document from `source` and writes its manifest. Replaces a backup of that name. The document
+    /// is checked while it arrives, and gets its name after that. Durable on return. `now_ms` (unix
+    /// milliseconds) decides which entries are live. `may_publish` is asked last, because a transfer can
+    /// outlast the permission for it.
     ///
     /// # Errors
     /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], the error in the document,

@@ -230,7 +230,8 @@ mod tests {
         for space in ["", "\n  "] {
             let whole = document(&[4, 8, 0, 4], space);
             for (at, character) in whole.char_indices() {
-                let (before, after) = (&whole[..at], &whole[at + character.len_utf8()..]);
+                let before = &whole[..at];
+                let after = &whole[at + character.len_utf8()..];
                 let changed = ["", ",", "\n", "\u{c}", "1"].map(|other| format!("{before}{other}{after}"));
                 for text in changed.iter().map(String::as_str).chain([before]) {
                     let Err(expected) = serde_json::from_reader::<_, IgnoredAny>(text.as_bytes()) else {

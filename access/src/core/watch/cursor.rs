@@ -224,12 +224,16 @@ impl WatchCursor {
         frame_len_max: usize,
         spent: &mut usize,
     ) -> Result<Page, ErrorReply> {
-        let (pattern, origin_ms) = (Pattern::new(&self.pattern), self.expiry_origin_ms(gateway));
-        let (prefix, cost) = (pattern.literal_prefix(), pattern.cost());
-        let entries = view.under(prefix, after);
+        let pattern = Pattern::new(&self.pattern);
+        let cost = pattern.cost();
+        let origin_ms = self.expiry_origin_ms(gateway);
+        let entries = view.under(pattern.literal_prefix(), after);
         let entries = entries.take(if pattern.is_literal() { 1 } else { usize::MAX });
-        let (mut keys, mut bytes) = (Vec::new(), PushFrame::OVERHEAD_BYTES);
-        let (mut work, mut last, mut has_more) = (0, None, false);
+        let mut keys = Vec::new();
+        let mut bytes = PushFrame::OVERHEAD_BYTES;
+        let mut work = 0;
+        let mut last = None;
+        let mut has_more = false;
         for entry in entries {
             has_more = work >= TURN_WORK || bytes > FRAME_BYTES;
             if !has_more

@@ -3,16 +3,16 @@
 //! The leader encodes its current state, compresses it and sends it in chunks; the follower checks and stores
 //! them as they arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The
 //! follower acknowledges each chunk with the offset that it expects next, so a chunk that was lost with its
-//! connection, or has overtaken another, is sent again. On a distant link several chunks are in flight. If the follower does not respond for so long
-//! that the leader gives up, the leader offers the same state again, for some minutes, and the follower says
-//! how much of it it has. The same state has the same bytes, so only the rest is sent. The follower passes
-//! the state to openraft only when it is complete and has the length that the leader reports. It is stored
-//! durably, in one step, before openraft deletes the log that it covers or conflicts with. After a crash in
-//! between, the next start does that (`conflicting_log`).
+//! connection, or has overtaken another, is sent again. On a distant link several chunks are in flight. If
+//! the follower does not respond for so long that the leader gives up, the leader offers the same state
+//! again, for some minutes, and the follower says how much of it it has. The same state has the same bytes,
+//! so only the rest is sent. The follower passes the state to openraft only when it is complete and has the
+//! length that the leader reports. It is stored durably, in one step, before openraft deletes the log that it
+//! covers or conflicts with. After a crash in between, the next start does that (`conflicting_log`).
 //!
-//! The follower then frees its own state, and loads the stored one: it needs the memory of one state. An empty
-//! node decodes the state while it arrives instead. Only a [repair](super::state_repair) decodes the state beside
-//! the present one.
+//! The follower then frees its own state, and loads the stored one: it needs the memory of one state. An
+//! empty node decodes the state while it arrives instead. Only a [repair](super::state_repair) decodes the
+//! state beside the present one.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, Read, Write};
@@ -503,7 +503,8 @@ impl SnapshotSender<'_> {
         self.call(encode(request), if is_end { INSTALL_TIME_MAX } else { SNAPSHOT_CHUNK_TIME_MAX }).await
     }
 
-    /// Sends one message, and repeats it while the peer does not respond within `wait`, for up to [`SNAPSHOT_IDLE_MAX`].
+    /// Sends one message, and repeats it while the peer does not respond within `wait`, for up to
+    /// [`SNAPSHOT_IDLE_MAX`].
     async fn call(&self, body: Bytes, wait: Duration) -> Result<InstallSnapshotResponse, SendError> {
         let deadline = Instant::now() + SNAPSHOT_IDLE_MAX;
         loop {
