@@ -519,7 +519,10 @@ impl Watch {
         #[cfg(test)]
         crate::etcd::tests::count_steps(1);
         let unread = gateway.watches.unread(&self.slot);
-        self.is_reading = true;
+        if !std::mem::replace(&mut self.is_reading, true) {
+            // The watch has sent all that it has read, and the revisions since then have had no event for it.
+            self.complete = self.complete.max(unread.before_gap);
+        }
         let bytes_max = if self.subject.takes_fragments { FRAGMENTED_NOTICE_BYTES } else { NOTICE_BYTES };
         let read = unread.read(gateway.reader.history(), self.position, |position, event| {
             *work += 1;

@@ -1,12 +1,15 @@
 //! Values of every size, and snapshot transfers.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use vaylix_proto::{Command, Dump, Reply};
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Link, Party, Stall};
+use vaylix_testkit::{Link, Party, Stall, http};
 
 use crate::support::{Cluster, Node, SLOW_ELECTIONS, TIMEOUT, until};
 
@@ -116,6 +119,38 @@ fn a_node_that_is_far_behind_gets_a_snapshot_while_others_write() {
     cluster.kill(leader);
     cluster.set("after", b"1");
     cluster.expect_everywhere("big0", &noise(200_000, 0));
+}
+
+#[test]
+fn an_idle_etcd_watch_continues_when_its_node_installs_a_snapshot() {
+    let purging = ["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"];
+    let flags = [&purging[..], &["--etcd-port", "0", "RUST_LOG=info"]].concat();
+    let cluster = Cluster::start_with_proxies(&flags);
+    let (leader, followers) = cluster.roles();
+    let behind = followers[0];
+    let server = cluster.server(behind).unwrap();
+    let Etcd { address, token } = Etcd::of_admin(server);
+    let body = json!({ "create_request": { "key": "YQ==" } }).to_string();
+    let head = format!("POST /v3/watch HTTP/1.0\r\ntoken: {token}\r\ncontent-length: {}", body.len());
+    let mut stream = http::connect(address).unwrap();
+    write!(stream, "{head}\r\n\r\n{body}").unwrap();
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap).filter(|line| line.starts_with('{'));
+    let mut next = || serde_json::from_str::<Value>(&lines.next().unwrap()).unwrap();
+    assert_eq!(next()["result"]["created"], true);
+
+    // The node passes a revision for which the watch is not woken.
+    cluster.set("other", b"1");
+    cluster.nodes[behind].expect("other", b"1");
+    cluster.network().isolate(behind, Link::Reset);
+    cluster.set("a", b"1");
+    write_and_purge(&cluster.nodes[leader]);
+    cluster.network().heal();
+    server.wait_for_log("installing a snapshot from the leader").unwrap();
+    let missed = next();
+    assert_eq!(missed["result"]["events"][0]["kv"]["value"], "MQ==", "{missed}");
+    cluster.set("a", b"2");
+    let later = next();
+    assert_eq!(later["result"]["events"][0]["kv"]["value"], "Mg==", "{later}");
 }
 
 /// More than a megabyte becomes several log entries.

@@ -64,6 +64,8 @@ pub(crate) struct Hub {
     open: AtomicUsize,
     /// The number of the first event that was not looked up.
     examined: AtomicU64,
+    /// All events up to this revision were looked up.
+    examined_revision: AtomicU64,
     /// Changes when every watch has to check its rights.
     checks: AtomicU64,
     /// Changes when idle watches have to send a progress notification.
@@ -189,6 +191,7 @@ impl Hub {
                 Ok(stretch) => {
                     self.mark_matches(&entries, position, &mut work).await;
                     self.examined.store(stretch.next, Ordering::Release);
+                    self.examined_revision.store(stretch.complete, Ordering::Relaxed);
                     if stretch.is_end {
                         return;
                     }
@@ -196,8 +199,9 @@ impl Hub {
                 Err(_) => {
                     // Each watch finds out for itself what it has missed.
                     let end = history.end().position;
+                    let revision = self.examined_revision.load(Ordering::Relaxed);
                     let slots = self.registry.lock().slots.clone();
-                    slots.values().for_each(|slot| slot.mark(position..end));
+                    slots.values().for_each(|slot| slot.mark_gap(position..end, revision));
                     self.examined.store(end.max(position), Ordering::Release);
                     work = TURN_WORK;
                 }

@@ -82,6 +82,8 @@ struct Marks {
     ranges: SmallVec<[Range<u64>; 2]>,
     /// Whether the watch has been woken since it last took its marks.
     is_woken: bool,
+    /// See [`Unread::before_gap`].
+    before_gap: u64,
 }
 
 impl Slot {
@@ -106,6 +108,18 @@ impl Slot {
         }
     }
 
+    /// As [`mark`](Self::mark), for events that were gone before the hub could examine them. The hub has examined
+    /// all events up to `revision`.
+    pub(super) fn mark_gap(&self, events: Range<u64>, revision: u64) {
+        {
+            let mut marks = self.marks.lock();
+            if marks.ranges.is_empty() {
+                marks.before_gap = revision;
+            }
+        }
+        self.mark(events);
+    }
+
     pub(super) fn wake(&self) {
         let Interest { tag, signal, .. } = &self.interest;
         signal.woken.lock().push(*tag);
@@ -116,7 +130,7 @@ impl Slot {
     pub(super) fn unread(&self, examined: u64) -> Unread {
         let mut marks = self.marks.lock();
         marks.is_woken = false;
-        Unread { marked: marks.ranges.iter().cloned().collect(), examined }
+        Unread { marked: marks.ranges.iter().cloned().collect(), examined, before_gap: marks.before_gap }
     }
 
     /// Drops the marks before `position`, to which the watch has read. An old range that grew would cover a
@@ -132,6 +146,8 @@ impl Slot {
 pub(crate) struct Unread {
     marked: SmallVec<[Range<u64>; RANGES_MAX]>,
     examined: u64,
+    /// The watch had read all matching events up to this revision when the hub met a gap in the history.
+    pub(crate) before_gap: u64,
 }
 
 impl Unread {
