@@ -281,7 +281,7 @@ fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
         });
     }
     let Some(segment) = node.wal.damaged_segment(finding) else { return Remedy::Operator };
-    let is_to_be_purged = !segment.is_in_records;
+    let is_to_be_purged = !segment.can_be_skipped;
     if !is_to_be_purged && segment.closed_end.is_some_and(|end| end <= covered(node)) {
         return Remedy::KeepHistory;
     }

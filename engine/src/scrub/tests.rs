@@ -16,7 +16,7 @@ use crate::sequence::Sequence;
 use crate::snapshot::Head;
 use crate::state::State;
 use crate::testing::{Scratch, SetOnDrop, TIMEOUT, scratch};
-use crate::wal::{Config, Record, RecordId};
+use crate::wal::{Config, ReadOnlyLog, Record, RecordId};
 
 struct Bodies;
 
@@ -236,8 +236,8 @@ fn damage_anywhere_is_found_with_its_file() {
             damaged[at] ^= 0x10;
             fs::write(&path, &damaged).unwrap();
             let (_, observer) = node.scrub();
-            let of_this = observer.findings.iter().filter(|finding| finding.file() == Some(&path)).count();
-            assert_eq!(of_this, 1, "{name} at {at}: {:?}", observer.findings);
+            let named: Vec<_> = observer.findings.iter().map(StorageError::file).collect();
+            assert_eq!(named, [Some(path.as_path())], "{name} at {at}: {:?}", observer.findings);
             assert!(
                 observer.findings.iter().all(|finding| finding.advice().is_some()),
                 "{name} at {at}: {:?}",
@@ -251,6 +251,26 @@ fn damage_anywhere_is_found_with_its_file() {
     let expected =
         ["keyring.bin", "manifest.bin", "snapshot.bin", "snapshots/", "vote.bin", "wal/", "wal/active-"];
     assert!(expected.iter().all(|kind| kinds.contains(*kind)), "{kinds:?}");
+}
+
+#[test]
+fn damage_in_a_closed_segment_counts_as_skipped_only_if_a_start_skips_it() {
+    let node = Node::with_history();
+    let mut outcomes = BTreeSet::new();
+    for (path, content) in files(&node.dir.wal()) {
+        if !path.file_name().unwrap().to_str().unwrap().starts_with(|first: char| first.is_ascii_digit()) {
+            continue;
+        }
+        let mut damaged = content.clone();
+        damaged[600] ^= 0x10;
+        fs::write(&path, damaged).unwrap();
+        let segment = node.wal.damaged_segment(&node.scrub().1.findings[0]).unwrap();
+        let starts = ReadOnlyLog::open(&node.dir, &node.keyring, u64::MAX, &mut |_| Ok(())).is_ok();
+        assert_eq!(segment.can_be_skipped, starts, "{}", path.display());
+        outcomes.insert(starts);
+        fs::write(&path, content).unwrap();
+    }
+    assert_eq!(outcomes.len(), 2);
 }
 
 #[test]

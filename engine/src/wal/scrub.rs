@@ -32,9 +32,9 @@ pub struct DamagedSegment {
     pub start: u64,
     /// The last record on disk; `None` for the active segment.
     pub closed_end: Option<u64>,
-    /// Whether only records are damaged. A start does not read them once a snapshot covers the closed segment, but it
-    /// always checks the header and the length.
-    pub is_in_records: bool,
+    /// Whether a start does not read the damage once a snapshot covers the closed segment. It always checks the header
+    /// and the length, and reads all of a segment that has superseded records.
+    pub can_be_skipped: bool,
 }
 
 /// A segment, as the log describes it at one point in time.
@@ -126,14 +126,12 @@ impl Wal {
         let name = Name::of(path)?;
         // The active segment may have been closed since the finding.
         let is_meant =
-            |segment: &Segment| segment.path == path || name == Name::Active { start: segment.start };
-        if !self.0.shared.state.lock().log.segments.iter().any(is_meant) {
-            return None;
-        }
+            |segment: &&Segment| segment.path == path || name == Name::Active { start: segment.start };
+        let has_superseded = self.0.shared.state.lock().log.segments.iter().find(is_meant)?.has_superseded;
         let is_of_content =
             matches!(finding.code(), Code::ChecksumValidationFailure | Code::EncryptedStorageFailure);
-        let is_in_records = is_of_content && finding.offset() >= Some(FIRST_FRAME);
-        Some(DamagedSegment { start: name.start(), closed_end: name.end(), is_in_records })
+        let can_be_skipped = is_of_content && finding.offset() >= Some(FIRST_FRAME) && !has_superseded;
+        Some(DamagedSegment { start: name.start(), closed_end: name.end(), can_be_skipped })
     }
 
     /// The last record of the segment that begins with the record `start`; `None` if there is no such segment, or it is
@@ -229,7 +227,10 @@ impl Wal {
                 Err(_) => {}
             }
         }
-        if let Some(marker_number) = marker_number {
+        // A segment whose header is unreadable may be the one that the marker refers to.
+        if let Some(marker_number) = marker_number
+            && headers.len() == known.len()
+        {
             let unknown = listed.iter().filter_map(|path| read_header(path).ok());
             let newest = headers.iter().chain(&unknown.collect::<Vec<_>>()).map(|header| header.number).max();
             if newest.is_none_or(|newest| newest < marker_number) {

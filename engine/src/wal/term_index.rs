@@ -39,15 +39,17 @@ impl TermIndex {
         Some(RecordId { index, ..*start })
     }
 
-    /// Finds the terms of the segments that were not read, which come first. The part follows `purged`.
+    /// Finds the terms from `purged` to the end of the last segment that was not read. Earlier segments may have been
+    /// read, because they have superseded records.
     pub(super) fn find(purged: Option<RecordId>, live: &[LiveSegment]) -> (Self, Option<Damage>) {
         let mut terms = Self { starts: purged.into_iter().collect(), end: 0 };
         let mut damage = None;
-        for segment in live {
-            let Some(last) = segment.scanned.last.filter(|_| segment.scanned.frame_positions.is_empty())
-            else {
-                break;
-            };
+        let is_unread = |segment: &LiveSegment| {
+            segment.scanned.last.is_some() && segment.scanned.frame_positions.is_empty()
+        };
+        let count = live.iter().rposition(is_unread).map_or(0, |position| position + 1);
+        for segment in &live[..count] {
+            let Some(last) = segment.scanned.live_last else { break };
             terms.end = last.index;
             let start = segment.found.header.start;
             let before = purged.filter(|purged| purged.index >= start).or(segment.found.header.previous);
@@ -67,9 +69,10 @@ fn is_of_one_term(one: RecordId, other: RecordId) -> bool {
     (one.term, one.leader) == (other.term, other.leader)
 }
 
-/// The first record of every term that begins in the segment after the record `before`. Checks that it ends with `last`.
+/// The first record of every term that begins in the segment after the record `before`, up to its last live record
+/// `last`. Checks the end of the segment.
 fn starts_in(segment: &LiveSegment, before: Option<RecordId>, last: RecordId) -> Result<Vec<RecordId>> {
-    scan::check_end(&segment.found.path, &segment.key, last)?;
+    scan::check_end(&segment.found.path, &segment.key, segment.scanned.last.unwrap_or(last))?;
     let mut starts = Vec::new();
     if before.is_some_and(|before| is_of_one_term(before, last)) {
         return Ok(starts);

@@ -732,8 +732,9 @@ impl Writer {
         let Some(wanted) = index.checked_sub(1) else { return Ok(None) };
         let source = {
             let log = &self.shared.state.lock().log;
-            if let Some(purged) = log.purged.filter(|purged| purged.index == wanted) {
-                return Ok(Some(purged));
+            // A repair closes a damaged segment, whose last record may be unreadable.
+            if let Some(known) = log.purged.into_iter().chain(log.last).find(|id| id.index == wanted) {
+                return Ok(Some(known));
             }
             log.source(wanted, index, 0)?
         };

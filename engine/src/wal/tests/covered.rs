@@ -251,6 +251,23 @@ fn leaders_are_known_for_segments_that_were_not_read() {
 }
 
 #[test]
+fn leaders_are_known_for_unread_segments_after_a_truncated_one() {
+    let fixture = fixture();
+    let mut ids: Vec<_> = write_log_of_many_terms(&fixture).iter().map(|record| record.id).collect();
+    ids.truncate(230);
+    for (term, first) in [(100, 231), (101, 241), (102, 251)] {
+        let log = fixture.open();
+        log.wal.truncate_from(first).unwrap();
+        log.append((first..first + 10).map(|index| record_of(term, index, 300)).collect());
+        ids.extend((first..first + 10).map(|index| id(term, index)));
+        log.wal.close().unwrap();
+    }
+    let (_wal, recovery) = open_covered(&fixture, 260).unwrap();
+    assert_eq!(recovery.unknown_up_to, None);
+    assert_eq!(known(&recovery, 260), ids[..250], "only the newest segment is left out");
+}
+
+#[test]
 fn damage_hides_only_the_leaders_before_it() {
     let fixture = fixture();
     let ids: Vec<_> = write_log_of_many_terms(&fixture).iter().map(|record| record.id).collect();

@@ -394,3 +394,18 @@ fn records_damaged_after_the_start_are_not_returned() {
     assert_eq!((error.code(), error.offset()), (Code::ChecksumValidationFailure, Some(1024)));
     assert_eq!(log.wal.read(8, 9, 0).unwrap(), [record(8, 100)]);
 }
+
+#[test]
+fn a_segment_can_be_closed_although_its_last_record_is_damaged() {
+    let mut fixture = Fixture::new();
+    fixture.config.tail_bytes_max = 0;
+    let log = fixture.open();
+    log.append(vec![record(1, 100)]);
+    let path = fixture.path().join("wal/active-1.wal");
+    let mut content = fs::read(&path).unwrap();
+    content[512 + 100] ^= 1;
+    fs::write(&path, content).unwrap();
+    log.wal.renew().unwrap();
+    log.append(vec![record(2, 100)]);
+    assert_eq!(log.wal.read(2, 3, 0).unwrap(), [record(2, 100)]);
+}
