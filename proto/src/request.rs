@@ -13,6 +13,8 @@
 //!
 //! Flag bit 3 and the opcodes from `0x80` on need the capability [`REVISIONS`](crate::hello::Capabilities::REVISIONS).
 
+use std::fmt;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::command::Command;
@@ -54,8 +56,8 @@ pub struct Metadata {
     pub sequence: Option<u64>,
 }
 
-/// A request whose command has not been decoded yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A request whose command has not been decoded yet. Its `Debug` form hides the payload, which may have a password.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Request {
     /// Its id.
     pub id: RequestId,
@@ -67,6 +69,17 @@ pub struct Request {
     pub payload: Bytes,
     /// Which write of the client it is, if that numbers its writes.
     pub write: Option<WriteId>,
+}
+
+impl fmt::Debug for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Request")
+            .field("id", &self.id)
+            .field("metadata", &self.metadata)
+            .field("opcode", &self.opcode)
+            .field("write", &self.write)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A request that cannot be decoded. With an id it can still be answered.

@@ -3,6 +3,8 @@
 //! A row has everything about a command but what it does: its opcode, its arguments on the wire, its syntax at the
 //! prompt, the permission that it needs, and how clients and servers treat it.
 
+use std::fmt;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::command::{Compare, Dump, Expiration, RangeOutput, SetOptions, Text};
@@ -25,7 +27,9 @@ use crate::watch::WatchOptions;
 ///   ends with the lease.
 /// - `Watch` has the server [push](crate::watch) the keys that match and their changes, after a token if there is one. `Unwatch` ends the
 ///   watch that the request with this id began.
-#[derive(Clone, Debug, PartialEq, Eq)]
+///
+/// Its `Debug` form hides passwords.
+#[derive(Clone, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are the arguments of the commands")]
 pub enum Command {
     Auth { user: Text, password: Text },
@@ -373,7 +377,23 @@ macro_rules! commands {
                 Ok(())
             }
         }
+
+        impl fmt::Debug for Command {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                match self {
+                    $($($form)+ => f
+                        .debug_struct(stringify!($opcode))
+                        $(.field(stringify!($field), unless_secret(stringify!($field), $field)))*
+                        .finish(),)+
+                }
+            }
+        }
     };
+}
+
+/// What `Debug` shows for the argument with this name.
+fn unless_secret<'a>(name: &str, value: &'a dyn fmt::Debug) -> &'a dyn fmt::Debug {
+    if name == "password" { &"<hidden>" } else { value }
 }
 
 use Command as C;

@@ -16,6 +16,18 @@ fn request_body(command: &Command) -> Bytes {
 }
 
 #[test]
+fn debug_output_hides_passwords() {
+    for command in [
+        Command::Auth { user: "ann".into(), password: "horse".into() },
+        Command::CreateUser { user: "ann".into(), password: "horse".into() },
+        Command::AlterUserPassword { user: "ann".into(), password: "horse".into() },
+    ] {
+        let shown = format!("{command:?} {:?}", Request::decode(request_body(&command)).unwrap());
+        assert!(shown.contains("user: \"ann\"") && !shown.contains("horse"), "{shown}");
+    }
+}
+
+#[test]
 fn keys_and_values_are_slices_of_the_body() {
     let set = Command::Set { key: "key".into(), value: "value".into(), options: SetOptions::default() };
     let body = request_body(&set);
