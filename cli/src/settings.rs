@@ -18,7 +18,7 @@ use crate::options::{Consistency, Options, Output};
 use crate::settings_file::SettingsFile;
 
 /// The default user and password; a server accepts them on loopback addresses only.
-const DEFAULT_CREDENTIAL: &str = "vaylix";
+pub(crate) const DEFAULT_CREDENTIAL: &str = "vaylix";
 
 /// The settings of the client.
 #[derive(Debug)]

@@ -2,7 +2,9 @@
 
 use vaylix_proto::table::Needs;
 use vaylix_proto::text::{grant_warning, pattern_warning};
-use vaylix_proto::{Code, Command, ErrorReply, Permission, Reply};
+use vaylix_proto::{Code, Command, ErrorReply, Permission, Reply, jwt};
+
+use crate::settings::DEFAULT_CREDENTIAL;
 
 /// The permissions that a role may have.
 const PERMISSIONS: &str = "read, write, admin, backup, restore, metrics, snapshot, clear, user_admin, role_admin, inspect and \
@@ -25,9 +27,16 @@ pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {
             format!("; this command requires the {permission} permission{on} (run show grants to list yours)")
         }
         (Some(Code::InvalidPermission), _) => format!("; valid permissions are {PERMISSIONS}"),
+        (Some(Code::AuthenticationFailed), _) if is_jwt_of_default_user(command) => {
+            format!("; the JWT was sent for the default user {DEFAULT_CREDENTIAL}: name its user with --user")
+        }
         (Some(Code::AuthenticationRequired), _) => "; log in with auth <username> <password>".to_owned(),
         _ => String::new(),
     }
+}
+
+fn is_jwt_of_default_user(command: &Command) -> bool {
+    matches!(command, Command::Auth { user, password } if *user == DEFAULT_CREDENTIAL && jwt::is_jwt(password))
 }
 
 /// Why a command that has succeeded may not have done what the user meant.

@@ -52,7 +52,7 @@ use crate::options::{
     UpgradeVerb, UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
-use crate::password::is_token;
+use crate::password::{is_jwt, is_token};
 use crate::settings::{self, Settings};
 
 /// The file name of standard input and standard output.
@@ -141,9 +141,15 @@ fn open_session(
         true => None,
         false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
     };
-    client.password_file = login.as_ref().and_then(|login| settings.password_file(login));
     // An API token or a JWT needs no user name.
-    if let Some(token) = login.take_if(|login| !settings.has_user && is_token(&login.password)) {
+    let is_bearer = match &login {
+        Some(_) if settings.has_user => false,
+        Some(login) if is_jwt(&login.password) => !runtime.block_on(is_password(client.clone(), login))?,
+        Some(login) => is_token(&login.password),
+        None => false,
+    };
+    client.password_file = login.as_ref().and_then(|login| settings.password_file(login));
+    if let Some(token) = login.take_if(|_| is_bearer) {
         client.use_token(&token.password)?;
     }
     if let Some(login) = &login {
@@ -151,6 +157,24 @@ fn open_session(
     }
     let has_private_authority = settings.tls.as_ref().is_some_and(|tls| tls.ca.is_some());
     Ok((Session { client, ui, context: settings.context.clone(), has_private_authority }, settings, login))
+}
+
+/// Whether a JWT is merely the password of the default user, which only the server can tell.
+///
+/// # Errors
+/// The refusal of the JWT, if it is no valid password either.
+async fn is_password(mut client: Client, login: &settings::Login) -> Result<bool, Error> {
+    client.use_token(&login.password)?;
+    let refusal = match client.call(Kind::READ, GetSessionRequest {}).await {
+        Err(error) if error.is(Code::AuthenticationRequired) => error,
+        // The command reports or outlasts any other error by itself.
+        _ => return Ok(false),
+    };
+    client.log_in(login)?;
+    match client.call(Kind::READ, GetSessionRequest {}).await {
+        Ok(_) => Ok(true),
+        Err(_) => Err(refusal),
+    }
 }
 
 /// Whether the server accepts a login.

@@ -10,10 +10,11 @@ use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchRes
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, jwt};
 use vaylix_testkit::etcd::{self, Etcd};
+use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Server, grpc, http, wait};
+use vaylix_testkit::{Server, binary, ctl, grpc, http, wait};
 
 use super::provider::{CLIENT_SECRET, Provider, now, unsigned};
 use super::{
@@ -326,4 +327,29 @@ fn a_jwt_stands_for_the_named_user_and_creates_no_credentials() {
     change(&server, "DELETE", "/v1/users/reader", Value::Null);
     change(&server, "POST", "/v1/users", json!({ "name": "reader", "noPassword": true }));
     assert_eq!(session(&server, "reader", &token).unwrap_err(), "SRV-008");
+}
+
+#[test]
+fn the_tools_take_a_jwt_without_a_user() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    trust(&server, ("sub", "web"), "user", "shop");
+    let whoami = |password: &str| {
+        let mut command = ctl::program(&ctl::admin_address(&server), &["whoami", "--json"]);
+        command.env("VAYLIX_PASSWORD", password);
+        outcome(command)
+    };
+    let trusted = provider.token(&json!({}));
+    assert_eq!(whoami(&trusted).json()["user"], "shop");
+    whoami(&provider.token(&json!({ "aud": "other" }))).fails(1, &["SRV-007", "trust check"]);
+
+    let mut client = binary::CLIENT.command().unwrap();
+    client.env("VAYLIX_PASSWORD", &trusted);
+    client.args(["--url", &format!("vaylix://{}", server.address()), "get", "a"]);
+    outcome(client).fails(1, &["SRV-008", "default user vaylix", "--user"]);
+
+    let foreign = provider.token(&json!({ "iss": format!("{}/other", provider.url) }));
+    whoami(&foreign).fails(1, &["SRV-007", "configured issuer"]);
+    change(&server, "PUT", "/v1/users/vaylix/password", json!({ "password": foreign }));
+    assert_eq!(whoami(&foreign).json()["user"], "vaylix");
 }
