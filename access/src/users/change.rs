@@ -159,7 +159,10 @@ impl<'a> PolicyUpdate<'a> {
         self.local_user(&token.user.as_str().into())?;
         let ttl_ms = token.expires_at_ms.map_or(u64::MAX, |at_ms| at_ms.saturating_sub(token.created_at_ms));
         if let Some(ttl_ms_max) = self.next.token_ttl_ms_max.filter(|ttl_ms_max| ttl_ms > *ttl_ms_max) {
-            return Err(errors::token_too_long(format_args!("{} seconds", ttl_ms_max / 1000)));
+            let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
+            let largest = units.into_iter().find(|(unit_ms, _)| ttl_ms_max.is_multiple_of(*unit_ms));
+            let (unit_ms, unit) = largest.unwrap_or((1, "ms"));
+            return Err(errors::token_too_long(format_args!("{}{unit}", ttl_ms_max / unit_ms)));
         }
         if !token.name.is_empty() {
             check_name(&token.name)?;

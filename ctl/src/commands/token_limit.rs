@@ -2,12 +2,14 @@
 
 use serde::Serialize;
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::Session;
 use super::configuration::prefixes::duration;
 use super::tokens::tokens;
 use crate::connection::Kind;
 use crate::error::Error;
+use crate::output::print_status;
 use crate::render::table::table;
 use crate::render::{or_none, time};
 
@@ -51,6 +53,22 @@ pub(super) async fn run(mut session: Session, new_ttl_ms: Option<u64>) -> Result
         text = format!("{text}; these existing tokens last longer, and remain valid:\n{list}");
     }
     session.ui.show(&Report { limit, longer_tokens }, &text)
+}
+
+/// Names `--expires` if the limit is why `answer` refuses a token that lasts `ttl_ms`, or for ever without that.
+pub(super) async fn advise<T>(
+    session: &mut Session,
+    ttl_ms: Option<u64>,
+    answer: Result<T, Error>,
+) -> Result<T, Error> {
+    if answer.as_ref().is_err_and(|error| error.is(Code::InvalidArguments))
+        && let Ok(limit) = session.client.call(Kind::READ, GetTokenLimitRequest {}).await
+        && limit.ttl_ms != 0
+        && ttl_ms.is_none_or(|ttl_ms| ttl_ms > limit.ttl_ms)
+    {
+        print_status(&format!("note: pass --expires {} or a shorter lifetime", duration(limit.ttl_ms)))?;
+    }
+    answer
 }
 
 fn lasts_longer(token: &ApiToken, limit_ms: u64) -> bool {

@@ -33,7 +33,8 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
         TokenVerb::Create { holder, name, expires, print_url } => {
             let message =
                 CreateTokenRequest { user: holder.clone(), name: name.clone(), ttl_ms: expires.unwrap_or(0) };
-            let answer = session.client.call(Kind::CHANGE, message).await?;
+            let answer = session.client.call(Kind::CHANGE, message).await;
+            let answer = token_limit::advise(&mut session, *expires, answer).await?;
             show_new(&session, &answer, *print_url)
         }
         TokenVerb::Limit { lifetime } => token_limit::run(session, *lifetime).await,
@@ -102,7 +103,10 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
         ttl_ms: expires.unwrap_or(0),
         no_token: *no_token,
     };
-    let answer = session.client.call(Kind::CHANGE, message).await;
+    let mut answer = session.client.call(Kind::CHANGE, message).await;
+    if !*no_token {
+        answer = token_limit::advise(&mut session, *expires, answer).await;
+    }
     if answer.as_ref().is_err_and(|error| error.is(Code::RoleAlreadyExists)) {
         print_status(&format!(
             "note: `user drop` does not delete an application's role. If `vaylixctl user list` shows no \
