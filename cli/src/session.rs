@@ -159,11 +159,14 @@ impl Session {
         let in_transaction = self.in_transaction();
         self.last_refusal = None;
         let outcome = self.run(line)?;
-        if outcome == Outcome::Refused && self.last_refusal.is_none() && !is_comment {
+        let is_rejected = outcome == Outcome::Refused && self.last_refusal.is_none() && !is_comment;
+        if is_rejected {
             self.abort_multi();
-            if is_multi && !in_transaction && self.draft.is_none() {
-                self.skipped_transaction = Some("its `multi` was rejected");
-            }
+        }
+        // With a new password in the file, the lines after a refused `multi` would succeed one by one.
+        let may_log_in = self.password_file.is_some() && lacks_login(self.last_refusal);
+        if (is_rejected || may_log_in) && is_multi && !in_transaction && self.draft.is_none() {
+            self.skipped_transaction = Some("its `multi` was rejected");
         }
         if in_transaction && self.last_refusal == Some(Code::TransactionExpired) {
             self.skipped_transaction = Some("it has expired");
@@ -370,15 +373,26 @@ impl Session {
 
     /// Sends the command again if its login has ended, and the password file has a new password.
     fn send_with_current_password(&mut self, command: &Command) -> Result<Answer, Error> {
-        // The rest of a transaction must not be executed on its own.
-        let may_repeat = !self.in_transaction() && !matches!(command, Command::Auth { .. });
+        let in_transaction = self.in_transaction();
+        // The rest of a transaction must not be executed on its own, so only its end renews the login.
+        let may_log_in = match command {
+            Command::Auth { .. } => false,
+            Command::Exec | Command::Discard => true,
+            _ => !in_transaction,
+        };
         let answer = self.send(command)?;
         if matches!(command, Command::Auth { .. }) && answer.outcome() == Outcome::Done {
             self.password_file = None;
         }
-        let lacks_login =
-            matches!(answer.refusal(), Some(Code::AuthenticationRequired | Code::AuthenticationFailed));
-        if may_repeat && lacks_login && self.log_in_from_file()? { self.send(command) } else { Ok(answer) }
+        if !may_log_in || !lacks_login(answer.refusal()) || !self.log_in_from_file()? {
+            return Ok(answer);
+        }
+        if in_transaction && matches!(command, Command::Exec) {
+            // The transaction may lack commands that were refused in the same way.
+            self.send(&Command::Discard)?;
+            return Ok(answer);
+        }
+        self.send(command)
     }
 
     /// Returns whether the password file has a new password, and the server has accepted it.
@@ -466,6 +480,10 @@ impl Answer {
             _ => None,
         }
     }
+}
+
+fn lacks_login(refusal: Option<Code>) -> bool {
+    matches!(refusal, Some(Code::AuthenticationRequired | Code::AuthenticationFailed))
 }
 
 /// The runtime of the client, on its one thread.

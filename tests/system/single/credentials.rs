@@ -112,6 +112,51 @@ fn both_tools_continue_with_the_token_that_has_replaced_a_revoked_one() {
 }
 
 #[test]
+fn a_script_whose_token_ends_writes_no_part_of_a_transaction_and_continues() {
+    let server = Server::start(&[]).unwrap();
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("token").display().to_string();
+    let renew = || {
+        let token = create_token(&server, "vaylix");
+        fs::write(&file, &token).unwrap();
+        token
+    };
+    let revoke = |token: &str| run(&server, &format!("token revoke {token} --yes")).ok();
+    let first = renew();
+    let (mut script, _) = Session::open(server.address(), &["--password-file", &file]).unwrap();
+    let mut check = |line: &str, expected: &str| {
+        let answer = script.type_line(line).unwrap();
+        let is_expected = matches!(&answer, Answer::Lines(lines) if lines.concat().contains(expected));
+        assert!(is_expected, "{line}: {answer:?}");
+    };
+
+    check("multi", "OK");
+    check("set a 1", "QUEUED");
+    let second = renew();
+    revoke(&first);
+    check("set b 1", "SRV-007");
+    check("exec", "SRV-007");
+    check("get a", "NOT_FOUND");
+
+    revoke(&second);
+    check("multi", "SRV-007");
+    renew();
+    check("set a 1", "was not sent");
+    check("exec", "ERROR");
+    check("get a", "NOT_FOUND");
+}
+
+#[test]
+fn a_token_above_the_limit_is_refused_with_the_option_that_helps() {
+    let server = Server::start(&[]).unwrap();
+    run(&server, "token limit 90d").ok();
+    for line in ["token create vaylix", "token create vaylix --expires 91d", "app create shop --read shop/"] {
+        run(&server, line).fails(1, &["must expire within 90d", "--expires 90d"]);
+    }
+    create_token(&server, "vaylix");
+}
+
+#[test]
 fn securing_an_account_names_or_revokes_its_tokens_even_in_maintenance_mode() {
     let server = Server::start(&[]).unwrap();
     run(&server, &format!("user create ann --new-password {PASSWORD}")).ok();
