@@ -39,7 +39,7 @@ const RESTART_STATUS: u8 = 1;
 
 /// Logs why only the next start can go on, then exits at once.
 pub(crate) fn exit_for_restart(reason: &str) -> ! {
-    tracing::error!(reason, "fatal: terminating the process");
+    log_last_line(reason);
     crate::host::exit(RESTART_STATUS)
 }
 

@@ -119,13 +119,10 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.success());
 }
 
-/// With its vote a node could be elected that lacks entries which this one had acknowledged.
-#[test]
-fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_id() {
-    let mut cluster = Cluster::start(3, &[]);
+/// Starts the follower `back` on an old copy of its data, and checks that it logs the reason and exits with `status`.
+fn start_on_old_copy(cluster: &mut Cluster, back: usize, status: i32) {
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
-    let back = cluster.followers()[0];
     let elsewhere = TempDir::new().unwrap();
     let earlier = elsewhere.path().join("earlier");
     cluster.nodes[back].stop();
@@ -143,8 +140,16 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_i
     };
     assert!(log_line.contains("SRV-030") && log_line.contains("an old copy"), "{log_line}");
     if let Some(mut server) = cluster.nodes[back].server.take() {
-        assert_eq!(server.wait().unwrap().code(), Some(3));
+        assert_eq!(server.wait().unwrap().code(), Some(status));
     }
+}
+
+/// With its vote a node could be elected that lacks entries which this one had acknowledged.
+#[test]
+fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_id() {
+    let mut cluster = Cluster::start(3, &[]);
+    let back = cluster.followers()[0];
+    start_on_old_copy(&mut cluster, back, 3);
     cluster.set("k", b"x");
 
     // No leader is needed to tell it again.
@@ -157,6 +162,10 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_i
     cluster.nodes[back].start();
     cluster.nodes[back].expect("k", b"x");
     assert!(cluster.nodes[back].dir().join("damaged/old-copy").exists());
+
+    // With that setting, the status makes a supervisor start the node again.
+    until("it is ready", || (cluster.nodes[back].health().get("ready")? == "true").then_some(()));
+    start_on_old_copy(&mut cluster, back, 1);
 }
 
 #[test]
