@@ -387,8 +387,8 @@ impl Session {
         if !may_log_in || !lacks_login(answer.refusal()) || !self.log_in_from_file()? {
             return Ok(answer);
         }
-        if in_transaction && matches!(command, Command::Exec) {
-            // The transaction may lack commands that were refused in the same way.
+        if in_transaction {
+            // The connection counts the transaction as open until the server answers a `discard`.
             self.send(&Command::Discard)?;
             return Ok(answer);
         }

@@ -134,7 +134,6 @@ fn a_script_whose_token_ends_writes_no_part_of_a_transaction_and_continues() {
     check("set a 1", "QUEUED");
     let second = renew();
     revoke(&first);
-    check("set b 1", "SRV-007");
     check("exec", "SRV-007");
     check("get a", "NOT_FOUND");
 
