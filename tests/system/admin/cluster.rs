@@ -14,6 +14,7 @@ use vaylix_admin_proto::v1::{
     ListRolesRequest, ReadEventsRequest, RemoveMemberRequest, Role, TransferLeadershipRequest,
 };
 use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::{Cluster, http, wait};
 
 use crate::support::{ADMIN, by_admin, caught_up_leader, channel, run, stable_cluster, unused_address};
@@ -53,6 +54,20 @@ fn a_cluster_that_loses_its_nodes_one_by_one() {
     let left = health_follows_the_leader(&cluster, leader);
     cluster.kill(3 - leader - left).unwrap();
     probes::a_node_without_a_majority_is_alive_and_not_ready(&cluster, left);
+}
+
+/// With five voters, a transfer takes as long as an election: the followers wait for the end of their lease.
+#[test]
+fn the_leader_of_five_nodes_is_removed_through_a_follower() {
+    let cluster = Cluster::start(5, &STABLE_ELECTIONS).unwrap();
+    let leader = caught_up_leader(&cluster);
+    let follower = cluster.admin_address((leader + 1) % 5).unwrap();
+    let removal =
+        RemoveMemberRequest { name: vaylix_testkit::cluster::node_name(leader), ..Default::default() };
+    run(async {
+        let mut client = ClusterServiceClient::new(channel(follower).await);
+        assert!(client.remove_member(by_admin(removal)).await.unwrap().into_inner().done);
+    });
 }
 
 fn every_node_knows_the_members_and_has_the_leader_make_changes(cluster: &Cluster, leader: usize) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::super::codec;
@@ -47,27 +47,23 @@ impl Cluster {
             tokio::select! {
                 biased;
                 info = self.query_member(leader) => return info,
-                _ = self.wait_until_replaced(leader) => {}
+                () = self.wait_until_replaced(leader) => {}
             }
         }
         None
     }
 
-    /// Returns when this node follows another leader or leads itself, with the time at which it last heard
-    /// from `leader`.
-    pub(super) async fn wait_until_replaced(&self, leader: u64) -> Instant {
+    /// Returns when this node follows another leader or leads itself.
+    pub(super) async fn wait_until_replaced(&self, leader: u64) {
         let mut metrics = self.0.raft.server_metrics();
-        let mut heard = self.contact().last();
-        loop {
-            let current = metrics.borrow_and_update().current_leader;
-            if current.is_some_and(|current| current != leader) {
-                return heard;
-            }
-            heard = self.contact().last();
-            if let Ok(Err(_stopped)) = timeout(self.0.timing.heartbeat, metrics.changed()).await {
-                return heard;
-            }
-        }
+        // A node that has stopped follows no leader.
+        drop(metrics.wait_for(|now| now.current_leader.is_some_and(|current| current != leader)).await);
+    }
+
+    /// Whether this node follows `leader`, and has had one of its last heartbeats.
+    fn hears(&self, leader: u64) -> bool {
+        let is_recent = |silence| silence < self.0.timing.heartbeat * HEARTBEATS_MISSED_MAX;
+        self.current_leader() == Some(leader) && self.contact().since_last_contact().is_some_and(is_recent)
     }
 
     /// The leader, if it is another node that executes forwarded requests. The answer is cached for the term.
@@ -78,9 +74,8 @@ impl Cluster {
         let current_term = || self.0.raft.server_metrics().borrow().vote.leader_id.term;
         let term = current_term();
         let known = self.0.forwarding.target.lock().clone();
-        let is_heard = |silence| silence < self.0.timing.heartbeat * HEARTBEATS_MISSED_MAX;
         if let Some((known_term, target)) = known
-            && self.contact().since_last_contact().is_some_and(is_heard)
+            && self.hears(leader)
             && (known_term, target.peer.node) == (term, NodeId::new(leader))
         {
             return Some(target);
@@ -152,9 +147,19 @@ impl Cluster {
     /// the transfer itself.
     async fn wait_until_gone(&self, leader: &ForwardTarget) {
         if let Some(node) = leader.peer.node {
-            let silent_at = self.wait_until_replaced(node.get()).await + self.0.timing.election_min;
-            if timeout_at(silent_at, self.query(&leader.peer, self.quorum_timeout())).await.is_err() {
-                return;
+            while self.hears(node.get()) {
+                sleep(self.0.timing.heartbeat).await;
+            }
+            // Missing heartbeats prove nothing: with five voters or slow disks, a transfer takes as long as an
+            // election. The query runs meanwhile, so that it does not delay a failover.
+            let replaced = async {
+                sleep(self.0.timing.election_min / 2).await;
+                self.wait_until_replaced(node.get()).await;
+            };
+            tokio::select! {
+                biased;
+                Ok(_) = self.query(&leader.peer, self.quorum_timeout()) => {}
+                () = replaced => return,
             }
         }
         std::future::pending().await

@@ -59,7 +59,7 @@ impl Cluster {
             biased;
             answer = self.0.peers.transport.call(&at, PeerCall::Ask, request, self.quorum_timeout()) => answer,
             // A frozen leader never answers, and later reads wait for this round.
-            _ = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
+            () = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
         };
         match answer.map(|answer| decode(&answer)) {
             Ok(Ok(ClusterResponse::ReadIndex(index))) => Ok(index),
