@@ -38,6 +38,7 @@ use arc_swap::Guard;
 use tokio::sync::Semaphore;
 use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::dump::identity::{Issuer, KeySource, Rule, Target};
+use vaylix_fairness::Rooms;
 use vaylix_proto::ErrorReply;
 
 pub use self::administration::IssuerSettings;
@@ -60,6 +61,9 @@ const PERSON_RATE: Rate = Rate { per_second: 1, burst: 64 };
 /// Authorization codes that the leader redeems at once.
 const REDEMPTIONS_AT_ONCE_MAX: usize = 64;
 
+/// The share of one client address in [`REDEMPTIONS_AT_ONCE_MAX`].
+const REDEMPTIONS_PER_ADDRESS_MAX: usize = 16;
+
 /// Verifies JWTs, logs people in, and manages issuers and trust rules.
 #[derive(Clone)]
 pub struct Issuers {
@@ -71,6 +75,7 @@ pub struct Issuers {
     /// By subject.
     logins: Arc<Buckets>,
     redemptions: Arc<Semaphore>,
+    redemptions_by_address: Arc<Rooms>,
 }
 
 impl Issuers {
@@ -82,6 +87,7 @@ impl Issuers {
             sign_ons: Arc::new(Buckets::new(SIGN_ON_RATE)),
             logins: Arc::new(Buckets::new(PERSON_RATE)),
             redemptions: Arc::new(Semaphore::new(REDEMPTIONS_AT_ONCE_MAX)),
+            redemptions_by_address: Arc::new(Rooms::new(REDEMPTIONS_PER_ADDRESS_MAX)),
         };
         if issuers.gateway.requires_login() {
             issuers.gateway.spawn(rotation::run(issuers.clone()));
@@ -112,17 +118,17 @@ impl Issuers {
             Ok::<_, ErrorReply>(verdict)
         };
         let verdict = check()?;
-        if verdict
-            .as_ref()
-            .is_some_and(|verdict| !verdict.as_ref().is_err_and(verification::depends_on_rules))
-        {
+        let may_change = |rejection: &Rejection| {
+            verification::depends_on_rules(rejection) || verification::may_need_new_key(rejection)
+        };
+        if verdict.as_ref().is_some_and(|verdict| !verdict.as_ref().is_err_and(may_change)) {
             return Ok(verdict);
         }
         // The leader may have added the issuer, the key or the rule a moment ago.
         let is_confirmed = confirm_rules(gateway).await;
         Ok(match check()? {
-            Some(Err(rejection)) if rejection.reason == verification::UNKNOWN_KEY => {
-                let is_final = self.refresh_keys_for(token).await && is_confirmed;
+            Some(Err(rejection)) if verification::may_need_new_key(&rejection) => {
+                let is_final = self.refresh_keys_for(token, &rejection).await && is_confirmed;
                 check()?.map(|verdict| verdict.map_err(|rejection| unless_final(rejection, is_final)))
             }
             verdict => {

@@ -13,9 +13,10 @@ use vaylix_proto::Text;
 
 use super::keys::KID_BYTES_MAX;
 use super::leader::Request;
-use super::verification::Unverified;
+use super::verification::{UNKNOWN_KEY, Unverified};
 use super::{Issuers, provider};
 use crate::core::auth::api_token::digest;
+use crate::core::auth::jwt::Rejection;
 use crate::core::convert::now_ms;
 use crate::core::entries::comma_list;
 
@@ -90,13 +91,14 @@ impl Fetches {
 impl Issuers {
     /// Has the leader look for the key of this token. Returns whether the key is certain not to exist if this node
     /// still lacks it.
-    pub(super) async fn refresh_keys_for(&self, token: &str) -> bool {
+    pub(super) async fn refresh_keys_for(&self, token: &str, rejection: &Rejection) -> bool {
         let Some(parsed) = Unverified::parse(token).filter(|parsed| parsed.kid().len() <= KID_BYTES_MAX)
         else {
             return true;
         };
-        // Without a name for the key, each token may have another one.
-        let kid = if parsed.kid().is_empty() { digest(token) } else { parsed.kid().to_owned() };
+        // Only an unknown name identifies the missing key. Otherwise each token may have another one.
+        let is_named = rejection.reason == UNKNOWN_KEY && !parsed.kid().is_empty();
+        let kid = if is_named { parsed.kid().to_owned() } else { digest(token) };
         let request = Request::Keys { url: parsed.issuer_url().to_owned(), kid };
         self.ask_leader(request).await.is_ok_and(|response| response.is_done())
     }

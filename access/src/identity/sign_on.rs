@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use url::Url;
 use vaylix_engine::dump::identity::{Issuer, Login};
+use vaylix_fairness::User;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply, Opcode, Text};
 
 use super::leader::{Request, Response};
 use super::provider::{self, URL_BYTES_MAX};
-use super::verification::{self, Purpose, UNKNOWN_KEY, Verified};
+use super::verification::{self, Purpose, Verified};
 use super::{Issuers, people};
 use crate::core::auth::api_token;
 use crate::core::auth::jwt::Rejection;
@@ -146,6 +147,10 @@ impl Issuers {
         request_id: RequestId,
         redemption: Redemption,
     ) -> Result<SignedOn, ErrorReply> {
+        let own = self.redemptions_by_address.of(User::at(network(connection.peer.ip())));
+        let _share = own
+            .try_acquire_owned()
+            .map_err(|_| errors::busy("too many logins from this address are in progress"))?;
         let _permit =
             self.redemptions.try_acquire().map_err(|_| errors::busy("too many logins are in progress"))?;
         let mut client = self.gateway.new_client(connection);
@@ -192,8 +197,12 @@ impl Issuers {
         if subject.as_ref().is_ok_and(|subject| !self.logins.take(subject)) {
             return Err(errors::busy("a person can log in at most once per second"));
         }
-        let lacks_key = subject.is_err_and(|rejection| rejection.reason == UNKNOWN_KEY);
-        let is_final = !lacks_key || Box::pin(self.refresh_keys_for(&id_token)).await;
+        let is_final = match &subject {
+            Err(rejection) if verification::may_need_new_key(rejection) => {
+                Box::pin(self.refresh_keys_for(&id_token, rejection)).await
+            }
+            _ => true,
+        };
         let (id, token) = api_token::generate()?;
         let now_ms = self.gateway.now_ms();
         let written = self.change_as_node(|update| {

@@ -24,6 +24,7 @@ const LEEWAY_SECONDS: u64 = 60;
 const KEYS_TRIED_MAX: usize = 64;
 
 pub(super) const UNKNOWN_KEY: &str = "unknown_key";
+const BAD_SIGNATURE: &str = "bad_signature";
 pub(super) const NO_RULE: &str = "no_rule";
 pub(super) const WRONG_AUDIENCE: &str = "wrong_audience";
 
@@ -90,6 +91,11 @@ pub(super) fn depends_on_rules(rejection: &Rejection) -> bool {
     [Rejection::UNKNOWN_ISSUER, UNKNOWN_KEY, NO_RULE, WRONG_AUDIENCE].contains(&rejection.reason)
 }
 
+/// Whether a fetch could bring the token's key. A provider may publish a new key under the name of an old one.
+pub(super) fn may_need_new_key(rejection: &Rejection) -> bool {
+    [UNKNOWN_KEY, BAD_SIGNATURE].contains(&rejection.reason)
+}
+
 /// The user for which a program's token stands: `user`, or else that of the oldest matching rule.
 pub(crate) fn of_program(policy: &Policy, token: &str, user: Option<&str>) -> Result<Accepted, Rejection> {
     if token.len() > jwt::BYTES_MAX {
@@ -150,7 +156,7 @@ pub(super) fn verify<'p>(
                 is_signed = true;
             }
             None if !is_signed && !kid.is_empty() && key.kid == kid => {
-                rejection = of(name, Rejection::new("bad_signature", "the JWT's signature is not valid"));
+                rejection = of(name, Rejection::new(BAD_SIGNATURE, "the JWT's signature is not valid"));
             }
             None => {}
         }
