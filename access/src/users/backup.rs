@@ -32,6 +32,8 @@ pub struct AccessChanges {
     pub issuers: NameChanges,
     /// The trust rules, by id.
     pub trust_rules: NameChanges,
+    /// The maximum lifetime of new API tokens, by its value.
+    pub token_limit: NameChanges,
     /// The configured administrator, who stays. None if that is the operator, or was dropped.
     pub configured_administrator: Option<String>,
 }
@@ -222,9 +224,16 @@ impl PolicyUpdate<'_> {
             tokens: NameChanges::between(&before.tokens, &next.tokens),
             issuers: NameChanges::between(&before.issuers, &next.issuers),
             trust_rules: NameChanges::between(&before.trust_rules, &next.trust_rules),
+            token_limit: NameChanges::between(&token_limit_of(before), &token_limit_of(next)),
             configured_administrator: configured.map(str::to_owned),
         })
     }
+}
+
+/// The limit on API tokens as at most one record, which is named after its value.
+fn token_limit_of(policy: &Policy) -> BTreeMap<Text, u64> {
+    let record = |ttl_ms: u64| (Text::from(format!("{} seconds", ttl_ms / 1000)), ttl_ms);
+    policy.token_ttl_ms_max.map(record).into_iter().collect()
 }
 
 /// A saved issuer with the present keys and client secret, if it is the same provider. The saved keys may have been

@@ -133,7 +133,7 @@ pub(crate) async fn restore(
     let restored =
         auth.access()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
-    let AccessChanges { users, roles, tokens, issuers, trust_rules, configured_administrator } =
+    let AccessChanges { users, roles, tokens, issuers, trust_rules, token_limit, configured_administrator } =
         restored.changes.unwrap_or_default();
     let PrefixPlan { changes, mut warnings } = restored.prefixes;
     let warning_count = warnings.len() as u64;
@@ -149,6 +149,7 @@ pub(crate) async fn restore(
             ("token", tokens),
             ("issuer", issuers),
             ("trust rule", trust_rules),
+            ("token limit", token_limit),
         ]),
         prefixes: Some(PrefixRestore {
             in_backup: prefixes(&restored.summary),
