@@ -3,6 +3,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
+use vaylix_engine::dump::access::Access;
 use vaylix_engine::dump::identity::{Issuer, Login, Rule, Target};
 
 use super::administration::{IssuerSettings, put_issuer, put_rule};
@@ -250,6 +251,10 @@ fn a_person_keeps_the_first_name_and_has_the_roles_of_the_last_login() {
         assert_eq!(log_in(&mut policy, json!({ "email": "renamed", "groups": ["devs"] })), "ann shop");
     }
     assert_eq!(policy.tokens.len(), 32);
+
+    // The empty backup has no rule for her, and no configured administrator would stay.
+    let refusal = PolicyUpdate::new(&policy).restore(&Access::default(), &"ann".into()).unwrap_err();
+    assert!(refusal.message.contains("would end your single sign-on"), "{refusal}");
 
     let mut swept = policy.clone();
     people::sweep(&mut swept, 1005);

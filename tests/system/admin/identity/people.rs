@@ -1,13 +1,16 @@
 //! The login of a person, and what backups keep of issuers, rules and people.
 
+use std::sync::mpsc;
+
 use serde_json::{Value, json};
-use vaylix_testkit::{Server, wait};
+use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::{Server, http, wait};
 
 use super::provider::{CLIENT_SECRET, Provider, now};
 use super::{
     audit_log, await_event, await_refusal, create_user, events, remove_rule, set_issuer, text, trust, user_of,
 };
-use crate::support::{call, call_as, caught_up_leader, stable_cluster};
+use crate::support::{admin_address, call, call_as, caught_up_leader, stable_cluster};
 use crate::tokens::{PASSWORD, by_token, change, create_token};
 
 const ANN: &str = "ann@example.com";
@@ -56,7 +59,7 @@ fn a_person_logs_in_through_a_follower_and_gets_roles_from_groups() {
     create_user(follower, "shop");
     change(follower, "POST", "/v1/roles", json!({ "name": "staff" }));
     let shop_rule = trust(follower, ("groups", "shop-devs"), "role", "shop");
-    trust(follower, ("groups", "everyone"), "role", "staff");
+    let staff_rule = trust(follower, ("groups", "everyone"), "role", "staff");
     let developer = ann(&["everyone", "shop-devs"]);
 
     // Any node can finish a login.
@@ -115,6 +118,8 @@ fn a_person_logs_in_through_a_follower_and_gets_roles_from_groups() {
 
     let new_token = || text(&log_in(follower, &provider, &developer)["token"]);
     let second = new_token();
+    let derived = post(follower, "/v1/login", &json!({ "user": ANN, "password": second }));
+    assert_eq!(by_token(follower, &text(&derived["token"]), "POST", "/v1/logout", "").0, 200);
     assert_eq!(by_token(other, &token, "POST", "/v1/logout", "").0, 200);
     await_refusal(&servers, &token);
     assert_eq!(user_of(follower, &second).unwrap(), ANN, "a logout ends only its own login");
@@ -127,13 +132,66 @@ fn a_person_logs_in_through_a_follower_and_gets_roles_from_groups() {
     await_refusal(&servers, &third);
 
     change(follower, "PUT", "/v1/maintenance", json!({ "enabled": true }));
-    assert_eq!(user_of(follower, &new_token()).unwrap(), ANN);
+    let fourth = new_token();
+    assert_eq!(user_of(follower, &fourth).unwrap(), ANN);
+    change(follower, "POST", &format!("/v1/trust/{staff_rule}/reset"), json!({}));
+    await_refusal(&servers, &fourth);
 
     for log in servers.map(audit_log) {
         for secret in [&token[21..53], CLIENT_SECRET, &text(&finish["code"]), &text(&finish["verifier"])] {
             assert!(!log.contains(secret), "{secret}");
         }
     }
+}
+
+#[test]
+fn one_address_has_only_a_share_of_the_logins_in_progress() {
+    const SHARE: usize = 16;
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    set_issuer(&server, &provider);
+    provider.freeze();
+    let address = admin_address(&server);
+    let finish = json!({ "code": "a", "verifier": "b", "redirectUri": REDIRECT_URI }).to_string();
+    let (sender, answers) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in 0..=SHARE {
+            scope.spawn(|| {
+                let response = http::exchange_json(address, "POST", "/v1/login/finish", None, &finish);
+                sender.send(response.unwrap().1).unwrap();
+            });
+        }
+        // The others wait for the provider.
+        let first = answers.recv_timeout(TIMEOUT).unwrap();
+        provider.thaw();
+        assert_eq!(first["code"], "SRV-012", "{first}");
+    });
+    assert_eq!(answers.try_iter().filter(|answer| answer["code"] != "SRV-012").count(), SHARE);
+}
+
+#[test]
+fn a_restore_brings_back_no_withdrawn_key_and_no_token_of_a_reset_rule() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    set_issuer(&server, &provider);
+    create_user(&server, "shop");
+    trust(&server, ("sub", "web"), "user", "shop");
+    let job_rule = trust(&server, ("sub", "job"), "user", "shop");
+    change(&server, "POST", "/v1/backups", json!({ "name": "b", "withUsers": true }));
+
+    let withdrawn = provider.token(&json!({}));
+    provider.rotate();
+    provider.withdraw_old_keys();
+    set_issuer(&server, &provider);
+    let stolen = provider.token(&json!({ "sub": "job" }));
+    assert_eq!(user_of(&server, &stolen).unwrap(), "shop");
+    change(&server, "POST", &format!("/v1/trust/{job_rule}/reset"), json!({}));
+    // No fetch can correct the restored keys.
+    provider.freeze();
+    change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
+    assert_eq!(user_of(&server, &provider.token(&json!({}))).unwrap(), "shop");
+    assert_eq!(user_of(&server, &withdrawn).unwrap_err(), "SRV-005");
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
 }
 
 #[test]
@@ -188,7 +246,13 @@ fn a_backup_has_issuers_rules_and_the_token_limit_but_no_client_secret_or_people
     let token = provider.token(&json!({}));
     assert_eq!(user_of(&server, &token).unwrap_err(), "SRV-007");
     provider.freeze();
-    restore();
+    let changes = restore()["accessChanges"].take();
+    let added = |kind: &str| {
+        let is_wanted = |listed: &&Value| listed["kind"] == kind && listed["action"] == "added";
+        changes.as_array().unwrap().iter().find(is_wanted).map(|listed| listed["names"].clone())
+    };
+    assert_eq!(added("issuer"), Some(json!(["corp"])), "{changes}");
+    assert_eq!(added("token limit"), Some(json!(["3600 seconds"])), "{changes}");
     assert_eq!(user_of(&server, &token).unwrap(), "shop");
     assert_eq!(get("/v1/trust")["rules"], rules);
     let issuer = get("/v1/issuers")["issuers"][0].take();

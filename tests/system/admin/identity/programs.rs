@@ -1,6 +1,7 @@
 //! The JWT of a program on all four listeners of one node.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
@@ -190,6 +191,24 @@ fn every_listener_accepts_a_valid_jwt_and_refuses_the_others_with_an_audited_rea
     }
 }
 
+#[test]
+fn a_new_key_under_an_old_id_is_fetched_when_a_token_needs_it() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    trust(&server, ("sub", "web"), "user", "shop");
+    // Setting the issuer is the first fetch. After the second, none is due for five minutes.
+    wait::until("the first periodic fetch", || (provider.fetches() >= 2).then_some(()));
+    let old = provider.token(&json!({}));
+    provider.replace_key();
+    let new = provider.token(&json!({}));
+    let user = wait::until("a login with the new key", || {
+        std::thread::sleep(Duration::from_millis(200));
+        user_of(&server, &new).ok()
+    });
+    assert_eq!(user, "shop");
+    assert_eq!(user_of(&server, &old).unwrap_err(), "SRV-007");
+}
+
 /// The request and the response of flagd's sync protocol, without their fields.
 #[derive(prost::Message)]
 struct Synced {}
@@ -313,12 +332,15 @@ fn a_jwt_stands_for_the_named_user_and_creates_no_credentials() {
     assert!(put_as("reader").unwrap_err().contains("permission denied"));
 
     let admin = provider.token(&json!({ "sub": "deploy" }));
+    let conditions = json!([{ "claim": "sub", "value": "other" }]);
     assert_eq!(by_token(&server, &admin, "GET", "/v1/users", "").0, 200);
     for (method, path, body) in [
         ("POST", "/v1/tokens", json!({ "user": "vaylix" })),
         ("POST", "/v1/tokens", json!({ "user": "shop" })),
         ("POST", "/v1/applications", json!({ "name": "other", "grants": grants })),
         ("PUT", "/v1/users/shop/password", json!({ "password": PASSWORD })),
+        ("PUT", "/v1/issuers/own", json!({ "url": provider.url, "caPem": provider.ca_pem, "audience": "a" })),
+        ("POST", "/v1/trust", json!({ "issuer": "corp", "conditions": conditions, "user": "vaylix" })),
     ] {
         assert_eq!(by_token(&server, &admin, method, path, &body.to_string()).0, 403, "{path} {body}");
     }

@@ -52,6 +52,8 @@ pub(super) struct Provider {
 struct State {
     /// The published keys by their ids. The last one signs.
     keys: Vec<(String, EcdsaKeyPair)>,
+    /// How often the keys were fetched.
+    fetches: usize,
     /// The authorization codes that were not redeemed yet.
     grants: BTreeMap<String, Grant>,
     /// While the provider is frozen: the connections that get no response.
@@ -125,9 +127,26 @@ impl Provider {
         state.keys = vec![newest];
     }
 
+    /// Publishes only a new key, under the id of the one that signed.
+    pub(super) fn replace_key(&self) {
+        let id = self.key_id();
+        self.rotate();
+        self.withdraw_old_keys();
+        self.state().keys[0].0 = id;
+    }
+
+    pub(super) fn fetches(&self) -> usize {
+        self.state().fetches
+    }
+
     /// From now on, the provider accepts connections and never responds.
     pub(super) fn freeze(&self) {
         self.state().stalled = Some(Vec::new());
+    }
+
+    /// Closes the connections that got no response, and responds to new ones.
+    pub(super) fn thaw(&self) {
+        self.state().stalled = None;
     }
 
     pub(super) fn key_id(&self) -> String {
@@ -223,7 +242,8 @@ fn discovery(url: &str) -> Value {
 }
 
 impl State {
-    fn key_set(&self) -> Value {
+    fn key_set(&mut self) -> Value {
+        self.fetches += 1;
         let keys = self.keys.iter().map(|(id, key)| {
             // An uncompressed point: one byte, then both coordinates.
             let (x, y) = key.public_key().as_ref()[1..].split_at(32);
