@@ -11,9 +11,10 @@ const START: &str = "eyJ";
 pub fn is_jwt(text: &str) -> bool {
     // `{` followed by whitespace encodes to `ey` or `ew` as well.
     let starts_with_object = text.starts_with("ey") || text.starts_with("ew");
+    // Each request checks its token. Without the early exit of `all`, the compiler vectorizes the loop.
     starts_with_object
-        && text.bytes().all(is_token_byte)
-        && text.bytes().filter(|byte| *byte == b'.').count() == 2
+        && text.bytes().fold(true, |is_valid, byte| is_valid & is_token_byte(byte))
+        && text.split('.').count() == 3
 }
 
 /// The text with `eyJ…` for each JWT in it; none if it has no JWT.
