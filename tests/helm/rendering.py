@@ -81,9 +81,10 @@ def a_render_is_deterministic() -> None:
 def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
     cases: list[tuple[Object, set[str]]] = [
         ({}, {"Job"}),
-        ({"existingSecret": "own"}, {"Job"}),
+        ({"existingSecret": "own"}, set()),
+        ({"existingSecret": "own", "setupJob": True}, {"Job"}),
         ({"newCluster": False}, {"Job"}),
-        ({"existingSecret": "own", "newCluster": False}, set()),
+        ({"existingSecret": "own", "setupJob": True, "newCluster": False}, set()),
         ({"setupJob": False}, {"Secret"}),
         ({"image": "vaylix:0.13"}, {"Secret"}),
         ({"image": "vaylix:v0.14.0@sha256:00"}, {"Secret"}),
@@ -93,6 +94,7 @@ def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
     for values, expected in cases:
         rendered = helm("template db", values).succeeded()
         assert set(re.findall(r"^kind: (Job|Secret)$", rendered, re.MULTILINE)) == expected, values
+        assert ("kind: Role" in rendered) == ("Job" in expected), values
         may_read_secret = "resources: [secrets]" in rendered
         assert may_read_secret == (expected == {"Job"} and "existingSecret" not in values), values
 
