@@ -109,13 +109,17 @@ fn a_placeholder_fits_a_flag_during_and_after_a_pause() {
         desk.run(&format!("key apply {SOURCE} --yes{options}"))
     };
     let start = "state: ENABLED, variants: {a: real, b: other}, defaultVariant: a";
-    let file = format!(
-        "{FILE}  token: {{{start}, targeting: {{}}}}\n  own_token: {{{start}, targeting: {{if: [true, a, b]}}}}\n"
-    );
+    let mut file = FILE.to_owned();
+    for (name, rest) in
+        [("token", ""), ("empty_token", ", targeting: {}"), ("own_token", ", targeting: {if: [true, a, b]}")]
+    {
+        file += &format!("  {name}: {{{start}{rest}}}\n");
+    }
     apply(&file, "").ok();
     let file = file.replace("real", "'${TOKEN}'");
-    for (command, served) in [("pause token --variant b", "\"other\""), ("resume token", "\"real\"")] {
-        desk.run(&format!("flag {command}")).ok();
+    for (command, served) in [("pause --variant b", "\"other\""), ("resume", "\"real\"")] {
+        desk.run(&format!("flag {command} token")).ok();
+        desk.run(&format!("flag {command} empty_token")).ok();
         apply(&file, " --skip-secrets").ok();
         apply(&file, "").failed(1, "a placeholder would replace the secret");
         apply(&file.replace("other", "changed"), " --skip-secrets").failed(1, "no matching value");
