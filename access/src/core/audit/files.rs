@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
@@ -16,7 +16,7 @@ const DIGITS: usize = 20;
 /// Longest record of an event that is read, in bytes.
 const RECORD_BYTES_MAX: u64 = 1024;
 /// A record that is written in place is padded to this length, so that it covers the previous one.
-const IN_PLACE_BYTES: usize = 128;
+const IN_PLACE_BYTES: usize = 160;
 
 /// Where the chain begins.
 #[derive(Serialize, Deserialize)]
@@ -27,6 +27,15 @@ pub(super) struct Anchor {
     /// The event before the gap, if the first event that is left reports one. Release 0.14 ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) before_gap: Option<ChainHead>,
+}
+
+/// Where the chain ends.
+#[derive(Serialize, Deserialize)]
+struct HeadRecord {
+    #[serde(flatten)]
+    head: ChainHead,
+    /// The inode of the record's own file, which tells it from a copy.
+    inode: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,9 +83,16 @@ pub(super) fn read_anchor(path: &Path) -> io::Result<Option<Anchor>> {
 }
 
 /// An event that the log has had; none if there is no readable record of one. It may not be the newest.
+///
+/// A copied record does not count: while a server runs, it can be newer than the log that was copied before it.
 pub(super) fn read_head(path: &Path) -> Option<ChainHead> {
     let path = head_path(path);
-    read_record(&path).unwrap_or_else(|error| {
+    let read = || -> io::Result<Option<ChainHead>> {
+        let Some(record) = read_record::<HeadRecord>(&path)? else { return Ok(None) };
+        let own_inode = fs::metadata(&path)?.ino();
+        Ok(record.inode.is_none_or(|inode| inode == own_inode).then_some(record.head))
+    };
+    read().unwrap_or_else(|error| {
         tracing::warn!(
             target: "server.audit", %error, path = %path.display(),
             "cannot check whether events are missing at the end of the audit log"
@@ -107,7 +123,8 @@ pub(super) fn write_anchor(path: &Path, anchor: &Anchor) -> io::Result<()> {
 /// Records an event that is on disk. This follows each sync of the log, so it writes in place and does not sync: after
 /// a loss of power, the record may be that of an earlier event.
 pub(super) fn write_head(path: &Path, head: &ChainHead) -> io::Result<()> {
-    write_in_place(&head_path(path), head)
+    let file = open_in_place(&head_path(path))?;
+    write_in_place(&file, &HeadRecord { head: head.clone(), inode: Some(file.metadata()?.ino()) })
 }
 
 /// The last event that was copied to standard output; none if there is no readable record of one.
@@ -124,13 +141,17 @@ pub(super) fn read_mirrored(path: &Path) -> Option<u64> {
 
 /// Records that event, without a sync as for the head.
 pub(super) fn write_mirrored(path: &Path, sequence: u64) -> io::Result<()> {
-    write_in_place(&mirrored_path(path), &sequence)
+    write_in_place(&open_in_place(&mirrored_path(path))?, &sequence)
 }
 
-fn write_in_place(path: &Path, record: &impl Serialize) -> io::Result<()> {
+fn open_in_place(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+fn write_in_place(mut file: &File, record: &impl Serialize) -> io::Result<()> {
     let mut record = serde_json::to_vec(record)?;
     record.resize(IN_PLACE_BYTES, b' ');
-    File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?.write_all(&record)
+    file.write_all(&record)
 }
 
 /// Durably replaces a file by what `write` writes.

@@ -152,6 +152,18 @@ fn events_that_are_cut_from_the_end_of_a_stopped_log_are_reported() {
 }
 
 #[test]
+fn a_copy_of_a_growing_log_has_no_gap() {
+    let (_dir, path) = log_of(b"");
+    write(Settings::new(path.clone()), 3);
+    let copy = path.with_file_name("copy.log");
+    fs::copy(&path, &copy).unwrap();
+    write(Settings::new(path.clone()), 1);
+    fs::copy(path.with_extension("log.head"), copy.with_extension("log.head")).unwrap();
+    let summary = verify(&copy).unwrap();
+    assert_eq!((summary.events, summary.gaps), (3, Vec::new()));
+}
+
+#[test]
 fn a_retry_does_not_fill_a_truncated_file_with_zeros() {
     let mut file = tempfile::tempfile().unwrap();
     AuditFile::truncate(&mut file, 100).unwrap();
