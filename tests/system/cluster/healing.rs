@@ -229,6 +229,26 @@ fn no_file_changes_with_a_wrong_key_a_newer_format_an_earlier_rejoin_or_a_damage
 }
 
 #[test]
+fn files_of_another_cluster_stay_in_place_although_their_vote_is_unreadable() {
+    let flags = [REJOIN, "--wal-segment-size-bytes", "1048576"];
+    let mut other = Cluster::start(3, &flags);
+    other.set("k", b"v");
+    other.expect_everywhere("k", b"v");
+    for node in 0..3 {
+        other.kill(node);
+    }
+    let dir = other.nodes[0].dir();
+    assert!(!dir.join("snapshot.bin").exists(), "a snapshot would tell the clusters apart");
+    flip(&dir.join("vote.bin"), IN_CONTENT);
+
+    let mut cluster = Cluster::start(3, &flags);
+    let follower = cluster.followers()[0];
+    cluster.kill(follower);
+    cluster.nodes[follower].move_to(dir.to_owned());
+    expect_refusal(&mut cluster.nodes[follower], "writes that the leader lacks");
+}
+
+#[test]
 fn a_member_that_has_set_its_files_aside_bootstraps_no_cluster_with_empty_nodes() {
     // The first seed bootstraps a cluster, and the others have to keep it from that.
     for (set_aside, reason) in [(0, "has set its damaged files aside"), (2, "still has the data")] {

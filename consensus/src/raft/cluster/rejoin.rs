@@ -20,7 +20,8 @@
 //!   would be with this node still refusing to start, and the files are still there.
 //! - **Files with another history stay in place.** The handshake compares the cluster id, if the vote is readable. The
 //!   leader checks that its log has the last entry that the node's readable files show as applied. A node
-//!   that starts knows no more than that either, because later entries of its log need not be committed.
+//!   that starts knows no more than that either, because later entries of its log need not be committed. Without a
+//!   readable vote, the entry of the first leader counts too, because it tells clusters apart before the first snapshot.
 //! - **Only damage counts.** The start reports only its first error, so the node reads its other files too. A newer format
 //!   or an I/O error in one of them ends the attempt.
 //! - **A crash at any point is harmless.** Before the move, the next start asks again. Once the vote has moved, it
@@ -59,6 +60,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const QUERY_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the leader may take to answer, which waits for a commit.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The first record with the random id of a leader. The one before it is the initial membership.
+const FIRST_LEADER_RECORD: u64 = 2;
 
 /// Sets the files of `dir` aside if that is the remedy for `failure`, the error of its start.
 ///
@@ -154,13 +158,21 @@ impl Remains {
     fn read(dir: &DataDir, kek: Option<Kek>) -> Result<Self, StorageError> {
         let keyring = unless_damaged(Keyring::open(dir, kek))?;
         let mut cluster = None;
+        let mut of_first_leader = None;
         if let Some(keyring) = &keyring {
             cluster = unless_damaged(HardState::cluster(dir, keyring))?.flatten();
-            unless_damaged(ReadOnlyLog::open(dir, keyring, u64::MAX, &mut |_| Ok(())))?;
+            let log = unless_damaged(ReadOnlyLog::open(dir, keyring, u64::MAX, &mut |_| Ok(())))?;
+            if cluster.is_none()
+                && let Some(log) = log
+            {
+                let records = unless_damaged(log.read(FIRST_LEADER_RECORD, FIRST_LEADER_RECORD + 1, 0))?;
+                of_first_leader = records.and_then(|records| Some(records.first()?.id));
+            }
         }
         let in_snapshot = snapshot::last_named(dir, keyring.as_ref())?;
         let remembered = committed::load(dir)?;
-        let applied = in_snapshot.into_iter().chain(remembered).max_by_key(|record| record.index);
+        let named = in_snapshot.into_iter().chain(remembered).chain(of_first_leader);
+        let applied = named.max_by_key(|record| record.index);
         Ok(Self {
             has_rejoined_before: set_aside::is_in_use(dir)?,
             cluster: cluster.unwrap_or(ClusterId::NONE),
