@@ -58,9 +58,9 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(10);
 /// The minimum log size that justifies a snapshot, even if the disk is full.
 pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
 
-/// A clean stop takes no snapshot if the log to replay is at most the snapshot size divided by this. The
-/// replay can then double the next start, but writing the snapshot would take longer still.
-const REPLAY_SIZE_DIVISOR: u64 = 4;
+/// A clean stop takes no snapshot if the log to replay is at most the snapshot size divided by this. The replay slows
+/// the next start, but writing the snapshot would delay the stop by more.
+const REPLAY_SIZE_DIVISOR: u64 = 2;
 
 /// What happens to the snapshots and the log that are kept only for point-in-time recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

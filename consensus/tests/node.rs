@@ -627,8 +627,8 @@ fn a_stop_writes_no_snapshot_for_a_few_changes_of_much_data() {
         let noise: Bytes = noise.map(|number| (number >> 24) as u8).take(64 << 10).collect();
         node.propose(proposal(set("much", noise.clone()))).await.unwrap();
         node.snapshot().await.unwrap();
-        // Replaying a sixth of the data is quicker than writing all of it.
-        node.propose(proposal(set("more", noise.slice(..noise.len() / 6)))).await.unwrap();
+        // Replaying a third of the data is quicker than writing all of it.
+        node.propose(proposal(set("more", noise.slice(..noise.len() / 3)))).await.unwrap();
     });
     assert_eq!(taken(), 0);
     life(async {
