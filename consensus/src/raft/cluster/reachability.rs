@@ -25,9 +25,9 @@ pub(super) enum Link {
     LeaderUnreachable,
     /// The leader sends heartbeats, but neither it nor a quorum responds.
     CutOff,
-    /// This node knows no leader, although another voter leads.
+    /// This node knows no leader, although another voter does.
     LeaderElsewhere,
-    /// No voter that responds leads.
+    /// No voter that responds knows a leader.
     NoLeader,
     /// This node has lost its leader since the last poll.
     #[default]
@@ -90,9 +90,9 @@ async fn look_for_leader(cluster: &Cluster) -> Link {
         return Link::NoLeader;
     }
     let reports = poll(cluster, other_voters(cluster), cluster.0.timing.election_min).await;
-    // Only a leader's own report counts: followers name a leader for a while after it has failed.
-    let leads = |info: &NodeInfo| info.leader == Some(info.node);
-    if reports.values().any(leads) { Link::LeaderElsewhere } else { Link::NoLeader }
+    // A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
+    // leader only until their quorum timeout, which is shorter than the limit for a stall.
+    if reports.values().any(|info| info.leader.is_some()) { Link::LeaderElsewhere } else { Link::NoLeader }
 }
 
 fn other_voters(cluster: &Cluster) -> Vec<u64> {

@@ -11,7 +11,7 @@
 //! | is behind | applies no entry within the limit |
 //! | follows a leader | takes five times the limit to apply what was committed at one moment |
 //! | leads, or is stalled already | takes the limit itself for that |
-//! | knows no leader | [finds](super::reachability) for that long that another voter leads |
+//! | knows no leader | [finds](super::reachability) for that long that another voter knows one |
 //! | hears from a leader | cannot connect to it, and that leader does not resign |
 //!
 //! A node is not stalled while it finds no leader anywhere, because no other node may be able to serve its

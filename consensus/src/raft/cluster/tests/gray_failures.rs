@@ -37,6 +37,14 @@ async fn a_follower_that_cannot_connect_to_its_leader_is_stalled() {
 }
 
 #[tokio::test]
+async fn a_follower_that_reaches_only_the_other_follower_is_stalled() {
+    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    trio.drop_calls(VICTIM, 0);
+    trio.drop_calls(0, VICTIM);
+    expect_stall_and_recovery(&trio).await;
+}
+
+#[tokio::test]
 async fn a_leader_that_accepts_no_connection_is_replaced_and_then_stalled() {
     let trio = Trio::start([HASTY; 3]).await;
     trio.drop_calls(1, 0);
