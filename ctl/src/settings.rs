@@ -139,7 +139,7 @@ impl Settings {
             password = Password::of(given.filter(|given| !given.is_empty()), path("VAYLIX_PASSWORD_FILE")?);
         }
         ignore_overridden_sign_on(&mut current, user.as_deref(), password.is_some());
-        let user = user.or(current.user);
+        let mut user = user.or(current.user);
         let (mut password, password_warning) = match (password, current.password_file) {
             (Some(password), _) => (password, None),
             (None, Some(file)) => {
@@ -156,7 +156,12 @@ impl Settings {
             && !has_credentials
             && let Some(found) = url_with_token(&endpoints, &text)
         {
-            password = Password::UrlToken(found.password.unwrap_or_default());
+            let token = found.password.unwrap_or_default();
+            // An API token has one user, but a JWT can stand for several.
+            if password::is_jwt(&token) {
+                user = found.user;
+            }
+            password = Password::UrlToken(token);
             url.tls = found.tls.filter(|is_on| *is_on);
             url.ca_cert = found.ca_cert;
         }
@@ -626,6 +631,11 @@ mod tests {
         assert!(settings.tls.is_some());
         assert_eq!(with("a:1,c:2", "").password, Password::Unset);
         assert_eq!(with("a:1", "x").password, Password::Given("x".to_owned()));
+
+        let url = "vaylix://shop:eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln@a";
+        let settings = resolve(&Global::default(), &[("VAYLIX_URL", url), ("VAYLIXCTL_ENDPOINTS", "a:1")]);
+        let settings = settings.unwrap();
+        assert_eq!((settings.user(), settings.has_user), ("shop", true));
     }
 
     #[test]
