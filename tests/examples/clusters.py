@@ -59,11 +59,11 @@ class Cluster(ABC):
 class EtcdCluster(Cluster):
     def __init__(self, options: Options) -> None:
         needs(options.server, f"tests/etcd/setup {options.server}")
-        etcd = etcd_api.EtcdCluster(options.server, None, is_secure=True, bcrypt_cost=4)
+        etcd = etcd_api.EtcdCluster(options.server, None, is_secure=True)
         # These tokens outlast a restart, as API tokens do. With etcd's default kind, etcd3 can deadlock.
         tokens = f"jwt,priv-key={etcd.group.directory / 'client.key'},sign-method=ES256,ttl=24h"
         for node in etcd.group.nodes:
-            node.options.update(auth_token=tokens)
+            node.options.update(auth_token=tokens, bcrypt_cost=4)
             node.command += shlex.split(options.server_options)
         etcd.__enter__()
         self.group, self.ca, self.etcd_ports = etcd.group, etcd.ca, etcd.ports
