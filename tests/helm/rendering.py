@@ -99,6 +99,12 @@ def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
         assert may_read_secret == (expected == {"Job"} and "existingSecret" not in values), values
 
 
+def a_rendered_upgrade_without_the_setup_job_allows_no_bootstrap() -> None:
+    for flag, bootstraps in (("", True), (" --is-upgrade", False)):
+        rendered = helm(f"template db{flag}", {"existingSecret": "own"}).succeeded()
+        assert ("templates/founding.yaml" in rendered) == bootstraps, flag
+
+
 def the_servers_anti_affinity_does_not_concern_the_setup_job() -> None:
     values: Object = {"affinity": {"nodeAffinity": {"a": 1}, "podAntiAffinity": {"b": 1}}}
     values["podLabels"] = {"team": "shop"}
@@ -140,6 +146,7 @@ if __name__ == "__main__":
         a_render_has_no_hook,
         a_render_is_deterministic,
         the_setup_job_is_rendered_only_where_it_has_work_and_can_run,
+        a_rendered_upgrade_without_the_setup_job_allows_no_bootstrap,
         the_servers_anti_affinity_does_not_concern_the_setup_job,
         a_setting_overrides_a_default,
         the_service_account_token_is_mounted_only_on_request,
