@@ -99,4 +99,5 @@ def tables(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
     yield ""
     yield from head(f"{megabytes:,} MB", "Seconds", "Peak MiB", "Write p99, ms", "Longest, ms")
     for row in (row for row in rows if row.name in OPERATIONS):
-        yield line(TITLES[row.name], *map(row.both, ("seconds", "peak_mib", "p99_ms", "longest_ms")))
+        seconds = "[README](../README.md#speed)" if row.name in chosen else row.both("seconds")
+        yield line(TITLES[row.name], seconds, *map(row.both, ("peak_mib", "p99_ms", "longest_ms")))
