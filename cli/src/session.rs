@@ -56,6 +56,8 @@ pub(crate) struct Session {
     handles_interrupts: bool,
     /// When the session last asked whether its server is ready.
     readiness_checked_at: Option<Instant>,
+    /// Whether the user has ended the open transaction, and the server has refused that for lack of a login.
+    is_transaction_abandoned: bool,
 }
 
 /// What the lines after `txn` have said so far.
@@ -113,6 +115,7 @@ impl Session {
             draft: None,
             handles_interrupts: false,
             readiness_checked_at: None,
+            is_transaction_abandoned: false,
         };
         let outcome = session.log_in()?;
         Ok((session, outcome))
@@ -373,26 +376,28 @@ impl Session {
 
     /// Sends the command again if its login has ended, and the password file has a new password.
     fn send_with_current_password(&mut self, command: &Command) -> Result<Answer, Error> {
-        let in_transaction = self.in_transaction();
-        // The rest of a transaction must not be executed on its own, so only its end renews the login.
-        let may_log_in = match command {
-            Command::Auth { .. } => false,
-            Command::Exec | Command::Discard => true,
-            _ => !in_transaction,
-        };
+        let is_open = self.in_transaction();
+        let was_abandoned = std::mem::take(&mut self.is_transaction_abandoned);
+        let in_transaction = is_open && !was_abandoned;
+        let is_end = matches!(command, Command::Exec | Command::Discard);
+        let is_login = matches!(command, Command::Auth { .. });
         let answer = self.send(command)?;
-        if matches!(command, Command::Auth { .. }) && answer.outcome() == Outcome::Done {
+        if is_login && answer.outcome() == Outcome::Done {
             self.password_file = None;
         }
-        if !may_log_in || !lacks_login(answer.refusal()) || !self.log_in_from_file()? {
+        // The rest of a transaction must not be executed on its own, so only its end renews the login.
+        if is_login || !lacks_login(answer.refusal()) || (in_transaction && !is_end) {
             return Ok(answer);
         }
-        if in_transaction {
+        if !self.log_in_from_file()? {
+            self.is_transaction_abandoned = is_open && !matches!(command, Command::Multi);
+            return Ok(answer);
+        }
+        if is_open {
             // The connection counts the transaction as open until the server answers a `discard`.
             self.send(&Command::Discard)?;
-            return Ok(answer);
         }
-        self.send(command)
+        if in_transaction { Ok(answer) } else { self.send(command) }
     }
 
     /// Returns whether the password file has a new password, and the server has accepted it.

@@ -139,9 +139,17 @@ fn a_script_whose_token_ends_writes_no_part_of_a_transaction_and_continues() {
 
     revoke(&second);
     check("multi", "SRV-007");
-    renew();
+    let third = renew();
     check("set a 1", "was not sent");
     check("exec", "ERROR");
+    check("get a", "NOT_FOUND");
+
+    check("multi", "OK");
+    check("set a 1", "QUEUED");
+    revoke(&third);
+    check("exec", "SRV-007");
+    check("get a", "SRV-007");
+    renew();
     check("get a", "NOT_FOUND");
 }
 
