@@ -81,10 +81,9 @@ def a_render_is_deterministic() -> None:
 def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
     cases: list[tuple[Object, set[str]]] = [
         ({}, {"Job"}),
-        ({"existingSecret": "own"}, set()),
-        ({"existingSecret": "own", "setupJob": True}, {"Job"}),
+        ({"existingSecret": "own"}, {"Job"}),
         ({"newCluster": False}, {"Job"}),
-        ({"existingSecret": "own", "setupJob": True, "newCluster": False}, set()),
+        ({"existingSecret": "own", "newCluster": False}, set()),
         ({"setupJob": False}, {"Secret"}),
         ({"image": "vaylix:0.13"}, {"Secret"}),
         ({"image": "vaylix:v0.14.0@sha256:00"}, {"Secret"}),
@@ -94,15 +93,15 @@ def the_setup_job_is_rendered_only_where_it_has_work_and_can_run() -> None:
     for values, expected in cases:
         rendered = helm("template db", values).succeeded()
         assert set(re.findall(r"^kind: (Job|Secret)$", rendered, re.MULTILINE)) == expected, values
-        assert ("kind: Role" in rendered) == ("Job" in expected), values
         may_read_secret = "resources: [secrets]" in rendered
         assert may_read_secret == (expected == {"Job"} and "existingSecret" not in values), values
 
 
-def a_rendered_upgrade_without_the_setup_job_allows_no_bootstrap() -> None:
+def a_rendered_upgrade_with_an_existing_secret_allows_no_bootstrap() -> None:
     for flag, bootstraps in (("", True), (" --is-upgrade", False)):
         rendered = helm(f"template db{flag}", {"existingSecret": "own"}).succeeded()
         assert ("templates/founding.yaml" in rendered) == bootstraps, flag
+        assert ("kind: Job" in rendered) == bootstraps, flag
 
 
 def the_servers_anti_affinity_does_not_concern_the_setup_job() -> None:
@@ -146,7 +145,7 @@ if __name__ == "__main__":
         a_render_has_no_hook,
         a_render_is_deterministic,
         the_setup_job_is_rendered_only_where_it_has_work_and_can_run,
-        a_rendered_upgrade_without_the_setup_job_allows_no_bootstrap,
+        a_rendered_upgrade_with_an_existing_secret_allows_no_bootstrap,
         the_servers_anti_affinity_does_not_concern_the_setup_job,
         a_setting_overrides_a_default,
         the_service_account_token_is_mounted_only_on_request,
