@@ -1,4 +1,4 @@
-"""The published tables as Markdown, and the choice of the README's rows."""
+"""The published tables as Markdown."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -36,11 +36,6 @@ OPERATIONS = {
 }
 TITLES = ETCD_API | VTP2_CLUSTER | REDIS | OPERATIONS
 
-README_ROWS_MAX = 9
-# The README has these, then the rows that Vaylix loses, the worst first, and then the spare ones.
-README_ROWS = ("go-put-1000", "go-watch-one", "go-watch-many", "restore")
-README_SPARE_ROWS = ("cluster-set", "set-64-1", "get-64-1", "go-get-1000", "backup")
-
 
 class Row(NamedTuple):
     name: str
@@ -60,6 +55,9 @@ class Row(NamedTuple):
         ours, theirs = self.ours.get(figure), self.theirs.get(figure)
         return "" if ours is None or theirs is None else f"{rounded(ours)} ({rounded(theirs)})"
 
+    def line(self, *figures: str) -> str:
+        return line(TITLES[self.name], f"{self.speed_ratio:.2f}", *map(self.both, figures))
+
 
 def rounded(figure: float) -> str:
     """Three significant digits, and two below 10: the others are noise."""
@@ -74,30 +72,14 @@ def head(*titles: str) -> list[str]:
     return [line(*titles), "|---|" + "---:|" * (len(titles) - 1)]
 
 
-def readme_table(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
-    yield from head("Durable", "Vaylix", "etcd or Redis", "Speed")
-    for row in rows:
-        title, figure, unit = TITLES[row.name], "requests_per_second", "/s"
-        if row.name in OPERATIONS:
-            title, figure, unit = f"{megabytes:,} MB: {title}", "seconds", " s"
-        sides = (rounded(side[figure]) + unit for side in (row.ours, row.theirs))
-        yield line(title, *sides, f"{row.speed_ratio:.2f} times {row.peer}")
-
-
 def tables(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
-    """The table of the README, that of the other requests, and that of all operations."""
-    losing = [row.name for row in sorted(rows, key=lambda row: row.speed_ratio) if row.speed_ratio < 1]
-    chosen = list(dict.fromkeys([*README_ROWS, *losing, *README_SPARE_ROWS]))[:README_ROWS_MAX]
-    yield "README.md:\n"
-    yield from readme_table([row for row in rows if row.name in chosen], megabytes)
-    if unlisted := [TITLES[name] for name in losing if name not in chosen]:
-        yield f"\nVaylix is also slower in: {'; '.join(unlisted)}."
-    yield "\ndocs/benchmarking.md:\n"
-    yield from head("Load", "Requests/s", "p99, ms", "CPU, µs")
-    for row in (row for row in rows if row.name not in [*OPERATIONS, *chosen]):
-        yield line(TITLES[row.name], *map(row.both, ("requests_per_second", "p99_ms", "server_us")))
+    """The table of the requests, that of the operations, and the rows that Vaylix loses."""
+    yield from head("Load", "Speed", "Requests/s", "p99, ms", "CPU, µs")
+    for row in (row for row in rows if row.name not in OPERATIONS):
+        yield row.line("requests_per_second", "p99_ms", "server_us")
     yield ""
-    yield from head(f"{megabytes:,} MB", "Seconds", "Peak MiB", "Write p99, ms", "Longest, ms")
+    yield from head(f"{megabytes:,} MB", "Speed", "Seconds", "Peak MiB", "Write p99, ms", "Longest, ms")
     for row in (row for row in rows if row.name in OPERATIONS):
-        seconds = "[README](../README.md#speed)" if row.name in chosen else row.both("seconds")
-        yield line(TITLES[row.name], seconds, *map(row.both, ("peak_mib", "p99_ms", "longest_ms")))
+        yield row.line("seconds", "peak_mib", "p99_ms", "longest_ms")
+    if losses := [f"{TITLES[row.name]} ({row.peer})" for row in rows if row.speed_ratio < 1]:
+        yield f"\nThe README must name these losses: {'; '.join(losses)}."
