@@ -73,7 +73,7 @@ def differing(one: Provider, flag: str, expected: dict[str, bool]) -> list[str]:
 
 
 def compare(one: Provider, expected: dict[str, bool], bucketing: str) -> None:
-    """docs/flags.md warns of two providers. Their checks fail when a warning is no longer true."""
+    """docs/reference/flags.md warns of two providers. Their checks fail if a warning is outdated."""
     wrong = differing(one, ROLLOUT, expected)
     if one.name == "java-in-process":
         check(wrong, f"KNOWN: {one.name} has an older hash, and differs for {len(wrong)} users")

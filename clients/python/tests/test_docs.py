@@ -151,7 +151,11 @@ def test_the_manual(db: vaylix.Client, server: Cluster, capsys: pytest.CaptureFi
     assert shown["read_config"](db) == {"greeting": "", "workers": 8}
 
 
-def test_the_readme_of_the_repository(installed: Path, db: vaylix.Client, server: Cluster, tmp_path: Path) -> None:
+def test_the_readme_of_the_repository(db: vaylix.Client, server: Cluster, tmp_path: Path) -> None:
+    (install,) = re.findall(r"^\$ (.*pip install.*)", (REPOSITORY / "README.md").read_text(), re.MULTILINE)
+    (tmp_path / "clients").symlink_to(REPOSITORY / "clients")
+    subprocess.run(["bash", "-c", install], cwd=tmp_path, check=True)
+    installed = tmp_path / ".venv" / "bin" / "python"
     db.set("shop/db/pool", 10)
     (program,) = blocks(REPOSITORY / "README.md")
     assert run(installed, program.replace("vaylix://vaylix:vaylix@127.0.0.1", server.url()), tmp_path) == "10\n"

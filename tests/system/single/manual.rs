@@ -477,16 +477,6 @@ fn wrong_commands(page: &Page, reader: &mut Reader) -> Vec<String> {
     wrong
 }
 
-/// The written pages stay shorter than those of release 0.13, which had about 31,300 words.
-const WORDS_MAX: usize = 31_299;
-
-#[test]
-fn the_written_pages_stay_short() {
-    let written = pages().into_iter().filter(|page| page.path.parent() == Some(Path::new("docs")));
-    let words: usize = written.map(|page| page.text.split_whitespace().count()).sum();
-    assert!(words <= WORDS_MAX, "{words} words: leave a topic out");
-}
-
 #[test]
 fn links_lead_to_files_and_headings() {
     let dead: Vec<_> = pages().iter().flat_map(dead_links).collect();

@@ -1,20 +1,48 @@
 //! The commands of the README print what it shows.
 
-use vaylix_testkit::Server;
-use vaylix_testkit::wire::set;
+use vaylix_testkit::{Server, skip};
 
 use crate::page_shell::{Shell, section};
 
 const README: &str = include_str!("../../../README.md");
 
 #[test]
-fn a_file_is_applied_and_a_change_is_undone_as_shown() {
-    let server = Server::start(&[]).unwrap();
-    // The first session has taken a revision.
-    set(server.address(), "city", b"rome").unwrap();
-    // The Python client's tests and tests/start/containers run the rest.
-    let (session, _) = section(README, "Use it").split_once("```python").unwrap();
+fn the_tour_undoes_a_change_by_etcdctl_and_rolls_out_a_flag() {
+    if !skip::can_run(&["etcdctl", "version"]) {
+        return;
+    }
+    let (_, options) = section(README, "Run it").split_once("--bin vaylix -- ").unwrap();
+    let options: Vec<_> = options
+        .split_whitespace()
+        .take_while(|word| *word != "#")
+        .map(|word| if word.parse::<u16>().is_ok() { "0" } else { word })
+        .collect();
+    let server = Server::start(&options).unwrap();
     let mut shell = Shell::connected_to(&server);
-    shell.follow(&session.replace("127.0.0.1:9174", &server.admin_address().unwrap().to_string()));
-    assert_eq!(shell.run("vaylixctl key get shop/db/pool --raw"), "10");
+    shell.run(&format!(
+        "export VAYLIX_HOST={} VAYLIX_PORT={}",
+        server.address().ip(),
+        server.address().port()
+    ));
+    shell.run(&format!(
+        "export ETCDCTL_ENDPOINTS={} ETCDCTL_{{DIAL,COMMAND}}_TIMEOUT=60s",
+        server.etcd_address()
+    ));
+    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples");
+    std::os::unix::fs::symlink(examples, shell.file("examples")).unwrap();
+
+    // tests/start and the Python client's tests run the commands that build or install something.
+    let is_tested_elsewhere =
+        |line: &str| ["$ cargo ", "$ python3 ", "$ docker "].iter().any(|start| line.starts_with(start));
+    let tour: Vec<_> =
+        section(README, "Take the tour").lines().filter(|line| !is_tested_elsewhere(line)).collect();
+    shell.follow(&tour.join("\n"));
+    assert!(shell.run("vaylixctl key history shop/db/pool").contains("10 -> 0"));
+}
+
+#[test]
+fn standard_tools_reach_the_control_plane() {
+    let server = Server::start(&[]).unwrap();
+    let address = server.admin_address().unwrap().to_string();
+    Shell::start().follow(&section(README, "How it works").replace("127.0.0.1:9174", &address));
 }
