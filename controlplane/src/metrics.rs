@@ -73,10 +73,16 @@ fn node(page: &mut Page, report: &MetricsReport) {
     let (version, sha) = (label_value(&overview.report.version), label_value(&overview.report.git_sha));
     page.family("vaylix_build_info", "gauge", "The Vaylix version, as a label. The value is always 1.");
     page.sample("vaylix_build_info", &format!("{{version=\"{version}\",git_sha=\"{sha}\"}}"), 1);
+    let own = overview.members.iter().find(|member| member.node == status.identity.node);
     for (name, help, value) in [
         ("vaylix_node_ready", "1 if the node is ready.", u64::from(overview.health.ready)),
         ("vaylix_node_leader", "1 if the node is the leader.", u64::from(status.role == Role::Leader)),
         ("vaylix_node_maintenance", "1 if maintenance mode is on.", u64::from(overview.in_maintenance)),
+        (
+            "vaylix_node_stopping",
+            "1 while this member is shutting down, or waits to shut down because the quorum needs it.",
+            u64::from(own.is_some_and(|own| own.is_stopping)),
+        ),
         (
             "vaylix_audit_failing",
             "1 if the audit log cannot be written; logins are rejected.",
@@ -95,12 +101,7 @@ fn node(page: &mut Page, report: &MetricsReport) {
         (
             "vaylix_cluster_secrets",
             "Number of cluster secrets that this member accepts; more than 1 during a rotation.",
-            overview
-                .members
-                .iter()
-                .find(|member| member.node == status.identity.node)
-                .and_then(|own| own.secret_count)
-                .unwrap_or(0) as u64,
+            own.and_then(|own| own.secret_count).unwrap_or(0) as u64,
         ),
         (
             "vaylix_replication_paused",
