@@ -25,6 +25,9 @@ pub(crate) async fn get_status(auth: RequestAuth, request: GetStatusRequest) -> 
     if request.with_secret_counts {
         add_secret_counts(&mut status, &overview, &report);
     }
+    if request.with_stopping {
+        add_stopping(&mut status, &overview, &report);
+    }
     Ok(GetStatusResponse { header: header(&caller), status: Some(status) })
 }
 
@@ -60,8 +63,11 @@ pub(crate) async fn list_members(
 ) -> Result<ListMembersResponse> {
     let mut caller = auth.identify().await?;
     let overview = auth.access()?.reports.overview(&mut caller).await?;
-    let members = status_with_leader_report(&caller, &overview).await.0.members;
-    let (items, next_token) = page(members, |member| &member.name, request.page);
+    let (mut status, report) = status_with_leader_report(&caller, &overview).await;
+    if request.with_stopping {
+        add_stopping(&mut status, &overview, &report);
+    }
+    let (items, next_token) = page(status.members, |member| &member.name, request.page);
     Ok(ListMembersResponse {
         header: header(&caller),
         members: items,
@@ -338,6 +344,13 @@ async fn status_with_leader_report(caller: &Caller, overview: &NodeReport) -> (N
     (status, report)
 }
 
+fn add_stopping(status: &mut NodeStatus, overview: &NodeReport, report: &LeaderReport) {
+    for (shown, member) in status.members.iter_mut().zip(&overview.members) {
+        let reported = report.members.iter().find(|reported| reported.node == member.node);
+        shown.stopping = Some(member.is_stopping || reported.is_some_and(|reported| reported.is_stopping));
+    }
+}
+
 fn add_secret_counts(status: &mut NodeStatus, overview: &NodeReport, report: &LeaderReport) {
     for (shown, member) in status.members.iter_mut().zip(&overview.members) {
         let reported = || report.members.iter().find(|reported| reported.node == member.node)?.secret_count;
@@ -383,6 +396,7 @@ fn members(overview: &NodeReport) -> Vec<Member> {
             lag_entries: matched.map(|matched| status.last_index.saturating_sub(matched)),
             silence_ms: member.since_last_contact.filter(|_| knows_silence && !is_self).map(millis),
             secret_count: None,
+            stopping: None,
             snapshot_transfer: member.snapshot_transfer.map(|progress| SnapshotTransfer {
                 sent_bytes: progress.sent_bytes,
                 estimated_bytes: progress.estimated_bytes,

@@ -39,7 +39,8 @@ const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY
 const WATCH_WIDTHS: [usize; 8] = [20, 8, 9, 6, 8, 5, 6, 0];
 
 pub(super) async fn status(mut session: Session) -> Result<(), Error> {
-    let answer = session.client.call(Kind::READ, GetStatusRequest { with_secret_counts: true }).await?;
+    let request = GetStatusRequest { with_secret_counts: true, with_stopping: true };
+    let answer = session.client.call(Kind::READ, request).await?;
     let header = answer.header.clone().unwrap_or_default();
     let status = answer.status.clone().unwrap_or_default();
     let text = format!("{}\n\n{}", details(&header, &status), members_table(&status.members));
@@ -183,6 +184,7 @@ fn members_table(members: &[Member]) -> String {
 fn state(member: &Member) -> &'static str {
     match member.silence_ms {
         Some(silence_ms) if silence_ms > SILENCE_MS_MAX => "down",
+        _ if member.stopping() => "stopping",
         // A new leader counts the silence from its election.
         _ if member.leader || member.match_index.is_some() => "up",
         _ => "unknown",
@@ -242,7 +244,8 @@ pub(super) async fn health(mut session: Session) -> Result<(), Error> {
 }
 
 pub(super) async fn members(mut session: Session) -> Result<(), Error> {
-    let all = session.client.list(|page| ListMembersRequest { page }, |all| &mut all.next_token).await?;
+    let request = |page| ListMembersRequest { page, with_stopping: true };
+    let all = session.client.list(request, |all| &mut all.next_token).await?;
     session.ui.show(&all, &members_table(&all.members))
 }
 
