@@ -234,7 +234,7 @@ pub(crate) enum Command {
         after_help = "The token is saved as the password file of the cluster's context, which is created if \
                       there is none. A previous login with a password is kept as a separate context.\nSet \
                       BROWSER to choose the browser. The provider must allow redirects to \
-                      http://127.0.0.1/callback on any port."
+                      http://127.0.0.1:9180/callback."
     )]
     Login {
         /// Print the login URL and ask for the browser's final address, for example in an SSH session

@@ -268,6 +268,9 @@ impl Settings {
     }
 
     fn ask(&self) -> Result<String, Error> {
+        if self.context.is_some() && !self.has_credentials {
+            print_status("note: this context has no login; for single sign-on, run `vaylixctl login`")?;
+        }
         if std::io::stdin().is_terminal() {
             return password::ask(&format!("Password for {}: ", self.user));
         }

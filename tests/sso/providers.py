@@ -23,7 +23,8 @@ from harness.servers import LOOPBACK, free_port
 
 PERSON_PASSWORD = "correct-horse-1"
 PROGRAM_CLIENT = "other"
-CALLBACK = f"http://{LOOPBACK}:49152/callback"
+CALLBACK_PORT = 9180
+CALLBACK = f"http://{LOOPBACK}:{CALLBACK_PORT}/callback"
 PAGES_MAX = 20
 
 

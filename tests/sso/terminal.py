@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import socket
 import stat
 import subprocess
 import tempfile
@@ -12,10 +13,10 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from cluster import ADDRESS, ROLE, Cluster
-from providers import with_parameter
+from providers import CALLBACK, CALLBACK_PORT, parameter, with_parameter
 
 from harness.processes import WAIT_SECONDS, attempt, environment, running, wait_for
-from harness.servers import request
+from harness.servers import LOOPBACK, request
 
 
 class Terminal:
@@ -121,8 +122,20 @@ def a_pasted_address_with_a_wrong_state_is_refused(cluster: Cluster) -> None:
     assert "ann@example.com" not in terminal.attempt("whoami")[1]
 
 
+def a_busy_port_causes_a_warning_and_does_not_matter_without_a_browser(cluster: Cluster) -> None:
+    terminal = Terminal()
+    with socket.create_server((LOOPBACK, CALLBACK_PORT)):
+        assert paste_redirect(cluster, terminal, "ann") == 0, terminal.output.read_text()
+        with terminal.login():
+            redirect_uri = parameter(url_in(terminal.opened), "redirect_uri")
+            assert redirect_uri != CALLBACK
+            assert request(urlsplit(redirect_uri).netloc, "GET", "/", timeout=WAIT_SECONDS).status == 404
+            assert f"cannot listen on port {CALLBACK_PORT}" in terminal.output.read_text()
+
+
 CASES = (
     a_person_logs_in_with_a_browser_and_logs_out,
     a_person_with_200_groups_logs_in_without_a_browser,
     a_pasted_address_with_a_wrong_state_is_refused,
+    a_busy_port_causes_a_warning_and_does_not_matter_without_a_browser,
 )

@@ -18,10 +18,10 @@ const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
 const provider = new Provider(issuer.origin, {
   clients: CLIENTS.map((id) => ({
     client_id: id,
-    // A native client may use any port on loopback (RFC 8252).
-    application_type: "native",
+    // The redirect URI of a web client must match exactly, including its port.
+    application_type: "web",
     token_endpoint_auth_method: "none",
-    redirect_uris: ["http://127.0.0.1:9174/", "http://127.0.0.1/callback"],
+    redirect_uris: ["http://127.0.0.1:9174/", "http://127.0.0.1:9180/callback"],
   })),
   jwks: { keys: [privateKey.export({ format: "jwk" })] },
   cookies: { keys: [randomUUID()] },

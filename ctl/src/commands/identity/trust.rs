@@ -10,6 +10,7 @@ use super::read;
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
+use crate::output::print_status;
 use crate::password::is_token;
 use crate::render::table::table;
 use crate::render::{escaped, or_none, time};
@@ -24,6 +25,12 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
                 role: rule.role.clone().unwrap_or_default(),
             };
             let answer = session.client.call(Kind::CHANGE, message).await?;
+            for ClaimCondition { claim, value } in &rule.conditions {
+                if value.strip_suffix('*').unwrap_or(value).contains('*') {
+                    let problem = "only a final * is a wildcard; any other matches a literal *";
+                    print_status(&escaped(&format!("warning: {claim}={value}: {problem}")))?;
+                }
+            }
             session.ui.show(&answer, &describe(&answer.rule.clone().unwrap_or_default()))
         }
         TrustVerb::List => {

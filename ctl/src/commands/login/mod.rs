@@ -38,23 +38,22 @@ pub(super) async fn login(
     no_browser: bool,
 ) -> Result<(), Error> {
     let store = Store::find(global, settings)?;
-    let listener = Listener::bind().await?;
-    let redirect_uri = listener.uri()?;
+    let listener = if no_browser { None } else { Some(Listener::bind().await?) };
+    let redirect_uri = redirect::uri(listener.as_ref().map_or(Ok(redirect::PORT), Listener::port)?);
     let message = BeginLoginRequest { redirect_uri: redirect_uri.clone() };
     let BeginLoginResponse { url, state, verifier, .. } = session.client.call(Kind::READ, message).await?;
     // The node may be gone by the time that the person has logged in, and any node can finish the login.
     session.client.disconnect();
     print_status(&format!("To log in, open this address in a browser:\n\n{}\n", escaped(&url)))?;
-    let (code, tab) = if no_browser {
-        drop(listener);
-        (ask_for_code(&state)?, None)
-    } else {
+    let (code, tab) = if let Some(listener) = listener {
         if !browser::open(&url) {
             print_status("note: cannot start a browser")?;
         }
         print_status("Waiting for the login. If your browser runs on another machine, use --no-browser.")?;
         let (code, tab) = listener.wait(&state).await?;
         (code, Some(tab))
+    } else {
+        (ask_for_code(&state)?, None)
     };
     let message = FinishLoginRequest { code, verifier, redirect_uri, cookie: false };
     let outcome = finish(&mut session, &store, message).await;

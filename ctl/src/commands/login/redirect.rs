@@ -12,6 +12,8 @@ use crate::error::Error;
 use crate::output::print_status;
 use crate::render::escaped;
 
+/// Many providers compare the port of a redirect URI, so administrators register this one.
+pub(super) const PORT: u16 = 9180;
 const PATH: &str = "/callback";
 /// How long a person may take to log in.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(600);
@@ -66,16 +68,27 @@ fn form_decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
+pub(super) fn uri(port: u16) -> String {
+    format!("http://127.0.0.1:{port}{PATH}")
+}
+
 /// The port to which the provider redirects the browser.
 pub(super) struct Listener(TcpListener);
 
 impl Listener {
+    /// Falls back to any free port, which providers that follow RFC 8252 accept.
     pub(super) async fn bind() -> Result<Self, Error> {
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, PORT)).await {
+            Ok(listener) => return Ok(Self(listener)),
+            Err(error) => print_status(&format!(
+                "warning: cannot listen on port {PORT}: {error}; if the provider rejects another port, use --no-browser"
+            ))?,
+        }
         Ok(Self(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?))
     }
 
-    pub(super) fn uri(&self) -> Result<String, Error> {
-        Ok(format!("http://{}{PATH}", self.0.local_addr()?))
+    pub(super) fn port(&self) -> Result<u16, Error> {
+        Ok(self.0.local_addr()?.port())
     }
 
     /// Waits for the redirect with this `state`, and returns its code. Any web page can send requests to the port, so
