@@ -1,5 +1,5 @@
 """Stops the leader, as an upgrade does, while a client writes, until it has ended and another node leads: nothing that was acknowledged
-is lost, and writes go on. How long they paused is printed, and `bench/failover` measures it.
+is lost, and writes go on. How long they paused is printed.
 
 usage: stop.py    with the cluster of docker-compose.yml running, n1 and n3 members of it
 """

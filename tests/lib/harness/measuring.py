@@ -134,13 +134,6 @@ def side_medians(kind: Callable[..., T], rounds: Iterable[Sequence[Sequence[floa
     return [kind(*map(statistics.median, zip(*side))) for side in zip(*rounds)]
 
 
-def comparison(alone: Result, beside: Result) -> str:
-    """A round with a load alone and beside a disturbance, as a line."""
-    one, other = (f"{side.rate:8.0f}/s p99 {side.p99:7.2f} ms" for side in (alone, beside))
-    ratios = f"ratio {beside.rate / alone.rate:.3f}, p99 {beside.p99 / alone.p99:.2f}"
-    return f"alone {one}   beside {other}   {ratios}"
-
-
 def short(number: float) -> str:
     """A whole number in full, and any other with six significant digits."""
     return f"{number:.0f}" if number.is_integer() else f"{number:.6g}"

@@ -20,7 +20,6 @@ use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::{Server, grpc, http, skip, wait};
 
-use crate::measurement::print_measurement;
 use crate::support::{
     ADMIN, SetOnDrop, admin_address, by_admin, call, call_as, channel, curl, log_in, run, shared_server,
 };
@@ -164,7 +163,6 @@ fn is_closed_while_sending_slowly(mut stream: TcpStream) -> bool {
 fn silent_and_slow_clients_are_disconnected() {
     let server = Server::start(&[]).unwrap();
     let address = admin_address(&server);
-    let begun = Instant::now();
     std::thread::scope(|scope| {
         for bytes in [
             &b""[..],
@@ -184,7 +182,6 @@ fn silent_and_slow_clients_are_disconnected() {
         scope.spawn(move || assert!(is_closed_while_sending_slowly(slow), "while it sends slowly"));
         scope.spawn(|| run(uploads_without_messages_time_out(address)));
     });
-    print_measurement("silent connections are let go", begun.elapsed().as_secs_f64(), "s");
     assert_eq!(http::get(address, "/livez").unwrap().status, 200);
 }
 

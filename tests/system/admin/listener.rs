@@ -2,7 +2,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::Instant;
 
 use tempfile::TempDir;
 use tonic::{Code, Status, Streaming};
@@ -17,7 +16,6 @@ use vaylix_testkit::certificates::{Authority, Directory, Validity};
 use vaylix_testkit::process::Process;
 use vaylix_testkit::{Server, Stall, http, server, skip, wait, wire};
 
-use crate::measurement::print_measurement;
 use crate::port::Port;
 use crate::support::{self, admin_address, by_admin, call, channel, run};
 
@@ -235,7 +233,6 @@ fn streams_end_with_a_code_when_the_server_stops() {
         status.message().await.unwrap().unwrap();
         tail.message().await.unwrap().unwrap();
 
-        let begun = Instant::now();
         server.signal("TERM").unwrap();
         let last = health.message().await.unwrap().unwrap().status();
         assert_eq!(last, ServingStatus::NotServing, "reported before the end");
@@ -246,11 +243,6 @@ fn streams_end_with_a_code_when_the_server_stops() {
         // The connection ends only when the client closes its side, too.
         let ended = tokio::task::spawn_blocking(move || server.wait());
         assert!(ended.await.unwrap().unwrap().success());
-        print_measurement(
-            "stop of a server with three streams",
-            begun.elapsed().as_secs_f64() * 1000.0,
-            "ms",
-        );
     });
 }
 

@@ -32,4 +32,4 @@ mod traces;
 mod txn;
 mod watch;
 
-use vaylix_testkit::{measurement, port};
+use vaylix_testkit::port;

@@ -16,7 +16,7 @@ use crate::support::{Cluster, FAST_ELECTIONS, Node, STABLE_ELECTIONS, TIMEOUT};
 
 const WRITERS: usize = 3;
 
-/// How many leaders are killed. `bench/failover` has more of them killed.
+/// How many leaders are killed.
 fn leaders_killed() -> u32 {
     std::env::var("VAYLIX_FAULT_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number of rounds"))
 }
@@ -120,15 +120,12 @@ async fn nodes_with_certificates_lose_no_write_when_leaders_are_killed() {
         assert_eq!(client.call(&set_command("k", "v")).await.unwrap(), Ok(Reply::Ok));
         let leader = connected_node(&cluster, &client);
         cluster.nodes[leader].kill();
-        let killed = Instant::now();
         for (_, acknowledged) in &mut writers {
             // The answer to one write may have been on its way when the leader was killed.
             let before = *acknowledged.borrow() + 1;
             let more_writes = acknowledged.wait_for(|count| *count > before);
             tokio::time::timeout(TIMEOUT, more_writes).await.expect("no node takes writes").unwrap();
         }
-        // For the table of `bench/failover`.
-        println!("figures|leader is killed, over TLS|ms|{}", killed.elapsed().as_millis());
         assert_eq!(client.call(&set_command("k", "w")).await.unwrap(), Ok(Reply::Ok));
         assert_ne!(connected_node(&cluster, &client), leader);
         cluster.nodes[leader].start();

@@ -7,9 +7,7 @@ use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Cluster, Link, Party, wait};
 
-use crate::trial::{
-    CLUSTERS, Client, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, report, rounds, setting,
-};
+use crate::trial::{CLUSTERS, Client, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, rounds, setting};
 
 /// Bytes per second that a leader without load sends to each follower: ten heartbeats, and a request now and then.
 const IDLE_BYTES_MAX: f64 = 10_000.0;
@@ -17,7 +15,9 @@ const IDLE_BYTES_MAX: f64 = 10_000.0;
 /// Log entries of a cluster without work. The nodes compare their states once a minute, and an election has an entry too.
 const IDLE_ENTRIES_MAX: u64 = 10;
 
-/// `bench/failover` measures the processor time.
+/// How long the traffic of an idle cluster is counted.
+const IDLE_WINDOW: Duration = Duration::from_secs(2);
+
 #[test]
 fn a_leader_without_load_sends_only_heartbeats() {
     let _permit = CLUSTERS.acquire();
@@ -31,11 +31,8 @@ fn a_leader_without_load_sends_only_heartbeats() {
         status.get("last_applied_index").parse::<u64>().unwrap()
     };
     let (entries, bytes, begun) = (last_entry(), sent(), Instant::now());
-    let window = Duration::from_secs(setting("VAYLIX_FAULT_IDLE_SECONDS", 2).into());
-    let load = cluster.server(leader).unwrap().processor_load(window).unwrap();
+    std::thread::sleep(IDLE_WINDOW);
     let bytes_per_second = (sent() - bytes) as f64 / begun.elapsed().as_secs_f64();
-    report("a leader without work, of a core", "%", &[load * 100.0]);
-    report("a leader without work, to each node", "B/s", &[bytes_per_second]);
     assert!(bytes_per_second <= IDLE_BYTES_MAX, "{bytes_per_second} bytes a second");
     let written = last_entry() - entries;
     assert!(written <= IDLE_ENTRIES_MAX, "{written} entries");
@@ -60,10 +57,10 @@ fn writes_continue_while_a_node_gets_a_snapshot() {
         trial.cluster.kill(empty).unwrap();
         trial.cluster.wipe(empty).unwrap();
         trial.cluster.network().set(Party::Node(leader), Party::Node(empty), SLOW_LINK);
-        trial.disturb(|cluster| cluster.start_node(empty).unwrap());
+        trial.interrupt(|cluster| cluster.start_node(empty).unwrap());
         trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
         trial.cluster.network().heal();
-        trial.disturb(|cluster| cluster.await_caught_up(TIMEOUT).unwrap());
+        trial.interrupt(|cluster| cluster.await_caught_up(TIMEOUT).unwrap());
     }
     // Too much for the comparison of the nodes, which is not about it.
     for some in filling.chunks(100) {

@@ -1,12 +1,11 @@
-//! Many faults in one run. How long writers wait for the next leader, `bench/failover` shows.
+//! Many faults in one run.
 
 use vaylix_testkit::{Link, Stall};
 
-use crate::trial::{TIMEOUT, Trial, report_times, setting};
+use crate::trial::{TIMEOUT, Trial, setting};
 
 /// A way to lose the leader.
 struct Fault {
-    name: &'static str,
     /// The variable with the number of times, and the default.
     setting: (&'static str, u32),
     /// Injects the fault, waits until writes continue, and repairs it.
@@ -15,7 +14,6 @@ struct Fault {
 
 const FAULTS: [Fault; 4] = [
     Fault {
-        name: "leader is killed",
         setting: ("VAYLIX_FAULT_KILLS", 2),
         inject: |trial, leader| {
             trial.interrupt(|cluster| cluster.kill(leader).unwrap());
@@ -23,7 +21,6 @@ const FAULTS: [Fault; 4] = [
         },
     },
     Fault {
-        name: "leader freezes",
         setting: ("VAYLIX_FAULT_PAUSES", 1),
         inject: |trial, leader| {
             trial.interrupt(|cluster| cluster.freeze(leader).unwrap());
@@ -31,7 +28,6 @@ const FAULTS: [Fault; 4] = [
         },
     },
     Fault {
-        name: "leader is cut off",
         setting: ("VAYLIX_FAULT_CUTS", 1),
         inject: |trial, leader| {
             trial.interrupt(|cluster| cluster.network().isolate(leader, Link::Drop));
@@ -40,7 +36,6 @@ const FAULTS: [Fault; 4] = [
         },
     },
     Fault {
-        name: "leader has a disk that hangs",
         setting: ("VAYLIX_FAULT_STALLS", 1),
         inject: |trial, leader| {
             let stall = trial.interrupt(|cluster| cluster.stall(leader).unwrap());
@@ -51,7 +46,7 @@ const FAULTS: [Fault; 4] = [
 
 /// Loses one leader after the other, by all faults in turn.
 #[test]
-#[ignore = "a measurement: bench/failover runs it"]
+#[ignore = "long: tests/slow runs it"]
 fn many_leaders_are_lost() {
     if !Stall::is_allowed() {
         return;
@@ -64,16 +59,11 @@ fn many_leaders_are_lost() {
         })
         .collect();
     plan.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-    let mut waits = FAULTS.map(|_| Vec::new());
     let mut trial = Trial::start("leader is lost, in all these ways", 3);
     for (_, fault) in plan {
         let leader = trial.leader();
         (FAULTS[fault].inject)(&mut trial, leader);
-        waits[fault].push(*trial.interruptions.last().unwrap());
         trial.cluster.await_caught_up(TIMEOUT).unwrap();
-    }
-    for (fault, waits) in FAULTS.iter().zip(waits) {
-        report_times(fault.name, &waits);
     }
     trial.finish_and_check();
 }

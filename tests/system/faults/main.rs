@@ -37,19 +37,17 @@
 //!
 //! `tests/simulation` has the faults that overlap, losses of power, and links that fail in one direction.
 //!
-//! How long writers wait is no matter of these tests: a busy machine takes its time. They print it, and `bench/failover` runs them often
-//! enough for a table.
+//! These tests do not check how long writers wait. `bench/compare-failover` measures that.
 //!
 //! # Longer runs
 //! `tests/slow faults` runs these tests with more rounds, on release builds and on the disk.
 //! `VAYLIX_FAULT_ROUNDS` sets how often each test breaks things (default 1), `VAYLIX_FAULT_MEGABYTES` how much a node misses
 //! (default 8),
 //! `VAYLIX_FAULT_KILLS`, `VAYLIX_FAULT_PAUSES`, `VAYLIX_FAULT_CUTS` and `VAYLIX_FAULT_STALLS` how often one run kills leaders,
-//! freezes them, cuts them off, and lets their disks hang (default 2, 1, 1 and 1), `VAYLIX_FAULT_IDLE_SECONDS` for how long a cluster
-//! without work is watched (default 2).
+//! freezes them, cuts them off, and lets their disks hang (default 2, 1, 1 and 1).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(clippy::print_stdout, reason = "the figures are for bench/failover")]
+#![allow(clippy::print_stdout, reason = "the checker's report explains a failure")]
 
 mod client;
 mod clocks;

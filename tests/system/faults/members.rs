@@ -9,15 +9,14 @@ use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Link, Party, wait};
 
 use crate::trial::{
-    CLUSTERS, STABLE_ELECTION_TIMEOUT_MAX, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, call,
-    percentile, report_times, rounds,
+    CLUSTERS, STABLE_ELECTION_TIMEOUT_MAX, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, call, rounds,
 };
 
 /// Bad logins, more than the server allows within its window.
 const BAD_LOGINS: u32 = 15;
 
-/// Writes per measurement.
-const WRITES_PER_SAMPLE: u64 = 1_000;
+/// Writes that must be acknowledged before and during each fault of a link.
+const WRITES_PER_PHASE: u64 = 1_000;
 
 #[test]
 fn a_cut_off_follower_returns_without_an_election() {
@@ -38,31 +37,20 @@ fn a_cut_off_follower_returns_without_an_election() {
     trial.finish_and_check();
 }
 
-/// The other follower is enough for a majority: what one that hears nothing cannot have is acknowledged. How much longer writes take
-/// meanwhile, `bench/failover` shows.
+/// The other follower is enough for a majority: what one that hears nothing cannot have is acknowledged.
 #[test]
 fn writers_do_not_wait_for_one_follower_that_is_slow_or_silent() {
     let mut trial = Trial::start_with("a follower becomes slow", 3, &STABLE_ELECTIONS);
-    let measure = |trial: &Trial, what: &str| {
-        let since = trial.load.now();
-        trial.load.await_writes(WRITES_PER_SAMPLE, TIMEOUT).unwrap();
-        let median = percentile(&trial.load.latencies_since(since), 50).unwrap();
-        report_times(&format!("a write, {what}"), &[median]);
-    };
-    let kinds = [
-        ("one follower silent", Link::Drop),
-        ("one follower 150 ms late", Link::Delay(Duration::from_millis(150))),
-        ("one follower gets 20 kB/s", Link::Bandwidth(20_000)),
-    ];
+    let kinds = [Link::Drop, Link::Delay(Duration::from_millis(150)), Link::Bandwidth(20_000)];
     for _ in 0..rounds() {
-        for (what, kind) in kinds {
-            measure(&trial, "all nodes well");
+        for kind in kinds {
+            trial.load.await_writes(WRITES_PER_PHASE, TIMEOUT).unwrap();
             let leader = trial.leader();
             let slow = (leader + 1) % 3;
             trial.interrupt(|cluster| {
                 cluster.network().set_both(Party::Node(leader), Party::Node(slow), kind);
             });
-            measure(&trial, what);
+            trial.load.await_writes(WRITES_PER_PHASE, TIMEOUT).unwrap();
             trial.interrupt(|cluster| cluster.network().heal());
             trial.wait_until_recovered();
         }
@@ -75,8 +63,8 @@ fn nodes_are_restarted_one_after_the_other() {
     let mut trial = Trial::start_with("rolling restart", 3, &STABLE_ELECTIONS);
     for _ in 0..rounds() {
         for node in 0..3 {
-            trial.disturb(|cluster| assert!(cluster.stop(node).unwrap().success()));
-            trial.disturb(|cluster| cluster.start_node(node).unwrap());
+            trial.interrupt(|cluster| assert!(cluster.stop(node).unwrap().success()));
+            trial.interrupt(|cluster| cluster.start_node(node).unwrap());
             trial.wait_until_recovered();
         }
     }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use vaylix_client::protocol::{self as client, ClusterConfig, Config, Credentials, Endpoint};
 use vaylix_proto::Reply;
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, ContinuousWriters, wait};
 
-use crate::trial::{CLUSTERS, STABLE_ELECTIONS, TIMEOUT, assert_same_state, report_times, rounds};
+use crate::trial::{CLUSTERS, STABLE_ELECTIONS, TIMEOUT, assert_same_state, rounds};
 
 /// Writers, and writes that must be acknowledged to them before and after each move.
 const WRITERS: usize = 4;
@@ -68,11 +68,9 @@ fn no_write_fails_twice_when_the_leader_is_stopped() {
     let writers: Vec<_> =
         (0..WRITERS).map(|number| runtime.spawn(write(config.clone(), number, Arc::clone(&tally)))).collect();
     let continuous_writers = ContinuousWriters::start(cluster.addresses());
-    let mut gaps = Vec::new();
     for _ in 0..rounds() {
         tally.await_more();
         let leader = cluster.await_leader(TIMEOUT).unwrap();
-        let stopped_at = Instant::now();
         cluster.ask_to_stop(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         assert!(cluster.wait_until_stopped(leader).unwrap().success());
@@ -80,7 +78,6 @@ fn no_write_fails_twice_when_the_leader_is_stopped() {
         let has_transferred = since_signal.any(|line| line.contains("leadership transferred"));
         assert!(has_transferred, "the followers had to wait for an election timeout");
         tally.await_more();
-        gaps.push(continuous_writers.longest_gap_since(stopped_at));
         cluster.start_node(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
     }
@@ -90,7 +87,6 @@ fn no_write_fails_twice_when_the_leader_is_stopped() {
     }
     let [acknowledged, repeated, failed] =
         [&tally.acknowledged, &tally.repeated, &tally.failed].map(|count| count.load(Ordering::Relaxed));
-    report_times("leader told to stop", &gaps);
     println!(
         "  {acknowledged} writes acknowledged, {repeated} of them or of the failed made twice, {failed} failed"
     );

@@ -42,27 +42,12 @@ pub(crate) fn rounds() -> u32 {
     setting("VAYLIX_FAULT_ROUNDS", 1)
 }
 
-/// Prints measured values for the table of `bench/failover`. No test checks them: they depend on the machine.
-pub(crate) fn report(what: &str, unit: &str, values: &[f64]) {
-    let values: Vec<_> = values.iter().map(|value| format!("{value:.2}")).collect();
-    if !values.is_empty() {
-        println!("figures|{what}|{unit}|{}", values.join(" "));
-    }
-}
-
-/// The same for times.
-pub(crate) fn report_times(what: &str, times: &[Duration]) {
-    let millis: Vec<_> = times.iter().map(|time| time.as_secs_f64() * 1_000.0).collect();
-    report(what, "ms", &millis);
-}
-
-/// A cluster under load, and how long each fault kept writers waiting.
+/// A cluster under load.
 pub(crate) struct Trial {
     name: &'static str,
     pub(crate) cluster: Cluster,
     pub(crate) load: Running,
     continuous_writers: ContinuousWriters,
-    pub(crate) interruptions: Vec<Duration>,
     /// The node that took the first write after the last fault.
     pub(crate) acknowledged_by: Option<usize>,
     _permit: Permit,
@@ -85,39 +70,19 @@ impl Trial {
         let load = Workload::new(cluster.addresses()).start().unwrap();
         let continuous_writers = ContinuousWriters::start(cluster.addresses());
         load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
-        Self {
-            name,
-            cluster,
-            load,
-            continuous_writers,
-            interruptions: Vec::new(),
-            acknowledged_by: None,
-            _permit: permit,
-        }
+        Self { name, cluster, load, continuous_writers, acknowledged_by: None, _permit: permit }
     }
 
     pub(crate) fn leader(&self) -> usize {
         self.cluster.await_leader(TIMEOUT).unwrap()
     }
 
-    /// Injects a fault and waits until a node acknowledges a write that was sent after it. The interruption starts with
-    /// the injection.
+    /// Injects a fault or repairs one, and waits until a node acknowledges a write that was sent after that.
     pub(crate) fn interrupt<T>(&mut self, fault: impl FnOnce(&mut Cluster) -> T) -> T {
-        let begun = Instant::now();
         let result = fault(&mut self.cluster);
-        let (acknowledged, node) =
-            self.continuous_writers.await_write_after(Instant::now(), TIMEOUT).unwrap();
-        self.interruptions.push(acknowledged - begun);
+        let (_, node) = self.continuous_writers.await_write_after(Instant::now(), TIMEOUT).unwrap();
         self.acknowledged_by = Some(node);
         result
-    }
-
-    /// Runs a long action that should delay no client. The interruption is the longest time without a write until it is done.
-    pub(crate) fn disturb(&mut self, action: impl FnOnce(&mut Cluster)) {
-        let begun = Instant::now();
-        action(&mut self.cluster);
-        self.continuous_writers.await_write_after(Instant::now(), TIMEOUT).unwrap();
-        self.interruptions.push(self.continuous_writers.longest_gap_since(begun));
     }
 
     /// Waits until all nodes have caught up and more writes are acknowledged.
@@ -128,8 +93,7 @@ impl Trial {
 
     /// Ends the load, and checks the history and the states of the nodes.
     pub(crate) fn finish_and_check(self) {
-        let Self { name, cluster, load, continuous_writers, interruptions, acknowledged_by: _, _permit } =
-            self;
+        let Self { name, cluster, load, continuous_writers, acknowledged_by: _, _permit } = self;
         let record = load.finish(TIMEOUT).unwrap();
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         let (written, lost) = continuous_writers.finish(cluster.addresses()[leader]).unwrap();
@@ -138,7 +102,6 @@ impl Trial {
         println!("  read at each node: {:?}", record.reads.values());
         println!("  not acknowledged: {:?}", record.errors);
         println!("  {written} acknowledged writes of their own keys, {} of them lost", lost.len());
-        report_times(name, &interruptions);
         assert!(report.is_linearizable(), "{name}: {report}");
         assert_eq!(record.reads.len(), cluster.len(), "{name}: a node has answered no read");
         assert!(written > 0 && lost.is_empty(), "{name}: lost {lost:?}");
@@ -201,11 +164,6 @@ impl Client {
 /// One command to the leader.
 pub(crate) fn call(cluster: &Cluster, command: &Command) -> Reply {
     Client::default().call(cluster, command)
-}
-
-/// The nearest rank in a sorted list.
-pub(crate) fn percentile(sorted: &[Duration], percent: usize) -> Option<Duration> {
-    sorted.get((sorted.len() * percent).div_ceil(100).saturating_sub(1)).copied()
 }
 
 /// Checks that all nodes have the same keys, values, versions and expiries.

@@ -173,19 +173,19 @@ fn revoke_and_grant(trial: &mut Trial, tally: &Tally) {
 fn replace_a_follower(trial: &mut Trial) {
     let node = (await_full_window(trial) + 1) % 3;
     let remove = Command::ClusterRemove { node: node_name(node).into() };
-    trial.disturb(|cluster| change(cluster, &remove, node, false));
+    trial.interrupt(|cluster| change(cluster, &remove, node, false));
     trial.cluster.kill(node).unwrap();
     trial.cluster.wipe(node).unwrap();
     trial.cluster.start_node(node).unwrap();
     await_full_window(trial);
     let address = trial.cluster.addresses()[node].to_string().into();
     let join = Command::ClusterJoin { node: node_name(node).into(), address };
-    trial.disturb(|cluster| change(cluster, &join, node, true));
+    trial.interrupt(|cluster| change(cluster, &join, node, true));
 }
 
 fn change_leaders(trial: &mut Trial) {
     let leader = await_full_window(trial);
-    trial.disturb(|cluster| cluster.promote((leader + 1) % 3, TIMEOUT).unwrap());
+    trial.interrupt(|cluster| cluster.promote((leader + 1) % 3, TIMEOUT).unwrap());
 
     let leader = await_full_window(trial);
     trial.interrupt(|cluster| cluster.kill(leader).unwrap());

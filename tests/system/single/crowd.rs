@@ -1,5 +1,5 @@
 //! Many clients at once beside one ordinary session: idle connections, new connections, logins. Every request is answered, and an idle
-//! connection costs little memory. `bench/crowd` measures how fast.
+//! connection costs little memory.
 //!
 //! `VAYLIX_CROWD_CONNECTIONS` sets how many connections are idle (default 200).
 

@@ -285,7 +285,7 @@ struct UnreadRequests<R> {
 }
 
 /// Clients that send as many requests as they can and read no answer: each costs a bounded amount of memory, and the requests of another
-/// client are answered meanwhile. `bench/crowd` measures how fast.
+/// client are answered meanwhile.
 fn check_memory_bound(unread: &UnreadRequests<impl Fn(u64) -> Command + Sync>) {
     /// Steps in which the test waits for the requests.
     const STEPS: u64 = 10;

@@ -7,12 +7,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
-use vaylix_testkit::measurement::print_measurement;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
 use vaylix_testkit::wire::{Connection, set_command};
@@ -86,16 +85,6 @@ fn write(connection: &mut Option<Connection>, address: SocketAddr, key: &str) {
     written.unwrap();
 }
 
-/// Writes as soon as the cluster takes writes again; prints how long that took since `begun`.
-fn write_again(connection: &mut Option<Connection>, address: SocketAddr, cause: &str, begun: Instant) {
-    write(connection, address, "again");
-    print_measurement(
-        &format!("writes behind HAProxy are interrupted by {cause}"),
-        begun.elapsed().as_secs_f64(),
-        "s",
-    );
-}
-
 /// Waits until [`SESSIONS`] new sessions in a row reach the leader.
 fn await_only_the_leader(address: SocketAddr) {
     let reaches_the_leader = || {
@@ -122,9 +111,8 @@ fn writes_reach_the_next_leader_when_the_leader_is_killed() {
         write(&mut connection, writes, &format!("before:{number}"));
     }
     let leader = cluster.await_leader(TIMEOUT).unwrap();
-    let begun = Instant::now();
     cluster.kill(leader).unwrap();
-    write_again(&mut connection, writes, "a leader that is killed", begun);
+    write(&mut connection, writes, "again");
     await_only_the_leader(writes);
     for number in 0..WRITES {
         write(&mut connection, writes, &format!("after:{number}"));
@@ -154,9 +142,8 @@ fn writes_reach_the_next_leader_when_the_leader_is_stopped() {
     let mut connection = None;
     write(&mut connection, writes, "before");
     let leader = cluster.await_leader(TIMEOUT).unwrap();
-    let begun = Instant::now();
     assert!(cluster.stop(leader).unwrap().success());
-    write_again(&mut connection, writes, "a leader that is stopped", begun);
+    write(&mut connection, writes, "again");
     assert_ne!(cluster.await_leader(TIMEOUT).unwrap(), leader);
 }
 
