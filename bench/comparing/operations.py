@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from harness.archive import new_archive
-from harness.etcd_api import EtcdApiCluster, EtcdCluster, VaylixCluster, etcdctl_beside
+from harness.etcd_api import EtcdApiCluster, etcdctl_beside, measured_etcd, measured_vaylix
 from harness.processes import HarnessError, require, to_flags, wait_for
-from harness.servers import Server, free_port, request
+from harness.servers import Server, request
 
 Command = Sequence[str]
 
@@ -58,15 +58,12 @@ class Side(ABC):
 
 class VaylixSide(Side):
     def __init__(self, program: str, etcd: str, parent: str, threads: int | None) -> None:
-        super().__init__(
-            VaylixCluster(program, parent, is_secure=False, threads=threads), etcdctl_beside(etcd)
-        )
+        cluster = measured_vaylix(program, parent, is_secure=False, threads=threads)
+        cluster.add_control_plane()
+        super().__init__(cluster, etcdctl_beside(etcd))
         self._ctl = str(Path(program).with_name("vaylixctl"))
         require(program, self._ctl)
         self.archive = self.group.directory / "archive"
-        for node in self.group.nodes:
-            del node.options["disable_admin"]
-            node.options.update(admin_port=free_port())
 
     def add_archive(self) -> None:
         # Older snapshots would take 24 GiB more. A drill would add a copy of the keys to the peak memory.
@@ -91,7 +88,7 @@ class VaylixSide(Side):
 
 class EtcdSide(Side):
     def __init__(self, program: str, parent: str) -> None:
-        super().__init__(EtcdCluster(program, parent, is_secure=False), etcdctl_beside(program))
+        super().__init__(measured_etcd(program, parent, is_secure=False), etcdctl_beside(program))
         path = Path(program)
         self._etcdutl = str(path.with_name(path.name.replace("etcd", "etcdutl", 1)))
         require(program, self._etcdutl)

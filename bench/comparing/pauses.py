@@ -37,7 +37,7 @@ def new_cluster(options: Options, server: str, logs: Path) -> Cluster:
 
 def measure(options: Options, server: str, fault: str, role: str) -> dict[str, list[Pause]]:
     """By API, the longest pause of each operation."""
-    logs = Path(os.environ["ROBUSTNESS_KEPT"], f"{server}-{fault}-{role}")
+    logs = Path(os.environ["VAYLIX_TEST_KEPT"], f"{server}-{fault}-{role}")
     logs.mkdir()
     pauses: dict[str, list[Pause]] = defaultdict(list)
     cluster = new_cluster(options, server, logs)

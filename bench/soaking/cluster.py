@@ -7,9 +7,10 @@ from typing import Any, Literal
 import vaylix
 
 from harness.archive import new_archive
-from harness.etcd_api import PREFIX, ROOT, ROOT_PASSWORD, VaylixCluster
+from harness.etcd_api import PREFIX, ROOT, ROOT_PASSWORD, SECURE, VaylixCluster
 from harness.feature_flags import PREFIX as FLAG_PREFIX
 from harness.feature_flags import SET
+from harness.measuring import unlimited
 from harness.processes import HarnessError, wait_for
 from harness.servers import Server, free_port
 
@@ -42,7 +43,8 @@ class Cluster(VaylixCluster):
     """The first node is never restarted, because a restart hides leaks. It leads half of the time."""
 
     def __init__(self, program: str, parent: str | None) -> None:
-        super().__init__(program, parent, is_secure=True, **RETENTION)
+        super().__init__(unlimited(program, parent, 3, admin=False, **RETENTION), SECURE)
+        self.add_control_plane()
         self.group.tune_for_tests()
         self.nodes = self.group.nodes
         self.archive = self.group.directory / "archive"
@@ -51,8 +53,7 @@ class Cluster(VaylixCluster):
         self._tls = ssl.create_default_context(cafile=self.ca)
         settings = new_archive(self.archive)
         for node in self.nodes:
-            del node.options["disable_admin"]
-            node.options.update(settings, admin_port=free_port(), flags_port=free_port())
+            node.options.update(settings, flags_port=free_port())
 
     def prepare(self) -> None:
         """Creates API tokens, a prefix with a history, and flags."""

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from harness.processes import WAIT_SECONDS
-from scenario import FaultError, expect
+from harness.scenario import FaultError, expect
 
 SERVICES = "KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth"
 SETTINGS = {

@@ -4,42 +4,34 @@ import json
 import shlex
 import shutil
 import ssl
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from pathlib import Path
 
 from harness import etcd_api
 from harness.certificates import make_certificate
+from harness.etcd_api import ADMINISTRATOR, PREFIX, ROOT, ROOT_PASSWORD, SECURE, Security
 from harness.measuring import THREE
 from harness.processes import to_flags, wait_for
-from harness.servers import LOOPBACK, PASSWORD, USER, Group, Server, Vaylix, free_port
-from scenario import MissingError, Options, attempt, expect, needs, output, until
+from harness.scenario import MissingError, Options, attempt, expect, needs, output, until
+from harness.servers import LOOPBACK, Etcd, Server, Vaylix, free_port
 
 HOST = "localhost"
-PREFIX = etcd_api.PREFIX
 
 
-class Cluster(ABC):
-    """`user` may write below PREFIX with `secret`. `root` is the administrator's login for etcdctl."""
+class Cluster(etcd_api.EtcdApiCluster):
+    """`user` may write below PREFIX with `secret`."""
 
-    group: Group
-    ca: Path
-    etcd_ports: dict[str, int]
     user: str
     secret: str
-    root: str
 
     @abstractmethod
     def renew_certificates(self) -> None: ...
 
-    def url(self, node: Server) -> str:
-        return f"https://{LOOPBACK}:{self.etcd_ports[node.name]}"
-
     def certificate(self, node: Server) -> str:
-        return ssl.get_server_certificate((LOOPBACK, self.etcd_ports[node.name]), ca_certs=str(self.ca))
+        return ssl.get_server_certificate((LOOPBACK, self.ports[node.name]), ca_certs=str(self.ca))
 
     def etcdctl(self, node: Server) -> list[str]:
-        times = to_flags(dial_timeout="60s", command_timeout="60s")
-        return ["etcdctl", *to_flags(endpoints=self.url(node), cacert=self.ca, user=self.root), *times]
+        return ["etcdctl", "--command-timeout=60s", *self.etcdctl_flags_for(ADMINISTRATOR, [node])]
 
     def start(self) -> None:
         self.group.start()
@@ -56,19 +48,17 @@ class Cluster(ABC):
         expect(until(leads), f"{node.name} leads")
 
 
-class EtcdCluster(Cluster):
+class EtcdCluster(Cluster, etcd_api.EtcdCluster):
     def __init__(self, options: Options) -> None:
         needs(options.server, f"tests/etcd/setup {options.server}")
-        etcd = etcd_api.EtcdCluster(options.server, None, is_secure=True)
+        super().__init__(Etcd(options.server, THREE), SECURE)
         # These tokens outlast a restart, as API tokens do. With etcd's default kind, etcd3 can deadlock.
-        tokens = f"jwt,priv-key={etcd.group.directory / 'client.key'},sign-method=ES256,ttl=24h"
-        for node in etcd.group.nodes:
+        tokens = f"jwt,priv-key={self.group.directory / 'client.key'},sign-method=ES256,ttl=24h"
+        for node in self.group.nodes:
             node.options.update(auth_token=tokens, bcrypt_cost=4)
             node.command += shlex.split(options.server_options)
-        etcd.__enter__()
-        self.group, self.ca, self.etcd_ports = etcd.group, etcd.ca, etcd.ports
+        self.__enter__()
         self.user, self.secret = etcd_api.USER, etcd_api.PASSWORD
-        self.root = f"{etcd_api.ROOT}:{etcd_api.ROOT_PASSWORD}"
 
     def renew_certificates(self) -> None:
         """etcd reads its files for each connection."""
@@ -76,7 +66,7 @@ class EtcdCluster(Cluster):
         make_certificate(self.group.directory, "node", "node", *flags)
 
 
-class VaylixCluster(Cluster):
+class VaylixCluster(Cluster, etcd_api.VaylixCluster):
     """The nodes start 25 hours in the past. When their clocks are corrected, their certificates are due."""
 
     def __init__(self, options: Options) -> None:
@@ -87,25 +77,25 @@ class VaylixCluster(Cluster):
         self._clock = Path("clock").resolve()
         self._clock.write_text("-25h")
         self.pages_port = free_port()
-        self.group = Vaylix("vaylix", THREE, shlex.split(options.server_options))
-        self.etcd_ports = {node.name: free_port() for node in self.group.nodes}
+        super().__init__(Vaylix("vaylix", THREE, shlex.split(options.server_options)), Security(logins=True))
+        self.add_control_plane()
         for node in self.group.nodes:
-            del node.options["disable_admin"]
-            node.options.update(tls_auto=True, admin_port=free_port(), etcd_port=self.etcd_ports[node.name])
+            node.options.update(tls_auto=True)
             node.options.update(flags_port=free_port(), flags_origins=f"http://{HOST}:{self.pages_port}")
             node.variables.update(LD_PRELOAD=str(library), FAKETIME_TIMESTAMP_FILE=str(self._clock))
             node.variables.update(FAKETIME_CACHE_DURATION="1", FAKETIME_DONT_FAKE_MONOTONIC="1")
         self.start()
+        # Clients use TLS with the CA that the nodes have created.
+        self.security = SECURE
         self.ca = Path(shutil.copy(self.group.nodes[0].data_dir / "ca.pem", Path.cwd()))
-        self.root = f"{USER}:{PASSWORD}"
         self.user, self.secret = "counter", self.application("counter", "--write", PREFIX)
 
     def ctl(self, *words: str) -> str:
         nodes = [node for node in self.group.nodes if node.is_running and not node.is_frozen]
         self.group.leader()
         endpoints = ",".join(f"{HOST}:{node.options['admin_port']}" for node in nodes)
-        flags = to_flags(endpoint=endpoints, ssl=True, tls_ca_cert=self.ca, user=USER, timeout="60s")
-        return output("env", f"VAYLIX_PASSWORD={PASSWORD}", "vaylixctl", *flags, *words)
+        flags = to_flags(endpoint=endpoints, ssl=True, tls_ca_cert=self.ca, user=ROOT, timeout="60s")
+        return output("env", f"VAYLIX_PASSWORD={ROOT_PASSWORD}", "vaylixctl", *flags, *words)
 
     def application(self, name: str, *grants: str) -> str:
         """Returns its API token."""

@@ -5,7 +5,7 @@ from itertools import pairwise
 from clusters import PREFIX, Cluster
 from programs import Example, all_reach, go, java, node
 
-from scenario import expect, passed
+from harness.scenario import expect, passed
 
 # Two programs contend for each counter. etcd3 has a lock of its own kind, so it runs twice.
 CONTENDERS = {

@@ -10,8 +10,8 @@ from programs import all_reach
 from providers import USER, Provider, Providers
 
 from harness.feature_flags import PREFIX, SET
+from harness.scenario import check, expect
 from harness.servers import LOOPBACK
-from scenario import check, expect
 
 ROLLOUT, PERCENT = "new-checkout", 30
 RULED = "beta"

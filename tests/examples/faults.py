@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from clusters import Cluster
 
-from scenario import expect, until
+from harness.scenario import expect, until
 
 
 def renewal(cluster: Cluster) -> Iterator[str]:

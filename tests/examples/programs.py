@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from harness.processes import end, environment, start
-from scenario import check, expect, until
+from harness.scenario import check, expect, until
 
 BUILT = Path(os.environ["VAYLIX_TEST_OUTSIDE"])
 # A library may need 40 seconds to give up a frozen node, and a lock that it left behind lasts 60 more.

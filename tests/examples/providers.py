@@ -14,8 +14,8 @@ from programs import BUILT, PATIENCE_SECONDS, Example, all_reach, go, java, node
 
 from harness.feature_flags import PREFIX, SET, flags_address
 from harness.processes import wait_for
+from harness.scenario import FaultError, Program, expect, needs, output, until
 from harness.servers import LOOPBACK, free_port, request
-from scenario import FaultError, Program, expect, needs, output, until
 
 BALANCER = Path(__file__).resolve().parents[2] / "examples/haproxy.cfg"
 COMMANDS = {

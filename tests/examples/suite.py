@@ -10,7 +10,7 @@ from evaluations import EVALUATIONS, agreement
 from faults import FAULTS
 from providers import COMMANDS, PAGES, Providers
 
-from scenario import Options, expect, main, needs
+from harness.scenario import Options, expect, main, needs
 
 STEPS = ["agreement", *EVALUATIONS, *FAULTS]
 

@@ -61,7 +61,7 @@ def run_row(options: argparse.Namespace, fault: str, role: str, logs: Path) -> l
 
 def main() -> int:
     options = parse_options()
-    kept = Path(os.environ["ROBUSTNESS_KEPT"])
+    kept = Path(os.environ["VAYLIX_TEST_KEPT"])
     rows = list(itertools.product(options.faults, options.roles))
     begun = time.monotonic()
     failures = 0

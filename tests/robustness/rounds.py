@@ -101,7 +101,7 @@ def play(cluster: Cluster, mix: str, kinds: list[str], role: str | None, folder:
 
 def main() -> int:
     options = parse_options()
-    kept = Path(os.environ["ROBUSTNESS_KEPT"])
+    kept = Path(os.environ["VAYLIX_TEST_KEPT"])
     schedule, begun = shuffled_forever(options.faults), time.monotonic()
     work: Counter[str] = Counter()
     struck: Counter[str] = Counter()

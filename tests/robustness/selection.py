@@ -9,7 +9,6 @@ from pathlib import Path
 from clusters import Cluster, EtcdCluster, VaylixCluster
 
 TARGET = Path(os.environ["ROBUSTNESS_TARGET"])
-SKIPPED = 77
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -27,7 +26,7 @@ def find_program(options: argparse.Namespace) -> Path:
     if not program.exists():
         remedy = "tests/etcd/setup etcd-3.7" if is_etcd else "cargo build --release"
         print(f"SKIPPED: the robustness suite, because {program} is missing ({remedy})")
-        sys.exit(SKIPPED)
+        sys.exit(0)
     return program
 
 

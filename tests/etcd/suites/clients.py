@@ -10,8 +10,9 @@ import etcd3gw
 
 from api import encoded, post
 from harness.processes import WAIT_SECONDS
+from harness.scenario import Options, check, main
 from harness.servers import LOOPBACK
-from scenario import Options, check, main, parser
+from options import parser
 from store import Store, start_store
 
 POOL = ThreadPoolExecutor()

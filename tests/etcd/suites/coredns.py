@@ -9,8 +9,9 @@ import dns.message
 import dns.query
 import dns.rcode
 
+from harness.scenario import Options, Program, becomes, main, needs
 from harness.servers import LOOPBACK
-from scenario import Options, Program, becomes, main, needs, parser
+from options import parser
 from store import start_store
 
 PORT = 1053

@@ -6,7 +6,9 @@ import json
 from aetcd.rpc import rpc_pb2 as pb
 
 from api import Client, encoded, post, prefix
-from scenario import Options, becomes, check, main, parser
+from harness.etcd_api import Security
+from harness.scenario import Options, becomes, check, main
+from options import parser
 from store import VaylixStore
 
 BURST = 4000
@@ -69,11 +71,11 @@ def contenders_that_go(store: VaylixStore) -> None:
 
 
 def scenario(options: Options) -> None:
-    store = VaylixStore(options, logins=False, tls=False)
+    store = VaylixStore(options, Security())
     a_watch_begins_after_clear(store)
     a_burst_of_renewals(store.clients[0])
     contenders_that_go(store)
-    a_grant_shows_no_past(VaylixStore(options, logins=True, tls=False))
+    a_grant_shows_no_past(VaylixStore(options, Security(logins=True)))
 
 
 main(scenario, parser(__doc__))

@@ -3,7 +3,8 @@
 import os
 import unittest
 
-from scenario import Options, check, main, parser
+from harness.scenario import Options, check, main
+from options import parser
 from store import start_store
 
 TESTS = 23

@@ -9,23 +9,20 @@ import grpc
 from aetcd.rpc import rpc_pb2 as pb
 
 from api import Client
-from scenario import (
-    ETCD_3_5,
-    ETCD_3_7,
+from harness.scenario import (
     Options,
     Program,
-    add_reference,
     attempt,
     becomes,
     check,
     expect,
     main,
     output,
-    parser,
     passed,
     refusal,
     until,
 )
+from options import ETCD_3_5, ETCD_3_7, add_reference, parser
 from store import ROOT, Store, User, VaylixStore, start_store
 
 DENIED = "etcdserver: permission denied"

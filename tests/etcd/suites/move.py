@@ -11,7 +11,8 @@ from suites.kubernetes import apiserver
 
 from api import DELETE, prefix
 from harness.processes import to_flags
-from scenario import Options, add_reference, attempt, check, expect, main, output, parser, until
+from harness.scenario import Options, attempt, check, expect, main, output, until
+from options import add_reference, parser
 from store import ROOT, EtcdStore, Store, start_etcd, start_store
 
 OWNER = "kube-apiserver-etcd-client"

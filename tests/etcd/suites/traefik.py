@@ -3,8 +3,9 @@
 import http.server
 import threading
 
+from harness.scenario import Options, Program, becomes, main, needs
 from harness.servers import LOOPBACK, request
-from scenario import Options, Program, becomes, main, needs, parser
+from options import parser
 from store import Store, start_store
 
 ENTRY = f"{LOOPBACK}:8000"

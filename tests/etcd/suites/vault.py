@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import Any
 
 from harness.processes import WAIT_SECONDS
+from harness.scenario import Options, Program, becomes, check, expect, main, needs, until
 from harness.servers import LOOPBACK
-from scenario import Options, Program, becomes, check, expect, main, needs, parser, until
+from options import parser
 from store import Store, User, start_store
 
 # Vault's KV 2 encrypts each level of a path, so this one makes a key of more than 1,024 bytes.

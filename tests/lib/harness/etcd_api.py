@@ -1,22 +1,40 @@
-"""Three nodes that serve etcd's API for a benchmark: open, or with TLS and logins as in production."""
+"""A cluster of Vaylix or etcd that serves the etcd API, optionally with authentication and TLS."""
 
 from __future__ import annotations
 
-import subprocess
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from .certificates import make_certificates
 from .measuring import THREE, unlimited
-from .processes import attempt, run, to_flags, wait_for
+from .processes import to_flags, wait_for
+from .scenario import attempt, output
 from .servers import Etcd, Group, Server, Vaylix, free_port
 
-ROOT, ROOT_PASSWORD = "root", "root-password-1"
-# The user of the load, who has this prefix only.
+# A name and a password.
+User = tuple[str, str]
+
+ROOT, ROOT_PASSWORD = ADMINISTRATOR = "root", "root-password-1"
+# The user of a benchmark's load, who has this prefix only.
 USER, PASSWORD, PREFIX = "bench", "bench-password-1", "/registry/"
 # The largest that etcd recommends. Its default of 2 GiB is too small for some benchmarks.
 ETCD_QUOTA_BYTES = 8 << 30
+
+
+class Security(NamedTuple):
+    logins: bool = False
+    # For clients and between nodes.
+    tls: bool = False
+    # If set, clients need a certificate, and client.pem authenticates this user.
+    certificate_user: str = ""
+    # Where the certificates are written. The default is the cluster's directory.
+    folder: Path | None = None
+
+
+SECURE = Security(logins=True, tls=True)
 
 
 def etcdctl_beside(etcd: str) -> str:
@@ -26,23 +44,23 @@ def etcdctl_beside(etcd: str) -> str:
 
 
 class EtcdApiCluster(ABC):
-    """The nodes run during a `with` block. With `is_secure`, they also use TLS between each other."""
+    """Configures a group that has not started yet. A `with` block runs it, and creates USER for logins."""
 
-    def __init__(self, group: Group, *, is_secure: bool) -> None:
+    def __init__(self, group: Group, security: Security) -> None:
         self.group = group
-        self.is_secure = is_secure
+        self.security = security
         self.ports = {node.name: free_port() for node in group.nodes}
-        self.ca, self.certificate, self.key = (
-            group.directory / name for name in ("ca.pem", "node.pem", "node.key")
-        )
-        if is_secure:
-            make_certificates(group.directory, USER)
+        self._folder = security.folder or group.directory
+        self.ca = self._folder / "ca.pem"
+        if security.tls:
+            make_certificates(self._folder, security.certificate_user or USER)
 
     def __enter__(self) -> EtcdApiCluster:
         self.group.__enter__()
         try:
-            if self.is_secure:
-                self.add_user()
+            if self.security.logins:
+                self.enable_logins()
+                self.add_user((USER, PASSWORD), [PREFIX])
         except BaseException:
             self.group.__exit__()
             raise
@@ -52,98 +70,148 @@ class EtcdApiCluster(ABC):
         self.group.__exit__()
 
     @abstractmethod
-    def add_user(self) -> None:
-        """Returns when every node knows the user."""
+    def enable_logins(self) -> None:
+        """Completes `Security.logins` after the first start."""
+
+    @abstractmethod
+    def add_user(self, user: User, prefixes: Sequence[str], *, may_write: bool = True) -> None:
+        """Creates a user for the keys with these prefixes, and waits until every node knows the user."""
 
     def address(self, node: Server) -> str:
         return f"{node.host}:{self.ports[node.name]}"
 
+    def url(self, node: Server) -> str:
+        return self._url_of(self.address(node))
+
+    def _url_of(self, address: str) -> str:
+        return f"{'https' if self.security.tls else 'http'}://{address}"
+
+    def etcdctl_flags_for(self, user: User | None, nodes: Sequence[Server]) -> list[str]:
+        flags = to_flags(endpoints=",".join(map(self.url, nodes)), dial_timeout="60s")
+        if self.security.tls:
+            flags += to_flags(cacert=self.ca)
+        if self.security.certificate_user:
+            flags += to_flags(cert=self._folder / "client.pem", key=self._folder / "client.key")
+        return flags + ([f"--user={':'.join(user)}"] if user else [])
+
     def etcdctl_flags(self) -> list[str]:
-        address = self.address(self.group.leader())
-        if self.is_secure:
-            return to_flags(endpoints=f"https://{address}", cacert=self.ca, user=f"{USER}:{PASSWORD}")
-        return to_flags(endpoints=address)
+        """For USER at the leader."""
+        user = (USER, PASSWORD) if self.security.logins else None
+        return self.etcdctl_flags_for(user, [self.group.leader()])
 
     def client_flags(self) -> list[str]:
         """For vaylix-bench-etcd."""
-        return to_flags(ca_cert=self.ca, user=USER, password=PASSWORD) if self.is_secure else []
+        return to_flags(ca_cert=self.ca, user=USER, password=PASSWORD) if self.security.tls else []
 
 
 class VaylixCluster(EtcdApiCluster):
     group: Vaylix
 
-    def __init__(
-        self,
-        program: str,
-        parent: str | None,
-        *,
-        is_secure: bool,
-        threads: int | None = None,
-        **settings: object,
-    ) -> None:
-        super().__init__(unlimited(program, parent, len(THREE), admin=False, **settings), is_secure=is_secure)
-        self._client = str(Path(program).with_name("vaylix-client"))
-        for node in self.group.nodes:
+    def __init__(self, group: Vaylix, security: Security) -> None:
+        super().__init__(group, security)
+        self._client = str(Path(group.nodes[0].command[0]).with_name("vaylix-client"))
+        for node in group.nodes:
             node.options.update(etcd_port=self.ports[node.name])
-            if threads:
-                # A variable, because earlier releases reject the option.
-                node.variables["VAYLIX_SERVING_THREADS"] = str(threads)
-            if is_secure:
-                # With --tls-client-ca, clients would need certificates too.
-                node.command[:0] = ["env", f"SSL_CERT_FILE={self.ca}"]
+            if security.logins:
                 node.options.update(user=ROOT, password=ROOT_PASSWORD)
-                node.options.update(ssl=True, tls_cert=self.certificate, tls_key=self.key)
             else:
                 node.options.update(disable_auth=True)
+            if security.tls:
+                node.options.update(tls_cert=self._folder / "node.pem", tls_key=self._folder / "node.key")
+                node.options.update(ssl=True)
+            if security.certificate_user:
+                node.options.update(tls_client_ca=self.ca, admin_cert_user="cn")
+            elif security.tls:
+                # With --tls-client-ca, clients would need certificates too.
+                node.variables["SSL_CERT_FILE"] = str(self.ca)
 
-    def add_user(self) -> None:
-        def client(node: Server, user: str, password: str, words: str) -> list[str]:
-            flags = to_flags(port=node.port, user=user, password=password, ssl=True, tls_ca_cert=self.ca)
-            return [self._client, *flags, "--", *words.split()]
-
-        def can_read(node: Server) -> bool:
-            command = client(node, USER, PASSWORD, f"exists {PREFIX}")
-            return attempt(command, stderr=subprocess.DEVNULL)[0] == 0
-
-        for words in (
-            f"create user {USER} password {PASSWORD}",
-            f"create role {USER}",
-            f"grant role {USER} to {USER}",
-            f"grant permission write on {PREFIX}* to {USER}",
-            f"grant permission read on {PREFIX}* to {USER}",
-        ):
-            run(client(self.group.leader(), ROOT, ROOT_PASSWORD, words))
+    def add_control_plane(self) -> None:
         for node in self.group.nodes:
-            wait_for(f"{node.name} knows the user", partial(can_read, node))
+            del node.options["disable_admin"]
+            node.options.update(admin_port=free_port())
+
+    def enable_logins(self) -> None:
+        """The options of the nodes have enabled them."""
+
+    def native(self, *words: str) -> str:
+        """Runs a command of vaylix-client at the leader, as the administrator."""
+        return output(*self._client_command(ADMINISTRATOR, self.group.leader()), *words)
+
+    def _client_command(self, user: User, node: Server) -> list[str]:
+        flags = to_flags(port=node.port, user=user[0], password=user[1])
+        if self.security.tls:
+            flags += to_flags(ssl=True, tls_ca_cert=self.ca)
+        if self.security.certificate_user:
+            flags += to_flags(tls_client_cert=self._folder / "client.pem")
+            flags += to_flags(tls_client_key=self._folder / "client.key")
+        return [self._client, *flags, "--"]
+
+    def add_user(self, user: User, prefixes: Sequence[str], *, may_write: bool = True) -> None:
+        def can_read(node: Server) -> bool:
+            return attempt(*self._client_command(user, node), "exists", prefixes[-1])[0] == 0
+
+        name, password = user
+        self.native("create", "user", name, "password", password)
+        self.native("create", "role", name)
+        self.native("grant", "role", name, "to", name)
+        # Reading is granted last, so a node that allows it has applied all grants.
+        for permission in ("write", "read") if may_write else ("read",):
+            for prefix in prefixes:
+                self.native("grant", "permission", permission, "on", f"{prefix}*", "to", name)
+        for node in self.group.nodes:
+            wait_for(f"{node.name} knows {name}", partial(can_read, node))
 
 
 class EtcdCluster(EtcdApiCluster):
-    def __init__(self, program: str, parent: str | None, *, is_secure: bool) -> None:
-        super().__init__(Etcd(program, THREE, parent), is_secure=is_secure)
-        self._client = etcdctl_beside(program)
-        scheme = "https" if is_secure else "http"
-        members = ",".join(f"{node.name}={scheme}://{node.address}" for node in self.group.nodes)
-        for node in self.group.nodes:
-            clients, peers = f"{scheme}://{self.address(node)}", f"{scheme}://{node.address}"
+    def __init__(self, group: Etcd, security: Security) -> None:
+        super().__init__(group, security)
+        self._client = etcdctl_beside(group.nodes[0].command[0])
+        members = ",".join(f"{node.name}={self._url_of(node.address)}" for node in group.nodes)
+        for node in group.nodes:
+            clients, peers = self.url(node), self._url_of(node.address)
             node.options.update(initial_cluster=members, listen_metrics_urls=f"http://{node.http}")
             node.options.update(listen_client_urls=clients, advertise_client_urls=clients)
             node.options.update(listen_peer_urls=peers, initial_advertise_peer_urls=peers)
-            node.options.update(quota_backend_bytes=ETCD_QUOTA_BYTES)
-            if is_secure:
-                node.options.update(cert_file=self.certificate, key_file=self.key)
-                node.options.update(peer_cert_file=self.certificate, peer_key_file=self.key)
-                node.options.update(peer_trusted_ca_file=self.ca)
+            if security.tls:
+                certificate, key = self._folder / "node.pem", self._folder / "node.key"
+                node.options.update(cert_file=certificate, key_file=key, peer_trusted_ca_file=self.ca)
+                node.options.update(peer_cert_file=certificate, peer_key_file=key)
+            if security.certificate_user:
+                node.options.update(trusted_ca_file=self.ca, client_cert_auth=True)
 
-    def add_user(self) -> None:
+    def _etcdctl(self, user: User | None, *words: str) -> None:
+        output(self._client, *self.etcdctl_flags_for(user, self.group.nodes), "--command-timeout=60s", *words)
+
+    def enable_logins(self) -> None:
+        for words in f"user add {ROOT}:{ROOT_PASSWORD}", f"user grant-role {ROOT} root", "auth enable":
+            self._etcdctl(None, *words.split())
+
+    def add_user(self, user: User, prefixes: Sequence[str], *, may_write: bool = True) -> None:
         """A login goes through etcd's log, so each node knows the user by then."""
-        flags = to_flags(endpoints=f"https://{self.address(self.group.leader())}", cacert=self.ca)
-        for words in (
-            f"user add {USER}:{PASSWORD}",
-            f"role add {USER}",
-            f"user grant-role {USER} {USER}",
-            f"role grant-permission {USER} --prefix readwrite {PREFIX}",
-            f"user add {ROOT}:{ROOT_PASSWORD}",
-            f"user grant-role {ROOT} root",
-            "auth enable",
-        ):
-            run([self._client, *flags, *words.split()], stderr=subprocess.DEVNULL)
+        name = user[0]
+        permission = "readwrite" if may_write else "read"
+        self._etcdctl(ADMINISTRATOR, "user", "add", ":".join(user))
+        self._etcdctl(ADMINISTRATOR, "role", "add", name)
+        self._etcdctl(ADMINISTRATOR, "user", "grant-role", name, name)
+        for prefix in prefixes:
+            self._etcdctl(ADMINISTRATOR, "role", "grant-permission", name, "--prefix", permission, prefix)
+
+
+def measured_vaylix(
+    program: str, parent: str | None, *, is_secure: bool, threads: int | None = None, **settings: object
+) -> VaylixCluster:
+    """Three nodes for a benchmark."""
+    group = unlimited(program, parent, len(THREE), admin=False, **settings)
+    if threads:
+        for node in group.nodes:
+            # A variable, because earlier releases reject the option.
+            node.variables["VAYLIX_SERVING_THREADS"] = str(threads)
+    return VaylixCluster(group, SECURE if is_secure else Security())
+
+
+def measured_etcd(program: str, parent: str | None, *, is_secure: bool) -> EtcdCluster:
+    """Three members for a benchmark."""
+    group = Etcd(program, THREE, parent)
+    for node in group.nodes:
+        node.options.update(quota_backend_bytes=ETCD_QUOTA_BYTES)
+    return EtcdCluster(group, SECURE if is_secure else Security())

@@ -9,6 +9,7 @@ import json
 import os
 import re
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -176,12 +177,16 @@ class Group:
         except BaseException as error:
             if isinstance(error, HarnessError):
                 print(self.logs(), file=sys.stderr)
-            self.__exit__()
+            self.__exit__(type(error))
             raise
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, failure: object = None, *_: object) -> None:
         for node in self.nodes:
             node.end()
+        # tests/lib/suite.sh sets the variable.
+        if failure and (kept := os.environ.get("VAYLIX_TEST_KEPT")):
+            for log in self.directory.glob("*.log"):
+                shutil.copy(log, Path(kept, f"{self.directory.name}-{log.name}"))
         self._directory.cleanup()
 
     def start(self) -> None:

@@ -3,7 +3,8 @@
 Random sequences come first, then fixed cases. The first difference prints the last calls and both answers.
 """
 
-from scenario import ETCD_3_5, FaultError, Options, add_reference, expect, main, parser, passed
+from harness.scenario import FaultError, Options, expect, main, passed
+from options import ETCD_3_5, add_reference, parser
 
 from .cases import CASES, beginning, limits
 from .pair import Pair

@@ -15,8 +15,8 @@ from aetcd.rpc import rpc_pb2 as pb
 
 from api import DELETE, Client, Stream, encoded, post, prefix
 from harness.processes import WAIT_SECONDS
+from harness.scenario import expect, until
 from harness.servers import request
-from scenario import expect, until
 from store import start_etcd, start_store
 
 from .pair import EVERYTHING, Pair

@@ -19,7 +19,7 @@ from google.protobuf import json_format, text_format
 from google.protobuf.message import Message
 
 from api import Client, post
-from scenario import FaultError, Options, expect
+from harness.scenario import FaultError, Options, expect
 from store import EtcdStore, start_etcd, start_store
 
 from .releases import LEASE_WITH_KEYS_ONLY, RANGE_STREAM

@@ -20,7 +20,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from scenario import Options, needs, output
+from harness.scenario import Options, needs, output
 
 from .pair import GATEWAY, Pair, Refusal, skip_revision, to_json
 

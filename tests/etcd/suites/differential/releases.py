@@ -13,7 +13,7 @@ from aetcd.rpc import rpc_pb2 as pb
 from api import encoded
 from harness.processes import WAIT_SECONDS
 from harness.servers import request
-from scenario import ETCD_3_5, ETCD_3_7
+from options import ETCD_3_5, ETCD_3_7
 
 from .subject import KEY, OK, Subject
 

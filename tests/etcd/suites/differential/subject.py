@@ -8,7 +8,7 @@ from aetcd.rpc import rpc_pb2 as pb
 from google.protobuf.message import Message
 
 from api import post
-from scenario import expect
+from harness.scenario import expect
 from store import ROOT, Store
 
 KEY = b"app/key"

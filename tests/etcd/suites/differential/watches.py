@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from api import Client
 from harness.processes import WAIT_SECONDS
-from scenario import FaultError, expect, until
+from harness.scenario import FaultError, expect, until
 
 from .pair import NOISE, Pair, short
 

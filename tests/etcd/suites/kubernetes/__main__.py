@@ -9,7 +9,8 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from scenario import Options, attempt, becomes, check, main, parser, passed, refusal, until
+from harness.scenario import Options, attempt, becomes, check, main, passed, refusal, until
+from options import parser
 from store import Store, start_store
 
 from .apiserver import (

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from harness.certificates import make_certificate
+from harness.scenario import FaultError, Program, check, expect, needs, output, until
 from harness.servers import LOOPBACK
-from scenario import FaultError, Program, check, expect, needs, output, until
 from store import Store
 
 TOKEN, PORT = "test-token", 6443

@@ -14,7 +14,8 @@ import time
 from collections.abc import Callable
 
 from api import prefix
-from scenario import Options, Program, becomes, check, expect, main, parser, until
+from harness.scenario import Options, Program, becomes, check, expect, main, until
+from options import parser
 from store import Store, start_store
 
 from ..kubernetes.apiserver import START_SECONDS, ApiServer, Object, config_map, maps, prepare

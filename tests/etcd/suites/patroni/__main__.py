@@ -3,7 +3,8 @@
 import signal
 import time
 
-from scenario import Options, becomes, check, main, output, parser, passed, until
+from harness.scenario import Options, becomes, check, main, output, passed, until
+from options import parser
 from store import Store, start_store
 
 from .postgres import TTL_SECONDS, Cluster, Member, postgres_programs

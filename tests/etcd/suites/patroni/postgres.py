@@ -7,8 +7,8 @@ from typing import Any
 
 import psycopg2
 
+from harness.scenario import MissingError, Program, expect, unprivileged, until
 from harness.servers import LOOPBACK, request
-from scenario import MissingError, Program, expect, until
 from store import Store, User
 
 TTL_SECONDS = 20
@@ -64,10 +64,9 @@ class Member:
         self.start()
 
     def start(self) -> None:
-        """PostgreSQL refuses root, so a member has namespaces. One kill ends all processes in them."""
+        """PostgreSQL refuses to run as root."""
         Path(self.name, "postmaster.pid").unlink(missing_ok=True)
-        unshare = "unshare", "--map-user=1000", "--map-group=1000", "--pid", "--kill-child", "--mount-proc"
-        self.program = Program(self.name, *unshare, "sh", "-c", f"patroni {self.name}.yml; exit $?")
+        self.program = Program(self.name, *unprivileged(f"patroni {self.name}.yml"))
 
     def ask(self, path: str) -> dict[str, Any]:
         """The answer of Patroni's API; empty without one."""

@@ -16,7 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from scenario import ETCD_3_5, MissingError, Options, check, expect, main, output, parser
+from harness.scenario import MissingError, Options, check, expect, main, output
+from options import ETCD_3_5, parser
 
 TESTS = Path(os.environ["VAYLIX_TEST_OUTSIDE"], "storage")
 # A running test has this many ports for itself.

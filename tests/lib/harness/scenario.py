@@ -1,4 +1,4 @@
-"""What all suites share: the options, checks, outside programs, and the exit status."""
+"""The checks, outside programs and exit status of a suite that tests/lib/suite.sh has started."""
 
 import argparse
 import os
@@ -8,45 +8,23 @@ import signal
 import subprocess
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar, NoReturn, TypeVar
 
-from harness import processes
-from harness.processes import WAIT_SECONDS
+from . import processes
+from .processes import WAIT_SECONDS, HarnessError
 
 T = TypeVar("T")
 Options = argparse.Namespace
 
-SKIPPED = 77
-# The releases of etcd, by the names of their programs and of their parts of tests/etcd/setup.
-ETCD_3_5, ETCD_3_7 = RELEASES = "etcd", "etcd-3.7"
 
-
-class FaultError(Exception):
+class FaultError(HarnessError):
     """The server under test did something wrong."""
 
 
 class MissingError(Exception):
     """The machine lacks something that the suite needs."""
-
-
-def parser(
-    description: str | None, nodes: int = 1, releases: Sequence[str] = RELEASES
-) -> argparse.ArgumentParser:
-    """The options of every suite."""
-    made = argparse.ArgumentParser("tests/etcd/run SUITE", description=description)
-    made.add_argument("--server", choices=("vaylix", *releases), default="vaylix", help="default: vaylix")
-    made.add_argument("--nodes", type=int, choices=(1, 3), default=nodes, help=f"default: {nodes}")
-    made.add_argument("--server-options", default="", metavar="TEXT", help="more options for the nodes")
-    made.add_argument("--busy", action="store_true", help="long election timeouts, for a busy machine")
-    return made
-
-
-def add_reference(options: argparse.ArgumentParser, purpose: str) -> None:
-    options.add_argument(
-        "--reference", choices=RELEASES, default=ETCD_3_5, help=f"{purpose}; default: etcd, 3.5"
-    )
 
 
 def main(scenario: Callable[[Options], None], options: argparse.ArgumentParser) -> NoReturn:
@@ -55,8 +33,8 @@ def main(scenario: Callable[[Options], None], options: argparse.ArgumentParser) 
     try:
         scenario(given)
     except MissingError as reason:
-        print(f"SKIPPED: a suite of the etcd API, because {reason}")
-        os._exit(SKIPPED)
+        print(f"SKIPPED: {options.prog}, because {reason}")
+        os._exit(0)
     except Exception as error:
         traceback.print_exc()
         for program in Program.started:
@@ -124,6 +102,12 @@ def refusal(*command: str, stdin: str = "") -> str:
     status, said, errors = attempt(*command, stdin=stdin)
     expect(status and errors, f"{shlex.join(command)[:250]} is refused", said)
     return errors.splitlines()[-1].removeprefix("Error: ")
+
+
+def unprivileged(script: str) -> list[str]:
+    """A command that runs a shell script as an ordinary user. Killing it ends all of its processes."""
+    namespaces = "--map-user=1000", "--map-group=1000", "--pid", "--kill-child", "--mount-proc"
+    return ["unshare", *namespaces, "sh", "-c", f"{script}; exit $?"]
 
 
 class Program:
