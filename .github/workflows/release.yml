@@ -21,9 +21,28 @@ env:
   GIT_CONFIG_VALUE_0: "*"
 
 jobs:
-  test:
+  groups:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: The tag is the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - id: list
+        run: tests/slow --groups | jq --null-input --raw-input --raw-output '"names=\([inputs])"' >> "$GITHUB_OUTPUT"
+
+  test:
+    needs: groups
+    strategy:
+      fail-fast: false
+      matrix:
+        group: ${{ fromJSON(needs.groups.outputs.names) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
     container:
       image: rust:1.95.0-bookworm
       # The tests make network namespaces and boot systems. They also need a process that reaps orphans.
@@ -34,8 +53,6 @@ jobs:
           persist-credentials: false
           # The chart's upgrade test takes an earlier chart from the history.
           fetch-depth: 0
-      - name: The tag is the version
-        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       # .ci/install gets Go, Helm, MinIO and Kubernetes from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -43,7 +60,15 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 20
-      - run: .ci/run release
+      - run: .ci/run release ${{ matrix.group }}
+      - name: Warn about skipped checks
+        run: |
+          sed 's/^/::warning::Skipped: /' target/skipped
+      - uses: actions/upload-artifact@v6
+        with:
+          name: skipped-${{ matrix.group }}
+          path: target/skipped
+          if-no-files-found: error
 
   packages:
     strategy:
@@ -128,6 +153,13 @@ jobs:
           cat downloaded/*/SHA256SUMS > release/SHA256SUMS
           mv downloaded/*/vaylix* release/
           cd release && sha256sum --check SHA256SUMS
+      - name: Release notes, with the skipped checks
+        id: notes
+        run: |
+          source=https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
+          echo "[What changed]($source/CHANGELOG.md), and [how to install it]($source/docs/install.md)" > notes.md
+          skipped=$(sort --unique downloaded/skipped-*/skipped | sed 's/^/- /')
+          [ -z "$skipped" ] || printf '\nThese checks were skipped for this release:\n\n%s\n' "$skipped" >> notes.md
       # Neither a pre-release nor a patch of an older line becomes the latest.
       - name: The kind of release
         id: kind
@@ -181,7 +213,7 @@ jobs:
         run: |
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --title "Vaylix ${GITHUB_REF_NAME#v}" \
               --prerelease="$PRERELEASE" --latest="$LATEST" \
-              --notes "[What changed](https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md), and [how to install it](https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/install.md)" release/*
+              --notes-file notes.md release/*
         env:
           GH_TOKEN: ${{ github.token }}
           LATEST: ${{ steps.kind.outputs.latest }}
