@@ -51,6 +51,7 @@ pub use self::core::auth::lockout::{Lockout, network};
 pub use self::core::auth::secret::Secret;
 pub use self::core::auth::session::{SessionChoice, SessionView};
 pub use self::core::auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
+pub use self::core::auth::token_key::TokenKey;
 pub use self::core::counters::{Counters, Metric};
 pub use self::core::execute::Pending;
 pub use self::core::forwarding::commands::{Execution, Executor};

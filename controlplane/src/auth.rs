@@ -17,7 +17,7 @@ use vaylix_access::{
 };
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{ClientCertificate, Forwarded, bearer_token};
-use vaylix_proto::jwt::is_jwt;
+use vaylix_proto::Credential;
 
 use crate::conn_info::ConnInfo;
 use crate::cookie::{self, Reach, SessionCookies};
@@ -60,11 +60,11 @@ enum Credentials {
         user: String,
         password: String,
     },
-    Token(String),
+    Token(Credential),
     /// A token in a cookie, which browsers send automatically. `is_csrf_safe` if the request has the CSRF
     /// token, or changes nothing.
     Cookie {
-        token: String,
+        token: Credential,
         is_csrf_safe: bool,
     },
     Certificate(Arc<ClientCertificate>),
@@ -83,7 +83,7 @@ impl Credentials {
         }
         let readable = value.to_str().ok().filter(|text| text.len() <= AUTHORIZATION_BYTES_MAX);
         if let Some(token) = readable.and_then(bearer_token).filter(|token| !token.is_empty()) {
-            return Self::Token(token.to_owned());
+            return Self::Token(Credential::parse(token));
         }
         let decoded = match readable.and_then(|text| text.split_once(' ')) {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("basic") => STANDARD.decode(rest.trim()).ok(),
@@ -111,13 +111,13 @@ impl RequestAuth {
         let is_https = is_encrypted || Forwarded::of(request).is_some_and(|forwarded| forwarded.is_https);
         let ids = if protocol == Protocol::Http { lifecycle.ids() } else { None };
         let cookies = ids.map(|ids| SessionCookies::of(ids, is_https, headers));
-        let token = cookies.as_ref().and_then(SessionCookies::token).map(str::to_owned);
+        let token = cookies.as_ref().and_then(SessionCookies::token).map(Credential::parse);
         // The header decides alone, whether it is valid or not; other credentials are ignored then. Without a
         // header the same holds for a cookie.
         let credentials = match (Credentials::of(headers), token, certificate) {
             (Credentials::Missing, Some(token), _) => {
                 let changes_nothing = [Method::GET, Method::HEAD].contains(method);
-                let is_csrf_safe = changes_nothing || cookie::has_csrf_token(&token, headers);
+                let is_csrf_safe = changes_nothing || cookie::has_csrf_token(token.text(), headers);
                 Credentials::Cookie { token, is_csrf_safe }
             }
             (Credentials::Missing, None, Some(certificate)) => Credentials::Certificate(certificate),
@@ -331,7 +331,7 @@ impl RequestAuth {
     }
 
     /// The token of the request.
-    pub(crate) fn token(&self) -> Option<&str> {
+    pub(crate) fn token(&self) -> Option<&Credential> {
         match &self.credentials {
             Credentials::Token(token) | Credentials::Cookie { token, .. } => Some(token),
             _ => None,
@@ -339,12 +339,19 @@ impl RequestAuth {
     }
 
     fn caller(&self, gateway: &Gateway, client: ClientContext) -> Caller {
-        // The caller itself checks that a login by JWT is still valid.
-        let token = self.token().filter(|token| !is_jwt(token)).map(str::to_owned);
+        let token = self.token().cloned();
         let certificate = self.certificate().cloned();
         let check_login = move |gateway: &Gateway| {
             certificate.as_ref().map_or(Ok(()), |certificate| certificate.check())?;
-            token.as_ref().map_or(Ok(()), |token| gateway.check_token(token).map(drop))
+            match &token {
+                // The caller itself checks that a login by JWT is still valid.
+                None | Some(Credential::Jwt(_)) => Ok(()),
+                Some(
+                    token @ (Credential::ApiToken { .. }
+                    | Credential::MalformedApiToken(_)
+                    | Credential::Opaque(_)),
+                ) => gateway.check_token(token).map(drop),
+            }
         };
         let caller = Caller::new(gateway.clone(), client, self.request_id.into_bytes());
         caller.within(self.span.clone(), Box::new(check_login))
@@ -377,7 +384,7 @@ mod tests {
     #[test]
     fn credentials_are_read_from_the_authorization_header() {
         assert!(matches!(Credentials::of(&HeaderMap::new()), Credentials::Missing));
-        assert!(matches!(credentials("Bearer abc"), Credentials::Token(token) if token == "abc"));
+        assert!(matches!(credentials("Bearer abc"), Credentials::Token(token) if token.text() == "abc"));
         let basic = credentials(&format!("basic {}", STANDARD.encode("al:pa:ss")));
         assert!(
             matches!(basic, Credentials::Password { user, password } if user == "al" && password == "pa:ss")

@@ -9,7 +9,7 @@ use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use vaylix_access::flags::Flags;
-use vaylix_access::{Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection};
+use vaylix_access::{Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection, TokenKey};
 use vaylix_http::{
     Client, Failure, Forwarded, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket,
 };
@@ -45,6 +45,7 @@ pub fn serve(
     socket: Socket,
     Settings { tls, origins, connections_max }: Settings,
     Access { gateway, flags, reports, .. }: &Access,
+    token_key: TokenKey,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, io::Result<()>> {
     let limits =
@@ -55,6 +56,7 @@ pub fn serve(
         gateway: gateway.clone(),
         flags: flags.clone(),
         reports: reports.clone(),
+        token_key,
         origins,
         bodies: PendingBodies::new(PENDING_BODIES_MAX),
         streams: shared_limit(connections_max),
@@ -81,6 +83,7 @@ pub(crate) struct Listener {
     pub(crate) gateway: Gateway,
     pub(crate) flags: Flags,
     pub(crate) reports: Reports,
+    pub(crate) token_key: TokenKey,
     origins: Vec<String>,
     pub(crate) bodies: PendingBodies,
     /// These three count by user.

@@ -102,9 +102,10 @@ async fn evaluate(
     let is_for_all = key.is_none();
     let wanted = match key {
         Some(key) => Wanted::One(key),
-        None => Wanted::All {
-            event_stream: events::description(&head.headers, listener.flags.ticket(&caller), evaluator.set()),
-        },
+        None => {
+            let ticket = listener.flags.ticket(&caller, &listener.token_key);
+            Wanted::All { event_stream: events::description(&head.headers, ticket, evaluator.set()) }
+        }
     };
     let (status, json) = evaluator.run(move |evaluator| results(evaluator, wanted, &body)).await?;
     // The tag is that of the results: they depend on the context and the time too.

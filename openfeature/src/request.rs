@@ -12,8 +12,7 @@ use uuid::Uuid;
 use vaylix_access::errors::{busy, invalid};
 use vaylix_access::{Caller, ClientContext, errors};
 use vaylix_http::{Permit, ShareLimit, bearer_token};
-use vaylix_proto::jwt::is_jwt;
-use vaylix_proto::{Code, ErrorReply, Text, api_token};
+use vaylix_proto::{Code, Credential, ErrorReply, Text};
 
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, LARGE_RESPONSE_BYTES};
 use crate::listener::{Connection, Listener};
@@ -99,19 +98,22 @@ impl Listener {
         let Selector { set, token } = Selector::parse(header("flagd-selector")?.unwrap_or(selector))?;
         let bearer = header(AUTHORIZATION.as_str())?.and_then(bearer_token);
         let request_id = Uuid::now_v7().into_bytes();
-        let offered = [bearer, header("x-api-key")?, token].into_iter().flatten();
+        let offered = [bearer, header("x-api-key")?, token].into_iter().flatten().map(Credential::parse);
         // A gateway in front of the node may have added a token of its own, most likely as the bearer token.
-        let api_token = offered.clone().find(|token| token.starts_with(api_token::PREFIX));
-        let client = match api_token
-            .or_else(|| offered.clone().rfind(|token| is_jwt(token)))
-            .or_else(|| offered.clone().next())
-        {
+        let chosen = offered.reduce(|earlier, later| {
+            use Credential::{ApiToken, Jwt, MalformedApiToken, Opaque};
+            match (&earlier, &later) {
+                (ApiToken { .. } | MalformedApiToken(_), _) | (Jwt(_) | Opaque(_), Opaque(_)) => earlier,
+                (Jwt(_) | Opaque(_), ApiToken { .. } | MalformedApiToken(_) | Jwt(_)) => later,
+            }
+        });
+        let client = match &chosen {
             _ if !self.gateway.requires_login() => self.gateway.new_client(connection.shared.client),
-            // A stream would outlive the token of a login.
-            Some(token) if api_token::id_of(token).is_some() || is_jwt(token) => {
+            Some(token @ (Credential::ApiToken { .. } | Credential::Jwt(_))) => {
                 self.gateway.client_from_bearer(connection.shared.client, request_id, token).await?
             }
-            token => {
+            // A stream would outlive the token of a login.
+            token @ (Some(Credential::MalformedApiToken(_) | Credential::Opaque(_)) | None) => {
                 const MESSAGE: &str = "client authentication is required: send a complete API token (vxt_…) as Authorization: \
                      Bearer, as X-API-Key, or as token=… in the selector";
                 let refusal = ErrorReply::new(Code::AuthenticationRequired, MESSAGE);

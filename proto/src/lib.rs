@@ -9,6 +9,7 @@ pub mod api_token;
 pub mod code;
 pub mod command;
 mod compress;
+mod credential;
 pub mod error;
 pub mod frame;
 pub mod hello;
@@ -26,6 +27,7 @@ mod writer;
 
 pub use code::{Code, Retry};
 pub use command::{Compare, Condition, Dump, Expiration, Operand, RangeOutput, Relation, SetOptions, Text};
+pub use credential::Credential;
 pub use error::WireError;
 pub use frame::{Compression, FrameDecoder, FrameEncoder};
 pub use permission::{Permission, Permissions};

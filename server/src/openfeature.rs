@@ -4,7 +4,7 @@
 use clap::Args;
 use tokio::runtime::{Builder, Handle};
 use tracing::info;
-use vaylix_access::Access;
+use vaylix_access::{Access, TokenKey};
 use vaylix_http::Socket;
 use vaylix_openfeature::{Settings, connections_within, parse_origin};
 use vaylix_settings::Unit;
@@ -70,13 +70,19 @@ impl Bound {
     }
 
     /// Serves from now on.
-    pub(crate) fn serve(self, listeners: &mut Listeners, access: &Access, tls: Option<SharedTlsConfig>) {
+    pub(crate) fn serve(
+        self,
+        listeners: &mut Listeners,
+        access: &Access,
+        tls: Option<SharedTlsConfig>,
+        key: TokenKey,
+    ) {
         let Some((socket, settings)) = self.0 else { return };
         info!("feature flags listen on {} (flagd's protocols and OFREP)", socket.local_addr());
         let name = "the feature flag listener";
         listeners.start(&Handle::current(), name, socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, ..settings };
-            let served = vaylix_openfeature::serve(socket, settings, access, shutdown);
+            let served = vaylix_openfeature::serve(socket, settings, access, key, shutdown);
             let run =
                 || Builder::new_multi_thread().thread_name("flags").enable_all().build()?.block_on(served);
             Box::pin(async { tokio::task::spawn_blocking(run).await? })

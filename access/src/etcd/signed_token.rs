@@ -11,17 +11,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use hmac::digest::CtOutput;
-use hmac::{Hmac, KeyInit as _, Mac as _};
 use parking_lot::Mutex;
-use sha2::Sha256;
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{ErrorReply, api_token};
-use zeroize::Zeroizing;
+use vaylix_proto::{Credential, ErrorReply};
 
 use super::Etcd;
 use crate::core::auth::identity::Proof;
+use crate::core::auth::token_key::{Mac, TokenKey, split, unhex};
 use crate::core::convert::{hex, millis};
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};
 
@@ -32,45 +29,6 @@ const JWT_PREFIX: &str = "vxj_";
 
 /// The time from a login to the `END` in its token.
 const LIFETIME: Duration = Duration::from_secs(60 * 60);
-
-/// The key of the tokens: the same on all nodes of a cluster. Never shown.
-#[derive(Clone)]
-pub struct TokenKey {
-    key: Zeroizing<[u8; 32]>,
-    /// Other nodes sign with these while the cluster changes its secret.
-    others: Vec<Self>,
-}
-
-impl TokenKey {
-    /// A key that all nodes derive alike, and the others that are accepted.
-    #[must_use]
-    pub fn shared(key: Zeroizing<[u8; 32]>, others: Vec<Zeroizing<[u8; 32]>>) -> Self {
-        Self { key, others: others.into_iter().map(|key| Self::shared(key, Vec::new())).collect() }
-    }
-
-    /// A key for a standalone node. Its clients log in again after a restart.
-    ///
-    /// # Errors
-    /// `SRV-009` when the system has no random numbers.
-    pub fn random() -> Result<Self, ErrorReply> {
-        let mut key = Zeroizing::new([0; 32]);
-        getrandom::fill(key.as_mut()).map_err(|_| errors::hashing_failed())?;
-        Ok(Self::shared(key, Vec::new()))
-    }
-
-    /// The MAC of the claims about this user; none if it cannot log in with a password.
-    fn mac(&self, policy: &Policy, user: &str, claims: &str) -> Option<Hmac<Sha256>> {
-        let created_revision = policy.enabled_user(user)?.1.created_revision;
-        let signed = format!("{claims} {created_revision} {}", policy.password_hash(user)?);
-        Some(Hmac::new_from_slice(&*self.key).ok()?.chain_update(signed))
-    }
-}
-
-impl fmt::Debug for TokenKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenKey(..)")
-    }
-}
 
 impl Etcd {
     /// Logs in, and returns a token for later calls; none if the server has no logins. If the password is an
@@ -88,12 +46,13 @@ impl Etcd {
             }
             let before = self.gateway.policy()?.password_hash(user).map(str::to_owned);
             caller.log_in(user, password).await?;
-            if api_token::id_of(password).is_some() {
-                return Ok(Some(password.to_owned()));
-            }
             let login = caller.logged_in()?;
-            if matches!(login.proof(), Proof::Jwt(_)) {
-                return Ok(Some(format!("{JWT_PREFIX}{}_{password}", hex(login.user().as_bytes()))));
+            match login.proof() {
+                Proof::Token { .. } => return Ok(Some(password.to_owned())),
+                Proof::Jwt(_) => {
+                    return Ok(Some(format!("{JWT_PREFIX}{}_{password}", hex(login.user().as_bytes()))));
+                }
+                Proof::Lasting | Proof::Password(_) => {}
             }
             let policy = self.gateway.policy()?;
             // The token must not outlive the password that was checked.
@@ -102,8 +61,8 @@ impl Etcd {
             }
             let end_ms = u128::from(self.gateway.now_ms()) + LIFETIME.as_millis();
             let claims = format!("{PREFIX}{}_{}_{end_ms}", hex(user.as_bytes()), policy.revision());
-            let mac = key.mac(&policy, user, &claims).ok_or_else(errors::login_failed)?;
-            Ok(Some(format!("{claims}_{}", hex(&mac.finalize().into_bytes()))))
+            let message = signed_message(&policy, user, &claims).ok_or_else(errors::login_failed)?;
+            Ok(Some(format!("{claims}_{}", hex(&key.sign(&message).into_bytes()))))
         })
     }
 
@@ -131,9 +90,16 @@ impl Etcd {
                 return Ok(client);
             }
             if !token.starts_with(PREFIX) {
-                return self.gateway.client_from_bearer(connection, request, token).await;
+                return self.gateway.client_from_bearer(connection, request, &Credential::parse(token)).await;
             }
-            let refuse = || self.gateway.refuse_token(connection, request, token, errors::token_expired());
+            let refuse = || {
+                self.gateway.refuse_token(
+                    connection,
+                    request,
+                    &Credential::parse(token),
+                    errors::token_expired(),
+                )
+            };
             let (claims, mac) = split(token).ok_or_else(refuse)?;
             let is_current = self.gateway.node.has_current_access_rules();
             let (identity, login_ms) = match last.find(claims, &mac, self.gateway.policy()?.revision()) {
@@ -172,9 +138,7 @@ impl Etcd {
             return Err(errors::users_unknown());
         }
         let policy = self.gateway.policy()?;
-        let has_signed =
-            |key: &TokenKey| key.mac(&policy, &user, claims).is_some_and(|own| own.finalize() == mac);
-        if !std::iter::once(key).chain(&key.others).any(has_signed) {
+        if !signed_message(&policy, &user, claims).is_some_and(|message| key.verify(&message, &mac)) {
             return Ok(None);
         }
         let login_ms = end_ms.saturating_sub(millis(LIFETIME));
@@ -182,9 +146,6 @@ impl Etcd {
         Ok(identity.map(|identity| Verified { claims: claims.to_owned(), mac, identity, login_ms }))
     }
 }
-
-/// A MAC that is compared in constant time.
-type Mac = CtOutput<Hmac<Sha256>>;
 
 /// The last token that was verified for a connection. A client sends the same one with each call.
 #[derive(Default)]
@@ -214,10 +175,10 @@ impl LastToken {
     }
 }
 
-/// The claims of a token, and their MAC.
-fn split(token: &str) -> Option<(&str, Mac)> {
-    let (claims, mac) = token.rsplit_once('_')?;
-    Some((claims, CtOutput::new(unhex(mac)?.as_slice().try_into().ok()?)))
+/// What the MAC of a token covers; none if the user cannot log in with a password.
+fn signed_message(policy: &Policy, user: &str, claims: &str) -> Option<String> {
+    let created_revision = policy.enabled_user(user)?.1.created_revision;
+    Some(format!("{claims} {created_revision} {}", policy.password_hash(user)?))
 }
 
 struct Claims {
@@ -235,14 +196,4 @@ impl Claims {
             end_ms: fields.next()?.parse().ok()?,
         })
     }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let mut bytes = Vec::with_capacity(pairs.len());
-    for [high, low] in pairs {
-        bytes.push(u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()?);
-    }
-    Some(bytes)
 }

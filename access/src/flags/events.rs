@@ -1,7 +1,10 @@
 //! Tells a client that evaluates on the node when its results may have changed. It shows no rule.
 //!
 //! A browser sends no header with the request for such a stream. So an evaluation comes with a *ticket* for the
-//! address. A ticket opens only this stream, and ends with its API token. Every node derives it from the token's record.
+//! address. A ticket opens only this stream, and ends with its API token or JWT. Every node accepts it.
+//!
+//! The ticket of an API token is derived from the token's record. A JWT has no record and must not appear in a URL, so
+//! its ticket is `vxf_LOGIN_MAC`: the user and the [`JwtProof`] in hexadecimal MessagePack, signed with the [`TokenKey`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +19,13 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission, RequestId};
 
 use super::{FlagStream, Flags, Snapshot};
 use crate::core::auth::api_token::digest;
+use crate::core::auth::identity::Proof;
+use crate::core::auth::jwt::JwtProof;
+use crate::core::auth::token_key::{TokenKey, split, unhex};
 use crate::core::convert::hex;
-use crate::core::{CallFuture, Caller, ClientContext, Connection, Metric, errors};
+use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Metric, Policy, errors};
+
+const JWT_TICKET_PREFIX: &str = "vxf_";
 
 /// How long an evaluation waits for a change that another node has announced, and the polling interval.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
@@ -46,10 +54,19 @@ impl Flags {
         })
     }
 
-    /// The ticket of the caller's API token; none without one.
+    /// The ticket of the caller's API token or JWT; none without one.
     #[must_use]
-    pub fn ticket(&self, caller: &Caller) -> Option<String> {
-        self.ticket_of(caller.client().identity()?.token_id()?)
+    pub fn ticket(&self, caller: &Caller, key: &TokenKey) -> Option<String> {
+        let identity = caller.client().identity()?;
+        match identity.proof() {
+            Proof::Token { id, .. } => self.ticket_of(id),
+            Proof::Jwt(proof) => {
+                let login = rmp_serde::to_vec(&(&**identity.user(), &**proof)).ok()?;
+                let claims = format!("{JWT_TICKET_PREFIX}{}", hex(&login));
+                Some(format!("{claims}_{}", hex(&key.sign(&claims).into_bytes())))
+            }
+            Proof::Lasting | Proof::Password(_) => None,
+        }
     }
 
     /// [`Self::events`] for the holder of a ticket.
@@ -60,6 +77,7 @@ impl Flags {
         &'a self,
         connection: Connection,
         request: RequestId,
+        key: &'a TokenKey,
         ticket: &'a str,
         set: &'a str,
     ) -> BoxFuture<'a, Result<FlagEvents, ErrorReply>> {
@@ -69,11 +87,8 @@ impl Flags {
                 if !self.gateway.node.has_current_access_rules() {
                     return Err(errors::users_unknown());
                 }
-                let id = ticket.split('.').next().unwrap_or_default();
-                // Digests are compared, so that the time tells nothing about the ticket.
-                let is_right = self.ticket_of(id).is_some_and(|right| digest(&right) == digest(ticket));
-                let identity = self.gateway.policy()?.identify_by_token(id, self.gateway.now_ms());
-                if !is_right || identity.is_none() {
+                let identity = self.holder_of(ticket, key, &*self.gateway.policy()?);
+                if identity.is_none() {
                     self.gateway.counters().increment(Metric::LoginsFailed);
                     return Err(errors::api_token_invalid());
                 }
@@ -92,6 +107,19 @@ impl Flags {
                 tokio::time::sleep(CATCH_UP_POLL).await;
             }
         })
+    }
+
+    fn holder_of(&self, ticket: &str, key: &TokenKey, policy: &Policy) -> Option<Identity> {
+        if let Some((id, _)) = ticket.split_once('.') {
+            // Digests are compared, so that the time tells nothing about the ticket.
+            let is_right = digest(&self.ticket_of(id)?) == digest(ticket);
+            return if is_right { policy.identify_by_token(id, self.gateway.now_ms()) } else { None };
+        }
+        let (claims, _) = split(ticket).filter(|(claims, mac)| key.verify(claims, mac))?;
+        let login = unhex(claims.strip_prefix(JWT_TICKET_PREFIX)?)?;
+        let (user, proof): (String, JwtProof) = rmp_serde::from_slice(&login).ok()?;
+        let identity = policy.identify_with(&user, Proof::Jwt(Arc::new(proof)));
+        identity.filter(|identity| !self.gateway.has_expired(identity))
     }
 
     fn ticket_of(&self, token_id: &str) -> Option<String> {

@@ -4,7 +4,7 @@ use std::any::Any;
 
 use vaylix_access::{FeatureLevel, LostKeys, Permission, RightView, Token, WhoAmI};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, Command, Text, api_token, jwt};
+use vaylix_proto::{Code, Command, Credential, Text};
 
 use crate::auth::{RequestAuth, header};
 use crate::cookie;
@@ -29,13 +29,14 @@ pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Resu
     let mut caller = auth.identify().await?;
     let who = auth.access()?.users.whoami(&mut caller).await?;
     let token = auth.token();
+    let in_cookie = token.filter(|_| auth.uses_cookie()).map(Credential::text);
     Ok(GetSessionResponse {
         header: header(&caller),
         user: who.user,
         roles: who.roles,
         permissions: who.permissions,
         rights: who.rights.into_iter().map(right).collect(),
-        csrf_token: token.filter(|_| auth.uses_cookie()).map(cookie::csrf_token).unwrap_or_default(),
+        csrf_token: in_cookie.map(cookie::csrf_token).unwrap_or_default(),
         expires_at_ms: token.and_then(|token| caller.gateway().token_ends_at_ms(token)).unwrap_or(0),
         single_sign_on: caller.client().identity().is_some_and(vaylix_access::Identity::is_signed_on),
     })
@@ -50,8 +51,8 @@ pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> 
     let expires_at_ms = caller.gateway().renew_token(token)?;
     let mut csrf_token = String::new();
     if auth.uses_cookie() {
-        auth.set_cookie(token)?;
-        csrf_token = cookie::csrf_token(token);
+        auth.set_cookie(token.text())?;
+        csrf_token = cookie::csrf_token(token.text());
     }
     Ok(RenewSessionResponse { header: header(&caller), expires_at_ms, csrf_token })
 }
@@ -86,13 +87,13 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
     auth.clear_cookie();
     let caller = auth.identify().await?;
     match auth.token() {
-        Some(token) if jwt::is_jwt(token) => {
+        Some(Credential::Jwt(_)) => {
             return Err(ApiError::field(
                 "authorization",
                 "a JWT cannot be logged out; reset its trust rule instead",
             ));
         }
-        Some(token) if api_token::id_of(token).is_some() => {
+        Some(Credential::ApiToken { .. }) => {
             if !auth.access()?.issuers.log_out(&caller).await? {
                 return Err(ApiError::field(
                     "authorization",
@@ -100,7 +101,7 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
                 ));
             }
         }
-        Some(token) => caller.log_out(token),
+        Some(Credential::MalformedApiToken(token) | Credential::Opaque(token)) => caller.log_out(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),
     }
     Ok(LogoutResponse { header: header(&caller) })

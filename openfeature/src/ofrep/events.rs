@@ -52,7 +52,9 @@ pub(super) async fn answer(
         percent_decode_str(query::values(query, name).next().unwrap_or_default()).decode_utf8_lossy()
     });
     let request_id = Uuid::now_v7().into_bytes();
-    let events = listener.flags.events_by_ticket(connection.shared.client, request_id, &ticket, &set).await?;
+    let Listener { flags, token_key, .. } = listener;
+    let events =
+        flags.events_by_ticket(connection.shared.client, request_id, token_key, &ticket, &set).await?;
     connection.claim(events.client())?;
     let permit = listener.stream_permit(events.client())?;
     let mut announcer = Announcer::default();

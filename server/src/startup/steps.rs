@@ -243,10 +243,10 @@ impl Bound {
             &mut etcd_listener,
             &config.options,
             &access,
-            (tls.clone(), self.token_key),
+            (tls.clone(), self.token_key.clone()),
             &self.advertised,
         );
-        self.openfeature.serve(&mut listeners, &access, tls.clone());
+        self.openfeature.serve(&mut listeners, &access, tls.clone(), self.token_key);
         announce(&config, self.address, &access, accepts_default_credentials, certificate.as_ref());
         // The certificate reloader also warns before the certificate expires, for the first time now.
         let reload_task = self.certificates.map(|(source, reloader)| {

@@ -9,10 +9,9 @@ use std::time::Instant;
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
-use vaylix_proto::api_token::{ID_BYTES, PREFIX, SECRET_BYTES, claimed_id, compose, id_of};
-use vaylix_proto::jwt::is_jwt;
+use vaylix_proto::api_token::{ID_BYTES, SECRET_BYTES, claimed_id, compose};
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
+use vaylix_proto::{Credential, ErrorReply, Opcode, Reply, Text};
 use zeroize::Zeroizing;
 
 use super::identity::Proof;
@@ -51,26 +50,29 @@ impl Gateway {
         &'a self,
         connection: Connection,
         request: RequestId,
-        token: &'a str,
+        token: &'a Credential,
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
             let mut client = self.new_client(connection);
-            if self.auth.requires_login
-                && is_jwt(token)
-                && Box::pin(self.identify_by_jwt(&mut client, request, None, token)).await?
-            {
-                return Ok(client);
-            }
-            let identity = match id_of(token) {
-                None => token::identity(self, token)?.ok_or_else(errors::token_expired),
-                Some(_) if !self.auth.requires_login => return Ok(client),
-                Some(_) => confirm(self, token).await?.ok_or_else(errors::api_token_invalid),
-            };
-            client.set_identity(Some(
-                identity.map_err(|refusal| self.refuse_token(connection, request, token, refusal))?,
-            ));
-            if id_of(token).is_some() {
-                self.audit_bearer(&client, request, "bearer", &[]);
+            let refuse = |refusal| self.refuse_token(connection, request, token, refusal);
+            match token {
+                Credential::ApiToken { .. } if !self.auth.requires_login => {}
+                Credential::ApiToken { id, text } => {
+                    let identity = confirm(self, id, text).await?;
+                    client.set_identity(Some(identity.ok_or_else(|| refuse(errors::api_token_invalid()))?));
+                    self.audit_bearer(&client, request, "bearer", &[]);
+                }
+                Credential::Jwt(text) => {
+                    let is_identified = self.auth.requires_login
+                        && Box::pin(self.identify_by_jwt(&mut client, request, None, text)).await?;
+                    if !is_identified {
+                        return Err(refuse(errors::token_expired()));
+                    }
+                }
+                Credential::MalformedApiToken(text) | Credential::Opaque(text) => {
+                    let identity = token::identity(self, text)?;
+                    client.set_identity(Some(identity.ok_or_else(|| refuse(errors::token_expired()))?));
+                }
             }
             Ok(client)
         })
@@ -106,7 +108,7 @@ impl Gateway {
         &self,
         connection: Connection,
         request: RequestId,
-        token: &str,
+        token: &Credential,
         refusal: ErrorReply,
     ) -> ErrorReply {
         self.refuse_bearer(connection, request, || refusal_details(self, token, None), refusal)
@@ -135,7 +137,9 @@ impl Gateway {
     pub(crate) fn has_expired(&self, identity: &Identity) -> bool {
         match identity.proof() {
             Proof::Jwt(proof) => self.auth.jwts.has_expired(proof),
-            _ => identity.expires_at_ms().is_some_and(|at| at <= self.now_ms()),
+            Proof::Lasting | Proof::Password(_) | Proof::Token { .. } => {
+                identity.expires_at_ms().is_some_and(|at| at <= self.now_ms())
+            }
         }
     }
 
@@ -149,17 +153,25 @@ impl Gateway {
 
 /// What the audit log says about a refused token: its id, never its secret. A revoked token has left no
 /// record, so it is `unknown`.
-pub(super) fn refusal_details(gateway: &Gateway, token: &str, claimed_user: Option<&str>) -> AuditDetails {
-    let id = claimed_id(token);
+pub(super) fn refusal_details(
+    gateway: &Gateway,
+    token: &Credential,
+    claimed_user: Option<&str>,
+) -> AuditDetails {
+    let (id, is_malformed) = match token {
+        Credential::ApiToken { id, .. } => (Some(&**id), false),
+        Credential::MalformedApiToken(text) => (claimed_id(text), true),
+        Credential::Jwt(_) | Credential::Opaque(_) => (None, false),
+    };
     let record = id.and_then(|id| gateway.policy().ok()?.tokens.get(id).cloned());
     let reason = match &record {
-        _ if id_of(token).is_none() && token.starts_with(PREFIX) => "malformed",
+        _ if is_malformed => "malformed",
         None => "unknown",
-        Some(record) if record.sha256 != digest(token) => "wrong_secret",
+        Some(record) if record.sha256 != digest(token.text()) => "wrong_secret",
         Some(record) if record.has_expired(gateway.now_ms()) => "expired",
         Some(_) => "wrong_user",
     };
-    let claimed_user = claimed_user.map(|name| claimed_name::for_audit(gateway, name, token));
+    let claimed_user = claimed_user.map(|name| claimed_name::for_audit(gateway, name, token.text()));
     let user = claimed_user.as_deref().or(record.as_ref().map(|record| &*record.user));
     let mut details = vec![("method", "token"), ("reason", reason)];
     details.extend(id.map(|id| ("token", id)));
@@ -178,12 +190,13 @@ pub(super) async fn log_in(
     let name = claimed_name::for_audit(gateway, &user, &password);
     let details = [("method", "token"), ("token", id), ("username", &name)];
     context.set_audit_details(Some(AuditDetails::new("auth", &details)));
-    let refusal = match confirm(gateway, &password).await {
+    let refusal = match confirm(gateway, id, &password).await {
         Ok(Some(identity)) if *identity.user() == user => {
             return accept(gateway, client, identity, id, context).0;
         }
         Ok(_) => {
-            context.set_audit_details(Some(refusal_details(gateway, &password, Some(&user))));
+            let token = Credential::ApiToken { id: id.clone(), text: password };
+            context.set_audit_details(Some(refusal_details(gateway, &token, Some(&user))));
             errors::token_login_failed()
         }
         Err(refusal) => refusal,
@@ -221,26 +234,26 @@ pub(crate) async fn confirm_rules(gateway: &Gateway) -> bool {
 ///
 /// # Errors
 /// `SRV-005` when this node cannot tell: clients then try again, or ask another one.
-async fn confirm(gateway: &Gateway, token: &str) -> Result<Option<Identity>, ErrorReply> {
+async fn confirm(gateway: &Gateway, id: &str, token: &str) -> Result<Option<Identity>, ErrorReply> {
     if !gateway.node.has_current_access_rules() {
         return Err(errors::users_unknown());
     }
     // The leader may have created the token a moment ago.
-    let is_known = gateway.policy()?.tokens.contains_key(id_of(token).unwrap_or_default());
+    let is_known = gateway.policy()?.tokens.contains_key(id);
     if !is_known && !confirm_rules(gateway).await {
-        return identity(gateway, token)?.map(Some).ok_or_else(errors::users_unknown);
+        return identity(gateway, id, token)?.map(Some).ok_or_else(errors::users_unknown);
     }
-    identity(gateway, token)
+    identity(gateway, id, token)
 }
 
 /// The login of an API token that is valid by the rules of this node.
-pub(crate) fn identity(gateway: &Gateway, token: &str) -> Result<Option<Identity>, ErrorReply> {
+pub(crate) fn identity(gateway: &Gateway, id: &str, token: &str) -> Result<Option<Identity>, ErrorReply> {
     let policy = gateway.policy()?;
     if !gateway.auth.requires_login {
         return Ok(Some(Identity::anonymous(policy.revision())));
     }
-    let is_right = |id: &&str| policy.tokens.get(*id).is_some_and(|record| record.sha256 == digest(token));
-    Ok(id_of(token).filter(is_right).and_then(|id| policy.identify_by_token(id, gateway.now_ms())))
+    let is_right = policy.tokens.get(id).is_some_and(|record| record.sha256 == digest(token));
+    Ok(if is_right { policy.identify_by_token(id, gateway.now_ms()) } else { None })
 }
 
 /// The number of API tokens that have expired; 0 while the access rules are unreadable.

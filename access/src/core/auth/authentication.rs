@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
-use vaylix_proto::api_token::{claimed_id, id_of};
-use vaylix_proto::jwt::is_jwt;
+use vaylix_proto::api_token::claimed_id;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{Code, ErrorReply, Opcode, Reply, Text};
+use vaylix_proto::{Code, Credential, ErrorReply, Opcode, Reply, Text};
 
 use super::abandoned::AbandonedChecks;
 use super::api_token;
@@ -116,20 +115,18 @@ impl Gateway {
         login: Login,
     ) -> BoxFuture<'a, AuditedResponse> {
         Box::pin(async move {
-            if self.auth.requires_login
-                && let Some(id) = id_of(&login.password)
-            {
-                return api_token::log_in(self, client, &Text::from(id), login).await;
-            }
-            let (Login { user, password, mut context }, rejection) =
-                if self.auth.requires_login && is_jwt(&login.password) {
-                    match Box::pin(jwt::log_in(self, client, login)).await {
-                        Ok(response) => return response,
-                        Err(as_password) => as_password,
-                    }
-                } else {
+            let credential = Credential::parse(login.password.clone());
+            let (Login { user, password, mut context }, rejection) = match &credential {
+                Credential::ApiToken { .. } | Credential::Jwt(_) if !self.auth.requires_login => {
                     (login, None)
-                };
+                }
+                Credential::ApiToken { id, .. } => return api_token::log_in(self, client, id, login).await,
+                Credential::Jwt(_) => match Box::pin(jwt::log_in(self, client, login)).await {
+                    Ok(response) => return response,
+                    Err(as_password) => as_password,
+                },
+                Credential::MalformedApiToken(_) | Credential::Opaque(_) => (login, None),
+            };
             match authenticate(self, &user, &password, client.connection()).await {
                 Ok(identity) => {
                     client.set_identity(Some(identity));
@@ -148,11 +145,8 @@ impl Gateway {
                     }
                     // A password may look like a token. It counts as a truncated token only after it failed.
                     if claimed_id(&password).is_some() {
-                        context.set_audit_details(Some(api_token::refusal_details(
-                            self,
-                            &password,
-                            Some(&user),
-                        )));
+                        let details = api_token::refusal_details(self, &credential, Some(&user));
+                        context.set_audit_details(Some(details));
                     }
                     context.refuse(refusal)
                 }

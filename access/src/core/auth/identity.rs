@@ -106,7 +106,7 @@ impl Identity {
     pub fn token_id(&self) -> Option<&Text> {
         match self.proof() {
             Proof::Token { id, .. } => Some(id),
-            _ => None,
+            Proof::Lasting | Proof::Password(_) | Proof::Jwt(_) => None,
         }
     }
 
@@ -135,7 +135,7 @@ impl Identity {
         match self.proof() {
             Proof::Token { expires_at_ms, .. } => *expires_at_ms,
             Proof::Jwt(proof) => Some(proof.expires_at_ms),
-            _ => None,
+            Proof::Lasting | Proof::Password(_) => None,
         }
     }
 

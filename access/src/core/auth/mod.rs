@@ -15,3 +15,4 @@ pub(crate) mod password_cache;
 pub(crate) mod secret;
 pub(crate) mod session;
 pub(crate) mod token;
+pub(crate) mod token_key;

@@ -11,9 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use vaylix_proto::ErrorReply;
-use vaylix_proto::api_token::id_of;
-use vaylix_proto::jwt::is_jwt;
+use vaylix_proto::{Credential, ErrorReply};
 
 use super::session::SessionView;
 use super::{api_token, jwt};
@@ -147,11 +145,12 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-007` when it is not valid, or cannot be extended any further; `SRV-030` for one that is not renewable.
-    pub fn renew_token(&self, token: &str) -> Result<u64, ErrorReply> {
+    pub fn renew_token(&self, token: &Credential) -> Result<u64, ErrorReply> {
         self.check_token(token)?;
-        if id_of(token).is_some() || is_jwt(token) {
-            return Err(errors::not_renewable());
-        }
+        let token = match token {
+            Credential::ApiToken { .. } | Credential::Jwt(_) => return Err(errors::not_renewable()),
+            Credential::MalformedApiToken(text) | Credential::Opaque(text) => text,
+        };
         let now = Instant::now();
         let mut tokens = self.auth.tokens.0.lock();
         let record = tokens.get_mut(&digest_of(token)).ok_or_else(errors::token_expired)?;
@@ -162,10 +161,13 @@ impl Gateway {
 
     /// When a token expires, in unix milliseconds; none if it is not valid, or never does.
     #[must_use]
-    pub fn token_ends_at_ms(&self, token: &str) -> Option<u64> {
-        if id_of(token).is_some() || is_jwt(token) {
-            return self.check_token(token).ok()?.expires_at_ms();
-        }
+    pub fn token_ends_at_ms(&self, token: &Credential) -> Option<u64> {
+        let token = match token {
+            Credential::ApiToken { .. } | Credential::Jwt(_) => {
+                return self.check_token(token).ok()?.expires_at_ms();
+            }
+            Credential::MalformedApiToken(text) | Credential::Opaque(text) => text,
+        };
         let tokens = self.auth.tokens.0.lock();
         let record = tokens.get(&digest_of(token)).filter(|record| record.ends_at > Instant::now());
         record.map(TokenRecord::ends_at_ms)
@@ -175,14 +177,16 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-007` when it is not.
-    pub fn check_token(&self, token: &str) -> Result<Identity, ErrorReply> {
-        if id_of(token).is_some() {
-            return api_token::identity(self, token)?.ok_or_else(errors::api_token_invalid);
+    pub fn check_token(&self, token: &Credential) -> Result<Identity, ErrorReply> {
+        match token {
+            Credential::ApiToken { id, text } => {
+                api_token::identity(self, id, text)?.ok_or_else(errors::api_token_invalid)
+            }
+            Credential::Jwt(text) => jwt::known_login(self, text).ok_or_else(errors::token_expired),
+            Credential::MalformedApiToken(text) | Credential::Opaque(text) => {
+                identity(self, text)?.ok_or_else(errors::token_expired)
+            }
         }
-        if is_jwt(token) {
-            return jwt::known_login(self, token).ok_or_else(errors::token_expired);
-        }
-        identity(self, token)?.ok_or_else(errors::token_expired)
     }
 
     /// Ends a token. Does nothing if it is not valid.

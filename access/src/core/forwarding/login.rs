@@ -7,7 +7,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 use vaylix_fairness::User;
 use vaylix_proto::ErrorReply;
@@ -41,7 +42,7 @@ impl ForwardedLogin {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 struct ForwardedUser {
     name: String,
     /// Tells the user from a later one of the same name.
@@ -49,33 +50,43 @@ struct ForwardedUser {
     /// All zeros for a login by an API token or a JWT, which a new password does not end.
     password_digest: [u8; 32],
     /// The id of the login's API token. A cluster with tokens has no node that lacks this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     token: Option<String>,
     /// The same holds for a cluster with issuers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     jwt: Option<Box<JwtProof>>,
+}
+
+/// Omits only trailing empty fields, because `Format::Etcd` identifies a field by its position.
+impl Serialize for ForwardedUser {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { name, created_revision, password_digest, token, jwt } = self;
+        let writes_token = token.is_some() || jwt.is_some();
+        let len = 3 + usize::from(writes_token) + usize::from(jwt.is_some());
+        let mut fields = serializer.serialize_struct("ForwardedUser", len)?;
+        fields.serialize_field("name", name)?;
+        fields.serialize_field("created_revision", created_revision)?;
+        fields.serialize_field("password_digest", password_digest)?;
+        if writes_token {
+            fields.serialize_field("token", token)?;
+        }
+        if jwt.is_some() {
+            fields.serialize_field("jwt", jwt)?;
+        }
+        fields.end()
+    }
 }
 
 impl ForwardedUser {
     fn of(policy: &Policy, identity: &Identity) -> Option<Self> {
         let (name, user) = policy.enabled_user(identity.user())?;
-        let token = identity.token_id().map(ToString::to_string);
-        let password_digest = if identity.credential_id().is_some() {
-            [0; 32]
-        } else {
-            Sha256::digest(user.password_hash.as_bytes()).into()
+        let (password_digest, token, jwt) = match identity.proof() {
+            Proof::Lasting | Proof::Password(_) => (Sha256::digest(&user.password_hash).into(), None, None),
+            Proof::Token { id, .. } => ([0; 32], Some(id.to_string()), None),
+            Proof::Jwt(proof) => ([0; 32], None, Some(Box::new(JwtProof::clone(proof)))),
         };
-        Some(Self {
-            name: name.to_string(),
-            created_revision: identity.created_revision()?,
-            password_digest,
-            token,
-            jwt: if let Proof::Jwt(proof) = identity.proof() {
-                Some(Box::new(JwtProof::clone(proof)))
-            } else {
-                None
-            },
-        })
+        let created_revision = identity.created_revision()?;
+        Some(Self { name: name.to_string(), created_revision, password_digest, token, jwt })
     }
 }
 
