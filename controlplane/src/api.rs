@@ -421,6 +421,9 @@ async fn metrics_page(
     let mut page =
         metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
     page.push_str(&metrics::usage::text(fullest_quota, &usage.unwrap_or_default()));
+    page.push_str(&metrics::of_issuers(
+        lifecycle.access().map_or(0, |access| access.issuers.failing_fetches()),
+    ));
     page.push_str(&of_etcd.unwrap_or_default());
     page.push_str(&of_process.unwrap_or_default());
     ([(header::CONTENT_TYPE, vaylix_access::MetricsPage::MEDIA_TYPE)], page).into_response()

@@ -305,6 +305,14 @@ fn resources(page: &mut Page, sample: &MetricsSample) {
     }
 }
 
+/// The part of the page about identity providers.
+pub(crate) fn of_issuers(failing_fetches: usize) -> String {
+    let mut page = Page::default();
+    let help = "Number of issuers whose last key fetch failed; 0 on followers.";
+    page.gauge("vaylix_issuer_fetches_failing", help, failing_fetches);
+    page.into_text()
+}
+
 /// A label's value, escaped.
 fn label_value(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")

@@ -14,9 +14,6 @@ use crate::core::{CallFuture, Caller, Operation, Policy};
 /// Rules that do not match and are listed.
 const MISMATCHES_LISTED_MAX: usize = 100;
 
-/// The characters of a claim that a mismatch quotes.
-const QUOTED_CHARS_MAX: usize = 200;
-
 /// What a JWT gets, and why.
 #[derive(Clone, Debug, Default)]
 pub struct Explanation {
@@ -106,11 +103,9 @@ fn mismatch(rule: &Rule, token: &Verified<'_>, user: Option<&str>) -> Option<Str
     match (matching::mismatch(rule, token), &rule.target) {
         (Some(Mismatch::Reset), _) => Some("the token was issued before the rule was reset".to_owned()),
         (Some(Mismatch::Condition { claim, value }), _) => {
-            Some(match matching::claim(&token.claims, claim) {
-                Some(found) => format!("{claim} is {:.QUOTED_CHARS_MAX$}, not {value:?}", found.to_string()),
-                None if claim == "email" => "the token has no verified email".to_owned(),
-                None => format!("the token has no claim {claim}"),
-            })
+            let found = matching::describe(&token.claims, claim);
+            let is_present = matching::claim(&token.claims, claim).is_some();
+            Some(if is_present { format!("{found}, not {value:?}") } else { found })
         }
         (None, Target::User(name)) if user.is_some_and(|user| user != name) => {
             Some("the rule is for another user".to_owned())

@@ -67,7 +67,8 @@ fn material(jwk: &Value) -> Option<KeyMaterial> {
         number(name).filter(|bytes| bytes.len() == 32).map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
     };
     match jwk["kty"].as_str()? {
-        _ if !allows("use", "sig") => None,
+        // A SPIFFE bundle marks its signing keys as `jwt-svid`.
+        _ if !allows("use", "sig") && !allows("use", "jwt-svid") => None,
         "RSA" if allows("alg", "RS256") => {
             Some(KeyMaterial::Rsa { n: integer("n", 256..=1024)?, e: integer("e", 1..=5)? })
         }

@@ -3,9 +3,13 @@
 use serde_json::Value;
 use vaylix_engine::dump::identity::Rule;
 use vaylix_proto::Text;
+use vaylix_proto::api_token::redact;
 
 use super::verification::Verified;
 use crate::core::Policy;
+
+/// The characters of a claim that a message quotes.
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// Why a rule does not match.
 pub(super) enum Mismatch<'r> {
@@ -41,6 +45,18 @@ pub(super) fn mismatch<'r>(rule: &'r Rule, token: &Verified<'_>) -> Option<Misma
 /// A claim by its name, or by a JSON pointer.
 pub(super) fn claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
     if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) }
+}
+
+/// The shortened value of a claim, or its absence, for a message.
+pub(super) fn describe(claims: &Value, name: &str) -> String {
+    match claim(claims, name).map(Value::to_string) {
+        Some(found) => {
+            let more = if found.chars().count() > QUOTED_CHARS_MAX { "…" } else { "" };
+            format!("{name} is {:.QUOTED_CHARS_MAX$}{more}", redact(&found))
+        }
+        None if name == "email" => "the token has no verified email".to_owned(),
+        None => format!("the token has no claim {name}"),
+    }
 }
 
 /// Whether the claim, or an element of it, is the wanted text.

@@ -6,7 +6,7 @@ use vaylix_engine::dump::identity::{Rule, Target};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::leader::{Request, Response};
-use super::sign_on::SignedOn;
+use super::sign_on::{SignedOn, login_of};
 use super::verification::{NO_RULE, Verified};
 use super::{Issuers, matching};
 use crate::core::auth::api_token::digest;
@@ -25,6 +25,12 @@ const SUBJECT_BYTES_MAX: usize = 255;
 /// A person is removed after this time without a login.
 const UNSEEN_MS_MAX: u64 = 90 * 24 * 60 * 60 * 1000;
 
+/// How much a refusal says about claims. gRPC sends it in a header.
+const LISTED_CLAIMS_MAX: usize = 32;
+const LISTED_BYTES_MAX: usize = 1000;
+
+pub(super) const NAME_TAKEN: &str = "name_taken";
+
 /// Stores the person of an ID token with the roles of the matching rules, and adds an API token. Without a matching rule,
 /// the update ends the person's earlier logins instead. Other rejections change nothing.
 pub(super) fn log_in(
@@ -40,21 +46,21 @@ pub(super) fn log_in(
         issuer.ok_or_else(|| id_token.reject(NO_RULE, "the issuer has no client id"))?;
     let is_for_people =
         |rule: &Rule| *id_token.issuer == rule.issuer && matches!(rule.target, Target::Role(_));
-    // Entra leaves out the groups of a person who has too many, and lists the claim in `_claim_names`.
-    let is_omitted = |(claim, _): &(String, String)| {
-        id_token.claims["_claim_names"].get(claim.trim_start_matches('/')).is_some()
-    };
-    if policy.trust_rules.values().any(|rule| is_for_people(rule) && rule.conditions.iter().any(is_omitted)) {
-        return Err(id_token.reject(
-            "claims_omitted",
-            "the provider left out a claim that the trust rules need, as for a person in too many groups; use app roles",
-        ));
-    }
     let matched = matching::rules(policy, id_token).filter(|(_, rule)| is_for_people(rule));
     let rules: BTreeSet<_> = matched.map(|(id, _)| id.to_string()).collect();
+    let tested = policy.trust_rules.values().filter(|rule| is_for_people(rule));
+    let tested = tested.flat_map(|rule| &rule.conditions).map(|(claim, _)| claim.as_str());
+    // Entra leaves out the groups of a person who has too many, and lists the claim in `_claim_names`.
+    let is_omitted =
+        |claim: &str| id_token.claims["_claim_names"].get(claim.trim_start_matches('/')).is_some();
+    if rules.is_empty() && tested.clone().any(is_omitted) {
+        let problem = "the provider left out a claim that the trust rules need, as for a person in too many groups; use app roles";
+        return Err(reject_with_claims(id_token, "claims_omitted", problem, tested.collect()));
+    }
     let is_same = |person: &Person| person.issuer_url == *issuer_url && person.subject == id_token.subject;
     let known = policy.users.iter().find(|(_, user)| user.person.as_ref().is_some_and(is_same));
-    let no_rule = || id_token.reject(NO_RULE, "no trust rule gives you a role; ask an administrator");
+    let no_rule =
+        || reject_with_claims(id_token, NO_RULE, "no trust rule gives you a role", tested.collect());
     let name = match known {
         Some((name, _)) => name.clone(),
         None if rules.is_empty() => return Err(no_rule()),
@@ -93,17 +99,57 @@ pub(super) fn log_in(
     Ok(SignedOn { user: name.to_string(), roles, token: token.expose().to_owned(), expires_at_ms })
 }
 
+/// A rejection that shows the person's own values of these claims. It must not show the values that rules expect.
+fn reject_with_claims(
+    id_token: &Verified<'_>,
+    reason: &'static str,
+    problem: &str,
+    claims: BTreeSet<&str>,
+) -> Rejection {
+    if claims.is_empty() {
+        return id_token.reject(reason, format!("{problem} (the issuer has no rule for people)"));
+    }
+    let listed = shortened(claims.iter().map(|claim| matching::describe(&id_token.claims, claim)));
+    let mut rejection = id_token.reject(reason, format!("{problem} ({listed})"));
+    rejection.details.push(("claims", listed.into()));
+    rejection
+}
+
+fn shortened(mut items: impl Iterator<Item = String>) -> String {
+    let mut text = items.by_ref().take(LISTED_CLAIMS_MAX).collect::<Vec<_>>().join(", ");
+    if text.len() > LISTED_BYTES_MAX || items.next().is_some() {
+        text.truncate(text.floor_char_boundary(LISTED_BYTES_MAX));
+        text.push('…');
+    }
+    text
+}
+
+/// Removes the person who has the name that this ID token needs, if that person's issuer no longer logs people in.
+pub(super) fn release_name(update: &mut PolicyUpdate<'_>, id_token: &Verified<'_>) -> Option<(Text, Person)> {
+    let (_, issuer, login) = login_of(update.policy).ok()?;
+    let name = matching::claim(&id_token.claims, &login.name_claim)?.as_str()?;
+    let former =
+        update.policy.users.get(name)?.person.clone().filter(|person| person.issuer_url != issuer.url)?;
+    // `settle_trust` removed the person's roles and tokens when the issuer changed.
+    update.next.users.remove(name);
+    Some((name.into(), former))
+}
+
 fn new_name(policy: &Policy, id_token: &Verified<'_>, claim: &str) -> Result<Text, Rejection> {
     let name = matching::claim(&id_token.claims, claim).and_then(|name| name.as_str());
     let Some(name) =
         name.filter(|name| check_user_name(name).is_ok() && id_token.subject.len() <= SUBJECT_BYTES_MAX)
     else {
-        let explanation = format!("the ID token has no verified `{claim}` claim that can be a user name");
+        let present = shortened(id_token.claims.as_object().into_iter().flat_map(|all| all.keys().cloned()));
+        let explanation = format!(
+            "the ID token has no verified `{claim}` claim that can be a user name (it has {present}); an \
+             administrator can change --scope or --name-claim with `vaylixctl issuer set`"
+        );
         return Err(id_token.reject("no_name", explanation));
     };
     if policy.users.contains_key(name) {
         let explanation = format!("another user is named {name}; ask an administrator to drop that user");
-        return Err(id_token.reject("name_taken", explanation));
+        return Err(id_token.reject(NAME_TAKEN, explanation));
     }
     if policy.users.values().filter(|user| user.person.is_some()).count() >= PEOPLE_MAX {
         return Err(

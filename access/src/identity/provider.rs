@@ -92,6 +92,16 @@ pub(super) async fn redeem(
     let response: Value = serde_json::from_slice(&body).unwrap_or_default();
     match (response["id_token"].as_str(), response["error"].as_str()) {
         (Some(token), _) if status == StatusCode::OK => Ok(token.to_owned()),
+        (_, Some(error @ ("invalid_client" | "unauthorized_client")))
+            if login.client_secret.is_empty() && !status.is_server_error() =>
+        {
+            let advice =
+                "the issuer has no client secret; repeat `vaylixctl issuer set` with --client-secret-file";
+            Err(Rejection::new(
+                "code_refused",
+                format!("the identity provider responded {error}, and {advice}"),
+            ))
+        }
         (_, Some(error)) if !status.is_server_error() => Err(Rejection::new(
             "code_refused",
             format!(

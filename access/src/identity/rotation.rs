@@ -89,6 +89,15 @@ impl Fetches {
 }
 
 impl Issuers {
+    /// The number of issuers whose last fetch failed; 0 unless this node is the leader.
+    #[must_use]
+    pub fn failing_fetches(&self) -> usize {
+        if !self.gateway.node.is_leader() {
+            return 0;
+        }
+        self.fetches.by_issuer.lock().values().filter(|fetch| fetch.status.error.is_some()).count()
+    }
+
     /// Has the leader look for the key of this token. Returns whether the key is certain not to exist if this node
     /// still lacks it.
     pub(super) async fn refresh_keys_for(&self, token: &str, rejection: &Rejection) -> bool {
@@ -180,11 +189,10 @@ impl Issuers {
     fn begin_due_fetches(&self) -> Vec<(Text, Issuer)> {
         let Ok(policy) = self.gateway.policy() else { return Vec::new() };
         let mut by_issuer = self.fetches.by_issuer.lock();
-        by_issuer.retain(|name, fetch| fetch.is_running || policy.issuers.contains_key(name));
+        let is_fetched = |issuer: &Issuer| issuer.key_source != KeySource::Uploaded;
+        by_issuer.retain(|name, fetch| fetch.is_running || policy.issuers.get(name).is_some_and(is_fetched));
         let mut due = Vec::new();
-        for (name, issuer) in
-            policy.issuers.iter().filter(|(_, issuer)| issuer.key_source != KeySource::Uploaded)
-        {
+        for (name, issuer) in policy.issuers.iter().filter(|(_, issuer)| is_fetched(issuer)) {
             let fetch = by_issuer.entry(name.clone()).or_default();
             if fetch.is_due() {
                 fetch.is_running = true;

@@ -12,7 +12,7 @@ use url::Url;
 use vaylix_engine::dump::identity::{Issuer, Login};
 use vaylix_fairness::User;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{Code, ErrorReply, Opcode, Text};
+use vaylix_proto::{Code, Credential, ErrorReply, Opcode, Text};
 
 use super::leader::{Request, Response};
 use super::provider::{self, URL_BYTES_MAX};
@@ -24,6 +24,7 @@ use crate::core::auth::lockout::network;
 use crate::core::entries::comma_list;
 use crate::core::request::AuditOperation;
 use crate::core::{AuditDetails, CallFuture, Caller, Connection, Metric, Policy, errors};
+use crate::users::change::PolicyUpdate;
 
 /// Entra's codes have about 2 kB.
 const CODE_BYTES_MAX: usize = 8 * 1024;
@@ -164,7 +165,7 @@ impl Issuers {
                 audited.details.push(("roles", comma_list(signed_on.roles.iter().cloned()).into()));
                 audited.details.push(("username", signed_on.user.as_str().into()));
                 context.set_audit_details(Some(audited));
-                client.set_identity(api_token::identity(&self.gateway, &signed_on.token)?);
+                client.set_identity(self.gateway.check_token(&Credential::parse(&*signed_on.token)).ok());
                 Ok(signed_on)
             }
             Ok(Err(rejection)) => {
@@ -205,15 +206,38 @@ impl Issuers {
         };
         let (id, token) = api_token::generate()?;
         let now_ms = self.gateway.now_ms();
-        let written = self.change_as_node(|update| {
+        let log_in = |update: &mut PolicyUpdate<'_>| {
             let policy = update.policy;
             let verified = verify(policy, &id_token, verifier);
             Ok(verified.and_then(|verified| {
                 let signed_on = people::log_in(update, &verified, (&id, &token), now_ms)?;
                 Ok((signed_on, verified.details()))
             }))
+        };
+        let mut outcome = self.change_as_node(&log_in).await?;
+        if outcome.as_ref().is_err_and(|rejection| rejection.reason == people::NAME_TAKEN) {
+            self.release_name(&id_token, verifier).await?;
+            outcome = self.change_as_node(&log_in).await?;
+        }
+        Ok(outcome.map_err(|rejection| super::unless_final(rejection, is_final)))
+    }
+
+    /// Drops the person of a former issuer in a separate write, so that the new user inherits no lease.
+    async fn release_name(&self, id_token: &str, verifier: &str) -> Result<(), ErrorReply> {
+        let released = self.change_as_node(|update| {
+            let Ok(verified) = verify(update.policy, id_token, verifier) else { return Ok(None) };
+            Ok(people::release_name(update, &verified).zip(Some(verified.subject)))
         });
-        Ok(written.await?.map_err(|rejection| super::unless_final(rejection, is_final)))
+        if let Some(((name, former), subject)) = released.await? {
+            let details = [
+                ("former_issuer_url", &*former.issuer_url),
+                ("former_subject", &former.subject),
+                ("subject", &subject),
+                ("target_user", &name),
+            ];
+            self.gateway.recorder.audit.record("rbac_drop_user", &details);
+        }
+        Ok(())
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("audit_repaired", "The node removed an incomplete last line from the audit log after a crash."),
     (
         "auth",
-        "A client logged in or failed to authenticate. Requests with a bearer API token get one event per token, address and hour, with the `method` `bearer`. For a rejected API token, `reason` is `unknown` (which includes revoked tokens), `expired`, `wrong_secret`, `wrong_user` or `malformed`. The `method` is `jwt` for a program's JWT and `sso` for a single sign-on. An accepted JWT has `issuer`, `subject`, `rule` and `jti`, and a rejected one has a `reason` such as `expired`, `wrong_audience` or `no_rule`.",
+        "A client logged in or failed to authenticate. Requests with a bearer API token get one event per token, address and hour, with the `method` `bearer`. For a rejected API token, `reason` is `unknown` (which includes revoked tokens), `expired`, `wrong_secret`, `wrong_user` or `malformed`. The `method` is `jwt` for a program's JWT and `sso` for a single sign-on. An accepted JWT has `issuer`, `subject`, `rule` and `jti`, and a rejected one has a `reason` such as `expired`, `wrong_audience` or `no_rule`. If no rule matches a person, `claims` has that person's values of the claims that the rules test.",
     ),
     ("backup", "A user created a backup."),
     ("backup_delete", "A user deleted a backup on the node."),
@@ -59,7 +59,10 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("rbac_create_role", "A user created a role."),
     ("rbac_create_user", "A user created a user."),
     ("rbac_drop_role", "A user deleted a role."),
-    ("rbac_drop_user", "A user deleted a user."),
+    (
+        "rbac_drop_user",
+        "A user was deleted. If a single sign-on needed the name of a person from a former issuer, the event has `former_issuer_url`, `former_subject` and the new `subject`.",
+    ),
     ("rbac_grant_permission", "A user granted a permission to a role."),
     ("rbac_grant_role", "A user granted a role."),
     ("rbac_revoke_permission", "A user revoked a permission from a role."),
