@@ -11,8 +11,8 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
 
 use crate::browser::Browser;
-use crate::measurement::print_measurement;
 use crate::{ADMIN, SingleNode, log_in};
+use vaylix_testkit::measurement::print_measurement;
 
 /// The bytes on the wire of a first page with its login, and the files of all pages.
 const FIRST_PAGE_BYTES_MAX: u64 = 120_000;
