@@ -25,6 +25,8 @@ const TLS_SECRET_DISTINCT_BYTES_MIN: usize = 8;
 /// Checked settings of a cluster.
 pub(crate) struct Cluster {
     seeds: Vec<Seed>,
+    /// The member through which a follower without seeds joins.
+    upstream: Option<Seed>,
     pub(crate) secret: ClusterSecret,
 }
 
@@ -47,6 +49,10 @@ impl Cluster {
         if options.cluster_join && !has_peers {
             return refuse("--cluster-join requires --cluster-peers, which lists the nodes to contact");
         }
+        let upstream = upstream(options).unwrap_or_else(|reason| {
+            warnings.push(format!("--replication-upstream is ignored: {reason}"));
+            None
+        });
         if !has_peers && options.replication_role == Role::Standalone {
             return Ok(None);
         }
@@ -84,7 +90,7 @@ impl Cluster {
             return refuse(format!("--cluster-peers lists {} twice", seed.name));
         }
         let secret = configured_secret(options, variable, warnings)?;
-        Ok(Some(Self { seeds, secret: secret.map_or_else(|| from_password(options), Ok)? }))
+        Ok(Some(Self { seeds, upstream, secret: secret.map_or_else(|| from_password(options), Ok)? }))
     }
 
     /// The cluster configuration of the node; `address` is the one it listens on.
@@ -107,6 +113,9 @@ impl Cluster {
             self.seeds.iter().find(|seed| seed.address == wanted).map(|seed| seed.name.clone())
         };
         let Some(name) = options.node_id.clone().or_else(by_address) else {
+            if self.seeds.is_empty() {
+                return refuse("--replication-role requires --node-id");
+            }
             return refuse("--cluster-peers requires --node-id to identify this node in the list");
         };
         check_name(&name).or_else(|reason| refuse(format!("--node-id: {reason}")))?;
@@ -127,12 +136,13 @@ impl Cluster {
             seeds.push(Seed { name: name.clone(), address: own_address.clone() });
             seeds.sort();
         }
+        seeds.extend(self.upstream.clone());
         Ok(ClusterConfig {
             name,
             admin_address: control.advertised(options, &own_address),
             address: own_address,
             seeds,
-            joins: options.cluster_join,
+            joins: options.cluster_join || self.upstream.is_some(),
             founding_file: founding_file(options),
             rejoins_after_damage: options.cluster_rejoin_after_damage,
             acknowledge: match options.write_ack_mode {
@@ -143,6 +153,16 @@ impl Cluster {
             state_check_entries: options.replication_state_check_entries,
         })
     }
+}
+
+/// The seed that `--replication-upstream` names, or the reason why the option has no effect.
+fn upstream(options: &Options) -> Result<Option<Seed>, String> {
+    let Some(address) = &options.replication_upstream else { return Ok(None) };
+    if options.replication_role != Role::Follower || !options.cluster_peers.is_empty() {
+        return Err("it applies only to --replication-role follower without --cluster-peers".to_owned());
+    }
+    // This name appears only in messages. No node can have it, because it contains a space.
+    Ok(Some(Seed { name: "the upstream".to_owned(), address: parse_address(address)? }))
 }
 
 /// The heartbeat and election timeouts.

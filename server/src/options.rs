@@ -386,8 +386,8 @@ pub(crate) struct Options {
     #[arg(long, help_heading = LIMITS, value_parser = any::<u64>(Bytes))]
     pub(crate) memory_limit_bytes: Option<u64>,
 
-    /// Initial role of the node: `leader` bootstraps a single-node cluster, and `follower` waits to be added
-    /// to a cluster. The two roles are equivalent if --cluster-peers is set.
+    /// Initial role of the node: `leader` bootstraps a single-node cluster, and `follower` joins through
+    /// --replication-upstream or waits to be added. The two roles are equivalent if --cluster-peers is set.
     #[arg(long, default_value = "standalone", help_heading = CLUSTER, value_parser = word::<Role>())]
     pub(crate) replication_role: Role,
 
@@ -486,8 +486,9 @@ pub(crate) struct Options {
     #[arg(long, hide_env_values = true, help_heading = CLUSTER, value_parser = shared_password)]
     pub(crate) replication_password: Option<Secret>,
 
-    /// Deprecated, ignored: nodes find their leader themselves.
-    #[arg(long, help_heading = CLUSTER, hide = true, value_parser = text)]
+    /// Address (`host:port`) of any cluster member. An empty node with `--replication-role follower` and no
+    /// --cluster-peers joins that cluster as a voter. Two voters tolerate no failure.
+    #[arg(long, help_heading = CLUSTER, value_parser = text)]
     pub(crate) replication_upstream: Option<String>,
 
     /// Deprecated, ignored: the leader sends entries immediately.

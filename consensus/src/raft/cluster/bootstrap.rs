@@ -8,6 +8,8 @@
 //!   Otherwise it asks to be added if it [joins](crate::ClusterConfig::joins), or waits until an operator
 //!   adds it with `CLUSTER JOIN`.
 //!
+//! A node that is not among its own seeds never bootstraps a cluster. It uses them only to find one.
+//!
 //! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that joined later are
 //! not seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and is deleted once the
 //! cluster exists. Without a configured founding file, a weaker guard remains: a call from a *survivor*, a
@@ -57,7 +59,16 @@ pub(super) async fn run(cluster: Cluster) {
         sleep(DISCOVERY_INTERVAL).await;
     }
     delete_founding_file(&cluster).await;
+    let mut was_pair = false;
     loop {
+        let is_pair = cluster.voters().len() == 2;
+        if is_pair && !was_pair {
+            tracing::warn!(
+                "two voters tolerate no failure: if either node stops, this cluster loses its quorum. Add a \
+                 third node"
+            );
+        }
+        was_pair = is_pair;
         check_removed(&cluster).await;
         if let Err(obstacle) = reconcile_membership(&cluster).await {
             tracing::debug!("membership not reconciled yet: {obstacle}");
@@ -75,7 +86,7 @@ pub(super) async fn run(cluster: Cluster) {
 async fn call_founders(cluster: &Cluster, until: Instant) {
     let config = &cluster.0.config;
     let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
-    while has_other_seeds && cluster.members().len() == 1 && Instant::now() < until {
+    while has_other_seeds && cluster.is_seed() && cluster.members().len() == 1 && Instant::now() < until {
         // An unreachable seed must not delay the next call to the others.
         let _calls = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
         sleep(DISCOVERY_INTERVAL).await;
@@ -115,6 +126,10 @@ async fn delete_founding_file(cluster: &Cluster) {
 }
 
 impl Cluster {
+    fn is_seed(&self) -> bool {
+        self.0.config.seeds.iter().any(|seed| seed.name == self.0.config.name)
+    }
+
     /// Makes sure that a node that is the only member according to its data, but has seeds, does not use the data directory
     /// of another cluster. It would serve the data there, and accept writes that its own cluster never gets.
     ///
@@ -122,7 +137,7 @@ impl Cluster {
     /// What a seed of another cluster answers. Seeds that do not respond are ignored.
     pub(crate) async fn check_foreign_cluster(&self) -> Result<(), StartError> {
         let is_alone = matches!(&self.members()[..], [only] if only.node == self.id());
-        if !is_alone {
+        if !is_alone || !self.is_seed() {
             return Ok(());
         }
         let mut responses = query_seeds(self, PEER_REQUEST_TIME_MAX);
@@ -324,12 +339,15 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
         let (name, address, error) = (seed.name.clone(), seed.address.clone(), error.clone());
         return Err(ClusterError::SeedAbsent { name, address, error });
     }
-    for (seed, info) in &present {
-        check_seed(cluster, seed, info)?;
-    }
     if seeds.is_empty() {
         let Member { name, addr: address, .. } = cluster.as_member();
         return Err(ClusterError::NoSeeds { name, address });
+    }
+    if !cluster.is_seed() {
+        return Err(ClusterError::NoLeader);
+    }
+    for (seed, info) in &present {
+        check_seed(cluster, seed, info)?;
     }
     let is_wanted = has_founding_file
         || cluster.restores()

@@ -61,10 +61,14 @@ impl Cluster {
     pub(crate) async fn join(&self, name: &str, address: &str) -> Result<(), ClusterError> {
         let node = self.check_new_member(name, address).await?;
         let member = Member::new(name, address);
+        // Waits for a change in progress, because the node may be joining at its own request.
+        let guard = timeout(CATCH_UP_TIME_MAX, self.0.membership_lock.lock()).await;
+        let guard = guard.map_err(|_elapsed| ClusterError::ChangeInProgress)?;
         if !self.namesakes(name, node).is_empty() {
+            drop(guard);
             return replace(self, node, member).await;
         }
-        let _guard = self.lock_membership().await?;
+        self.finish_joint_config().await?;
         self.promote_to_voter(node, member, &[]).await
     }
 
