@@ -4,6 +4,7 @@
 //! that node. To detect a change, the node stores the pair that it joined with, or last saw in force, in its
 //! data directory. So neither a new node nor a node with outdated settings replaces the password.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,8 +13,10 @@ use vaylix_consensus::{BoxFuture, Node, host};
 use vaylix_engine::{FeatureLevel, StorageError};
 use vaylix_proto::ErrorReply;
 
-use super::{Users, change};
+use super::Users;
+use super::change::{self, BootstrapHashes};
 use crate::core::audit::{Event, SuppressionKind};
+use crate::core::auth::api_token;
 use crate::core::convert::now_ms;
 use crate::core::gateway::OpenError;
 use crate::core::rbac::edit::edit_payload;
@@ -159,13 +162,15 @@ impl Users {
         if !self.gateway.node.is_leader() || !self.is_bootstrap_due(administrator).await? {
             return Ok(());
         }
-        let hash = self.gateway.auth.hasher.hash(administrator.password.clone()).await?;
+        let hashes = self.bootstrap_hashes(administrator).await?;
         let _lock = self.gateway.rules.change_lock.lock().await;
         // The administrator may get the name of a dropped user.
         leases::end_orphans(&self.gateway).await?;
         let user = &administrator.user;
+        let mut before = Arc::clone(&*self.gateway.policy()?);
         let payload = |attempt: &Attempt| {
-            Ok(edit_payload(&attempt.policy, change::bootstrap(&attempt.policy, user, &hash)?))
+            before = Arc::clone(&attempt.policy);
+            Ok(edit_payload(&attempt.policy, change::bootstrap(&attempt.policy, user, &hashes)?))
         };
         match self.gateway.write_payload(Authority::Node, None, payload).await {
             Ok(_) => {}
@@ -174,10 +179,46 @@ impl Users {
         }
         self.has_applied_administrator.store(true, Ordering::Relaxed);
         tracing::info!(%user, "configured administrator created or updated");
-        let event = Event::runtime(now_ms(), "administrator_configured", &[("target_user", user)]);
+        let mut details = vec![("target_user", &**user)];
+        if let Some(replaced) = change::replaced_administrator(&before, user) {
+            details.insert(0, ("replaced_user", replaced));
+            tracing::warn!(
+                "removed the password of the previous administrator {replaced}. Its API tokens and client \
+                 certificates remain valid until you run `vaylixctl user drop {replaced}`"
+            );
+        } else if let Some(Bootstrap { user: previous, .. }) = &before.bootstrap
+            && *user != *previous
+            && before.is_privileged(previous)
+        {
+            tracing::warn!(
+                "the previous administrator {previous} keeps its password and permissions. If that is not \
+                 intended, run `vaylixctl role revoke {previous} admin` or `vaylixctl user drop {previous}`"
+            );
+        }
+        let event = Event::runtime(now_ms(), "administrator_configured", &details);
         let mut reservation = self.gateway.recorder.audit.reserve(1).await;
         self.gateway.recorder.audit.write(event, reservation.as_mut(), SuppressionKind::Command);
         Ok(())
+    }
+
+    async fn bootstrap_hashes(&self, administrator: &Administrator) -> Result<BootstrapHashes, ErrorReply> {
+        let Administrator { user, password, .. } = administrator;
+        let hasher = &self.gateway.auth.hasher;
+        let policy = Arc::clone(&*self.gateway.policy()?);
+        let mut own = None;
+        if let Some(hash) = policy.password_hash(user)
+            && !policy.is_privileged(user)
+            && hasher.verify(password.clone(), Some(hash.to_owned())).await?
+        {
+            own = Some(hash.to_owned());
+        }
+        let mut unusable = String::new();
+        // Releases without API tokens require every user to have a hash.
+        if self.gateway.feature_level() < FeatureLevel::TOKENS {
+            let (_, random_password) = api_token::generate()?;
+            unusable = hasher.hash(random_password).await?;
+        }
+        Ok(BootstrapHashes { configured: hasher.hash(password.clone()).await?, own, unusable })
     }
 
     async fn is_bootstrap_due(&self, administrator: &Administrator) -> Result<bool, ErrorReply> {

@@ -65,10 +65,40 @@ fn touches_administrators(command: &Command, policy: &Policy) -> bool {
     }
 }
 
+/// The password hashes that [`bootstrap`] stores.
+pub(crate) struct BootstrapHashes {
+    /// A new hash of the configured password.
+    pub(crate) configured: String,
+    /// The hash that the user keeps, if the configured password is the user's own. Its salt differs from that of
+    /// `configured`, which shows later that the configuration did not set this password.
+    pub(crate) own: Option<String>,
+    /// A hash that no password matches, for the [replaced administrator](replaced_administrator).
+    pub(crate) unusable: String,
+}
+
+/// The previously configured administrator, if configuring `user` removes its password. The configuration removes only
+/// a password that it has set, and only in favour of a new user. The name of an existing user may come from a
+/// client's environment, or from the correction of that mistake.
+pub(crate) fn replaced_administrator<'a>(policy: &'a Policy, user: &Text) -> Option<&'a str> {
+    let previous = policy.bootstrap.as_ref()?;
+    let is_new = !policy.users.contains_key(user) || policy.is_person(user);
+    let is_unchanged = policy.is_privileged(&previous.user)
+        && policy.password_hash(&previous.user) == Some(&*previous.password_hash);
+    (is_new && is_unchanged).then_some(&*previous.user)
+}
+
 /// The edits that apply configured credentials: the role `admin` exists, the named user exists, has this password and
-/// that role and may log in, and the credentials are recorded. No other user is changed.
-pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Result<Vec<Edit>, ErrorReply> {
+/// that role and may log in, and the credentials are recorded. The replaced administrator loses only its password.
+pub(crate) fn bootstrap(
+    policy: &Policy,
+    user: &Text,
+    hashes: &BootstrapHashes,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let password_hash = hashes.own.as_ref().unwrap_or(&hashes.configured);
     let mut update = PolicyUpdate::new(policy);
+    if let Some(replaced) = replaced_administrator(policy, user) {
+        update.user(&replaced.into())?.set_password_hash(&hashes.unusable);
+    }
     if !policy.roles.contains_key(ADMIN_ROLE) {
         let everything = Permissions::OF_ADMIN
             .iter()
@@ -87,7 +117,7 @@ pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Re
     administrator.set_password_hash(password_hash);
     administrator.roles.insert(ADMIN_ROLE.to_owned());
     administrator.disabled = false;
-    let bootstrap = Bootstrap { user: user.to_string(), password_hash: password_hash.to_owned() };
+    let bootstrap = Bootstrap { user: user.to_string(), password_hash: hashes.configured.clone() };
     let mut edits = update.edits()?;
     edits.push(Edit { key: BOOTSTRAP_KEY.to_owned(), record: Some(record::encode(&bootstrap)?) });
     Ok(edits)

@@ -48,7 +48,7 @@ fn unchanged_credentials_never_undo_later_changes() {
 }
 
 #[test]
-fn changed_credentials_are_applied_once_and_change_no_other_user() {
+fn changed_credentials_are_applied_once_and_drop_no_user() {
     run(async |dir| {
         let server = Server::start(&dir, required(Administrator::default())).await;
         let mut main = server.login("vaylix", "vaylix").await;
@@ -60,7 +60,7 @@ fn changed_credentials_are_applied_once_and_change_no_other_user() {
         let users =
             "bob=roles= disabled=false, root=roles=admin disabled=false, vaylix=roles=admin disabled=false";
         assert_eq!(main.line("show users").await, users);
-        server.login("vaylix", "vaylix").await;
+        assert!(server.connect().auth("vaylix", "vaylix").await.is_err());
         drop(main);
         // Another password.
         let server = server.restart(required(administrator("root", "two"))).await;

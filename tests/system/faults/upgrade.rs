@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use vaylix_proto::hello::{Capabilities, ClientHello};
 use vaylix_proto::{Command, Compression};
+use vaylix_testkit::cluster::steady::Cluster;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{http, wait};
 
@@ -92,6 +93,33 @@ fn nodes_are_upgraded_one_by_one_under_load() {
     trial.cluster.start_node(leader).unwrap();
     trial.cluster.await_caught_up(TIMEOUT).unwrap();
     trial.finish_and_check();
+}
+
+#[test]
+#[ignore = "needs the programs of release 0.10.0 in VAYLIX_EARLIER_PROGRAMS"]
+fn an_earlier_release_rejects_the_password_of_a_replaced_administrator() {
+    let earlier = std::env::var_os(EARLIER_PROGRAMS).expect(EARLIER_PROGRAMS);
+    let earlier = std::path::absolute(PathBuf::from(earlier).join("vaylix")).unwrap();
+    let mut cluster = Cluster::prepare(2, &["--auth-failure-limit", "100000"]);
+    cluster.use_program(1, Some(&earlier));
+    cluster.start_all();
+    cluster.set("k", b"v");
+    cluster.nodes[0].stop();
+    cluster.nodes[0].add_flags(&["--user", "ops", "--password", "sample-ops-111"]);
+    cluster.nodes[0].start();
+    // Only a leader applies its credentials. The old login stops working at some point of this loop.
+    wait::until("the new administrator", || {
+        for (node, command) in [(1, Command::MaintenanceOn), (0, Command::PromoteFollower)] {
+            drop(cluster.nodes[node].try_login().map(|mut session| session.call(&command)));
+        }
+        cluster.nodes[0].try_login_as("ops", "sample-ops-111")
+    });
+    wait::until("the earlier release has the change", || {
+        cluster.nodes[1].try_login_as("ops", "sample-ops-111")
+    });
+    let login = Command::Auth { user: DEFAULT_LOGIN.0.into(), password: DEFAULT_LOGIN.1.into() };
+    let refusal = Connection::open(cluster.nodes[1].address).unwrap().call(&login).unwrap().unwrap_err();
+    assert_eq!(refusal.code, "SRV-008", "{refusal}");
 }
 
 /// Kills the last node and starts the earlier release on its data. Returns whether that became ready.

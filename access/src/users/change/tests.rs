@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use vaylix_proto::permission::Permissions;
 use vaylix_proto::{Code, Command};
 
-use super::{PolicyUpdate, bootstrap, plan};
+use super::{BootstrapHashes, PolicyUpdate, bootstrap, plan};
 use crate::core::Policy;
 use crate::core::rbac::edit::Edit;
 use crate::core::rbac::grant::Rights;
@@ -20,7 +20,7 @@ impl Records {
     /// A server with the administrator root.
     fn new() -> Self {
         let mut records = Self::default();
-        records.write(bootstrap(&records.policy(), &"root".into(), "hash of root").unwrap());
+        records.write(bootstrap(&records.policy(), &"root".into(), &hashes("hash of root")).unwrap());
         records
     }
 
@@ -45,6 +45,10 @@ impl Records {
         self.write(edits);
         keys
     }
+}
+
+fn hashes(configured: &str) -> BootstrapHashes {
+    BootstrapHashes { configured: configured.to_owned(), own: None, unusable: String::new() }
 }
 
 fn create_user(user: &str) -> Command {
@@ -162,7 +166,7 @@ fn applied_credentials_change_one_user() {
     records.change(&grant_role("app", "bob"));
     let created = records.policy().users["bob"].created_revision;
     let before = records.records.clone();
-    records.write(bootstrap(&records.policy(), &"bob".into(), "another hash").unwrap());
+    records.write(bootstrap(&records.policy(), &"bob".into(), &hashes("another hash")).unwrap());
     let changed: Vec<&String> =
         records.records.keys().filter(|key| records.records.get(*key) != before.get(*key)).collect();
     assert_eq!(changed, ["access/bootstrap", "access/user/bob"]);
@@ -190,7 +194,7 @@ fn what_earlier_releases_cannot_read_needs_feature_level_4() {
     records.change(&create_role("app"));
     let (policy, all) = (records.policy(), Rights::all());
     let needs_level = |edits: Vec<Edit>| edits.iter().any(Edit::needs_level_4);
-    assert!(!needs_level(bootstrap(&Policy::default(), &"root".into(), "a hash").unwrap()));
+    assert!(!needs_level(bootstrap(&Policy::default(), &"root".into(), &hashes("a hash")).unwrap()));
     for (command, hash, is_new) in [
         (create_user("bob"), "a hash", false),
         (create_user("bob"), "", true),
