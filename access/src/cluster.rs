@@ -83,6 +83,12 @@ async fn promote(gateway: &Gateway) -> Result<Reply, ErrorReply> {
     if !gateway.node.is_follower() {
         return Err(errors::promotion("only followers may be promoted"));
     }
+    if gateway.node.leader().is_none() {
+        return Err(errors::promotion(
+            "promotion requires a leader, and this node knows none: start the other voters, or follow the \
+             quorum loss procedure (docs/recovery.md)",
+        ));
+    }
     if !gateway.policy()?.in_maintenance() {
         return Err(errors::promotion("promotion requires maintenance mode"));
     }

@@ -313,6 +313,19 @@ fn a_follower_is_promoted_in_maintenance_mode_only() {
 }
 
 #[test]
+fn promotion_without_a_leader_points_to_recovery_from_quorum_loss() {
+    let mut cluster = Cluster::start(2, &[]);
+    let leader = cluster.leader();
+    let mut follower = cluster.nodes[1 - leader].login();
+    cluster.kill(leader);
+    until("the advice", || {
+        let refusal = follower.call(&Command::PromoteFollower).unwrap().unwrap_err();
+        assert_eq!(refusal.code, "SRV-038");
+        refusal.message.contains("quorum loss procedure").then_some(())
+    });
+}
+
+#[test]
 fn a_single_node_with_data_becomes_the_first_of_a_cluster() {
     let mut cluster = Cluster::prepare(1, &[]);
     let mut alone = Server::start_in(cluster.nodes[0].dir(), &[]).unwrap();
