@@ -22,7 +22,16 @@ pub(crate) fn run(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<()
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let check = async { tokio::time::timeout(Duration::from_millis(ms), probe(kind, &config)).await };
     let answer = runtime.map_err(ServerError::Runtime)?.block_on(check);
-    answer.unwrap_or_else(|_| Err(failed(format!("no response from {} within {ms} ms", config.address()))))
+    match answer {
+        // Only a running server rejects a certificate. The rejection of one that was chosen for this check is an error.
+        Ok(Err(ServerError::Probe(Error::ClientCertificate(_))))
+            if kind == HealthcheckKind::Liveness && arguments.tls_client_cert.is_none() =>
+        {
+            Ok(())
+        }
+        Ok(result) => result,
+        Err(_elapsed) => Err(failed(format!("no response from {} within {ms} ms", config.address()))),
+    }
 }
 
 fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, ServerError> {

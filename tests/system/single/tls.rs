@@ -369,7 +369,7 @@ fn health_checks_work_over_tls() {
     assert!(status == Some(1) && output.contains("--ssl"), "{output}");
 
     let demanding = site.start(&["--tls-client-ca", &ca]);
-    let (output, status) = healthcheck(&demanding, &["--ssl"], &[]);
+    let (output, status) = healthcheck(&demanding, &all, &[]);
     assert!(status == Some(1) && output.contains("requires a trusted client certificate"), "{output}");
     let (cert, key) = (site.path("server.pem"), site.path("server.key"));
     let identity = ["--ssl", "--tls-client-cert", &cert, "--tls-client-key", &key];
@@ -381,6 +381,32 @@ fn health_checks_work_over_tls() {
         ("VAYLIX_TLS_CLIENT_CA", &ca),
     ];
     assert_eq!(healthcheck(&demanding, &[], &environment), fine);
+}
+
+#[test]
+fn a_server_whose_clients_have_their_own_ca_is_alive_until_it_freezes_or_stops() {
+    let site = Site::new();
+    site.write("clients.pem", &Authority::new("clients").unwrap().pem());
+    let [cert, key, ca] = ["server.pem", "server.key", "clients.pem"].map(|name| site.path(name));
+    let mut server = site.start(&["--tls-client-ca", &ca]);
+    let environment = [
+        ("VAYLIX_SSL", "true"),
+        ("VAYLIX_HEALTHCHECK_TIMEOUT_MS", "60000"),
+        ("VAYLIX_TLS_CERT", &cert),
+        ("VAYLIX_TLS_KEY", &key),
+        ("VAYLIX_TLS_CLIENT_CA", &ca),
+    ];
+    let alive = (String::new(), Some(0));
+    assert_eq!(healthcheck(&server, &[], &environment), alive);
+    assert_eq!(healthcheck(&server, &[], &environment[..2]), alive, "without any certificate");
+    for flags in [&["--kind", "readiness"][..], &["--tls-client-cert", &cert, "--tls-client-key", &key]] {
+        let (output, status) = healthcheck(&server, flags, &environment);
+        assert!(status == Some(1) && output.contains("client certificate"), "{flags:?}: {output}");
+    }
+    server.signal("STOP").unwrap();
+    assert_eq!(healthcheck(&server, &["--timeout-ms", "300"], &environment).1, Some(1));
+    server.kill().unwrap();
+    assert_eq!(healthcheck(&server, &[], &environment).1, Some(1));
 }
 
 /// Twenty reloads, by signal and by change, while many write and others come and go: no client notices.
