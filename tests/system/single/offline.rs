@@ -554,6 +554,25 @@ fn mistakes_in_the_environment_name_the_variable() {
     assert!(error.contains("for '--port <PORT>'") && !error.contains("VAYLIX_PORT"), "{error}");
 }
 
+/// Retention counts segments, so a `save` that sealed one would shorten the history.
+#[test]
+fn frequent_saves_keep_the_history_before_the_recovery_window() {
+    let (parent, data_dir, phases) = data_with_history();
+    let mut server =
+        Server::start_in(&data_dir, &["--pitr-retain-seconds", "0", "--wal-retain-segments", "8"]).unwrap();
+    for _ in 0..12 {
+        set(server.address(), "phase", b"4").unwrap();
+        run(&server, &Command::Save);
+    }
+    assert!(server.stop("TERM").unwrap().success());
+    let target = parent.path().join("restored");
+    let time_ms = phases[0].1.to_string();
+    let restore = ["pitr", "restore", "--source-dir", text(&data_dir), "--target-dir", text(&target)];
+    let restored = vaylix(&[&restore[..], &["--to-timestamp-ms", &time_ms]].concat());
+    assert_eq!(restored.status, Some(0), "{}", restored.stderr);
+    assert_eq!(crate::support::get(&Server::start_in(&target, &[]).unwrap(), "phase").unwrap(), b"1");
+}
+
 #[test]
 fn retention_decides_what_can_be_restored() {
     let (parent, data_dir, phases) = data_with_history();
