@@ -96,6 +96,12 @@ impl Incoming {
         Ok(())
     }
 
+    /// Discards whatever the client sends from now on. An unread body would keep a window of it in memory.
+    pub(crate) fn discard_rest(&mut self) {
+        self.body = Body::empty();
+        self.buffer = BytesMut::new();
+    }
+
     /// The next message of a stream; none when the client has closed its half. Dropping the future loses
     /// nothing.
     pub(crate) async fn next<T: Received>(&mut self) -> Result<Option<T>> {

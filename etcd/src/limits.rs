@@ -72,9 +72,12 @@ pub(crate) const MEMORY_PER_CALL_BYTES: u64 = 64 * 1024;
 /// Calls and streams of one connection.
 pub(crate) const CALLS_PER_CONNECTION_MAX: u32 = 4096;
 
-/// Go's client sends the renewals of all its leases at once, each in a frame. This window has room for as
-/// many of them as two streams can have unread.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 6 << 20;
+/// The most that a call uploads in one round trip. The largest default value takes six.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+
+/// Go's client sends the renewals of all its leases at once, in frames of 7 to 16 bytes that fill the window of their
+/// stream. The HTTP/2 library closes the connection unless this window has about 512 bytes for each unread frame.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 96 * STREAM_WINDOW_BYTES;
 
 /// How long calls in progress may take when the server stops.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);

@@ -22,8 +22,8 @@ use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
     ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX, CONNECTION_WINDOW_BYTES,
-    EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE, TERM_AGE_MAX,
-    VALUE_BYTES_DEFAULT, WAITING_PROBES_MAX,
+    EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE, STREAM_WINDOW_BYTES,
+    TERM_AGE_MAX, VALUE_BYTES_DEFAULT, WAITING_PROBES_MAX,
 };
 use crate::metrics::Metrics;
 use crate::room::{ConnectionRooms, UserRooms};
@@ -62,6 +62,7 @@ pub fn serve(
         connections_max: settings.connections_max,
         streams_per_connection_max: CALLS_PER_CONNECTION_MAX,
         connection_window_bytes: CONNECTION_WINDOW_BYTES,
+        stream_window_bytes: STREAM_WINDOW_BYTES,
         stop_grace: STOP_GRACE,
         // Go's client keeps a spare connection to each node, and cannot open it again while DNS is down.
         keeps_idle_http2: true,

@@ -261,6 +261,10 @@ async fn serve(
             .wait(origin.stranger(), incoming.arrival())
             .await
             .ok_or(Status::TOO_MANY_REQUESTS)??;
+        // Without a login, only an expired watch reads beyond its first message.
+        if method.grpc != WATCH {
+            incoming.discard_rest();
+        }
     }
     Ok(((method.run)(request, incoming, form, call).await?, permit))
 }
