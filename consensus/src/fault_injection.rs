@@ -20,6 +20,12 @@ pub enum Fault {
     UnreadyLeaderStays,
     /// The leader keeps its leadership although no other node can connect to it.
     UnreachableLeaderStays,
+    /// A leader that resigns as unreachable may ask a voter behind the same firewall to take over.
+    UnreachableSuccessor,
+    /// A voter whose verification has a finding does not count for an election.
+    FindingBlocksFailover,
+    /// A failed read of a segment counts as corruption.
+    ReadErrorIsDamage,
     /// A node that applies nothing counts as healthy.
     StallIgnored,
     /// A learner counts as ready.

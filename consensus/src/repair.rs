@@ -9,11 +9,14 @@
 //! | the snapshot, the manifest | a new snapshot |
 //! | the purge marker | written again, with a new segment |
 //! | a segment | a new segment, then a snapshot that covers the damaged one |
-//! | an older snapshot | deleted; point-in-time recovery begins with the one before it |
+//! | an older snapshot | none: a restore skips it, and retention removes it |
 //!
 //! A start does not read the records of a covered segment, so such a segment stays until its retention ends: a purge would
 //! end point-in-time recovery to the times before the damage, and no other node need have that history. Only damage that
 //! would stop the start, such as that of a header, is purged.
+//!
+//! A file whose read fails may be intact, so nothing is deleted for that. If the device has failed, the files that memory
+//! can replace are written again, and the snapshot that could not be read is kept among the older ones.
 //!
 //! # Why it is safe
 //! - **No promise changes.** The vote is written as it is, under the lock of all its writes. Only applied entries leave
@@ -23,11 +26,10 @@
 //! - **A crash at any point is harmless.** Each step is one that a key rotation or a snapshot takes too, and replaces one
 //!   file atomically. The damaged file stays until its replacement is durable. So the next start finds either intact
 //!   files, or damage that it would have found without the repair.
-//! - **A repair is not trusted.** The findings stay until a verification no longer has them, and so long the node does
-//!   not count among those that may fail. Only that verification reports the repair.
+//! - **A repair is not trusted.** The findings stay until a verification no longer has them. Only that verification
+//!   reports the repair.
 
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,12 +37,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use vaylix_engine::scrub::{Scrubbed, Watch};
 use vaylix_engine::{DataDir, StorageError, set_aside, snapshot};
-use vaylix_proto::Code;
 
 use crate::error::{RepairError, SnapshotError};
 use crate::host;
 use crate::parts::Parts;
 use crate::raft::offline::RaftContent;
+use crate::readiness::{self, Obstacle};
 use crate::snapshots::{Snapshots, blocking};
 use crate::status::RepairStatus;
 
@@ -57,8 +59,10 @@ const SET_ASIDE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const REPAIR_ADVICE: &str =
     "the node repairs this by itself, so do not restart it before another verification finds nothing";
-const HISTORY_ADVICE: &str = "the current data is intact, but a point-in-time restore cannot pass this segment; it \
+const SEGMENT_ADVICE: &str = "the current data is intact, but a point-in-time restore cannot pass this segment; it \
      stays until its retention ends";
+const SNAPSHOT_ADVICE: &str = "the current data is intact, and a point-in-time restore skips this file: move it out of \
+     the directory to clear this finding";
 
 /// A completed repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,11 +125,15 @@ struct Damage {
 enum DamagedFile {
     Keyring,
     Vote,
-    Snapshot,
-    Manifest,
-    OlderSnapshot(PathBuf),
+    /// The last snapshot or its manifest. Unless `snapshot.bin` itself is corrupt, it is kept for restores.
+    Snapshot {
+        is_corrupt: bool,
+    },
     PurgeMarker,
-    Segment { start: u64, is_to_be_purged: bool },
+    Segment {
+        start: u64,
+        is_to_be_purged: bool,
+    },
 }
 
 impl Repairs {
@@ -220,7 +228,7 @@ impl Watch for Recorder<'_> {
 
     fn found(&mut self, finding: StorageError) {
         let remedy = remedy(self.node, &finding);
-        if matches!(remedy, Remedy::KeepHistory) {
+        if matches!(remedy, Remedy::KeepHistory { .. }) {
             self.history_findings += 1;
         } else {
             self.has_findings = true;
@@ -231,7 +239,7 @@ impl Watch for Recorder<'_> {
                 self.due.push(Damage { file, cause: finding.summary() });
                 finding.advise(REPAIR_ADVICE)
             }
-            Remedy::KeepHistory => finding.advise(HISTORY_ADVICE),
+            Remedy::KeepHistory { advice } => finding.advise_unless_io(advice),
             Remedy::Operator => finding,
         };
         self.watch.found(finding);
@@ -242,7 +250,9 @@ impl Watch for Recorder<'_> {
 enum Remedy {
     Repair(DamagedFile),
     /// Nothing: no start reads the damage, and a purge might cost the only copy of the history before it.
-    KeepHistory,
+    KeepHistory {
+        advice: &'static str,
+    },
     Operator,
 }
 
@@ -252,45 +262,36 @@ fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
     if dir.is_gone() {
         return Remedy::Operator;
     }
-    // Permissions and limits say nothing about the content.
-    if finding.code() == Code::EngineFilesystemIoFailure && !finding.is_of_device() {
-        return Remedy::Operator;
+    if path.starts_with(dir.older_snapshots()) {
+        // A crash can leave the last snapshot among the older ones.
+        if snapshot::is_snapshot_name(path) && !dir.snapshot().exists() {
+            return Remedy::Repair(DamagedFile::Snapshot { is_corrupt: false });
+        }
+        return Remedy::KeepHistory { advice: SNAPSHOT_ADVICE };
     }
     // Memory has all that these files should hold.
     let replaceable = [
         (dir.keyring(), DamagedFile::Keyring),
         (dir.vote(), DamagedFile::Vote),
-        (dir.snapshot(), DamagedFile::Snapshot),
-        (dir.manifest(), DamagedFile::Manifest),
+        (dir.snapshot(), DamagedFile::Snapshot { is_corrupt: !finding.is_io() }),
+        (dir.manifest(), DamagedFile::Snapshot { is_corrupt: false }),
         (dir.wal_origin(), DamagedFile::PurgeMarker),
     ];
     if let Some((_, file)) = replaceable.into_iter().find(|(known, _)| known == path) {
-        return Remedy::Repair(file);
-    }
-    // The others hold history, which is deleted only if it is certainly damaged.
-    if !finding.is_damage() {
-        return Remedy::Operator;
-    }
-    if is_older_snapshot(dir, path) {
-        // A crash can leave the last snapshot among the older ones.
-        let is_last = !dir.snapshot().exists();
-        return Remedy::Repair(if is_last {
-            DamagedFile::Snapshot
-        } else {
-            DamagedFile::OlderSnapshot(path.into())
-        });
+        // A new file avoids a bad sector, but does not help with permissions and limits.
+        let can_help = !finding.is_io() || finding.is_of_device();
+        return if can_help { Remedy::Repair(file) } else { Remedy::Operator };
     }
     let Some(segment) = node.wal.damaged_segment(finding) else { return Remedy::Operator };
     let is_to_be_purged = !segment.can_be_skipped;
     if !is_to_be_purged && segment.closed_end.is_some_and(|end| end <= covered(node)) {
-        return Remedy::KeepHistory;
+        return Remedy::KeepHistory { advice: SEGMENT_ADVICE };
+    }
+    // The log holds history, which is deleted only if it is certainly damaged.
+    if !finding.is_damage() && !has_fault!(node.leadership_state, ReadErrorIsDamage) {
+        return Remedy::Operator;
     }
     Remedy::Repair(DamagedFile::Segment { start: segment.start, is_to_be_purged })
-}
-
-/// The operator may keep other files in that directory.
-fn is_older_snapshot(dir: &DataDir, path: &Path) -> bool {
-    path.parent() == Some(&dir.older_snapshots()) && snapshot::is_snapshot_name(path)
 }
 
 /// The last record that the snapshot on disk covers.
@@ -307,7 +308,7 @@ pub(crate) async fn repair(snapshots: &Snapshots) -> Result<(), RepairError> {
         let repaired = repair_one(snapshots, damage.file.clone()).await;
         if repaired.is_ok() {
             snapshots.node.applied_state.repairs.0.lock().unconfirmed.push(damage);
-        } else if matches!(damage.file, DamagedFile::Snapshot | DamagedFile::Manifest) {
+        } else if matches!(damage.file, DamagedFile::Snapshot { .. }) {
             return repaired;
         }
         outcome = outcome.and(repaired);
@@ -324,7 +325,7 @@ pub(crate) async fn ensure_intact_snapshot(snapshots: &Snapshots) -> Result<(), 
     let Err(finding) = check().await? else { return Ok(()) };
     let Remedy::Repair(file) = remedy(&snapshots.node, &finding) else { return Err(finding.into()) };
     let cause = finding.summary();
-    tracing::error!(code = %finding.code(), cause, "the snapshot is damaged");
+    tracing::error!(code = %finding.code(), cause, "the snapshot has failed its verification");
     match repair_one(snapshots, file).await {
         Ok(()) => {}
         Err(RepairError::Failed(error)) => return Err(error),
@@ -342,13 +343,8 @@ async fn repair_one(snapshots: &Snapshots, file: DamagedFile) -> Result<(), Repa
     match file {
         DamagedFile::Keyring => blocking(move || node.keyring.rewrite(&node.dir)).await??,
         DamagedFile::Vote => blocking(move || node.log_store.reencrypt_vote()).await??,
-        DamagedFile::Snapshot | DamagedFile::Manifest
-            if has_fault!(node.leadership_state, RepairWithoutSnapshot) => {}
-        DamagedFile::Snapshot => snapshots.rewrite(true).await?,
-        DamagedFile::Manifest => snapshots.rewrite(false).await?,
-        DamagedFile::OlderSnapshot(path) => {
-            blocking(move || snapshot::remove_older(&node.dir, &[path])).await??;
-        }
+        DamagedFile::Snapshot { .. } if has_fault!(node.leadership_state, RepairWithoutSnapshot) => {}
+        DamagedFile::Snapshot { is_corrupt } => snapshots.rewrite(is_corrupt).await?,
         DamagedFile::PurgeMarker => blocking(move || node.wal.renew()).await??,
         DamagedFile::Segment { start, is_to_be_purged } => {
             replace_segment(snapshots, start, is_to_be_purged).await?;
@@ -388,10 +384,20 @@ async fn replace_segment(
     Ok(())
 }
 
-/// Notices when the operator has removed `damaged/`, and returns then.
+/// Returns when the operator has removed `damaged/`. Until then, names that directory whenever the disk fills up.
 pub(crate) async fn watch_files_set_aside(node: Arc<Parts>) {
     let repairs = &node.applied_state.repairs;
+    let mut was_full = false;
     while repairs.status().has_files_set_aside {
+        let is_full = readiness::obstacle(&node.wal.stats(), &node.applied_state) == Some(Obstacle::DiskFull);
+        if is_full && !was_full {
+            tracing::error!(
+                directory = %node.dir.damaged().display(),
+                "disk full: the files that this node has set aside take up space. Move that directory to another \
+                 disk, or remove it if the other voters are ready"
+            );
+        }
+        was_full = is_full;
         sleep(SET_ASIDE_POLL_INTERVAL).await;
         let dir = node.dir.clone();
         // After an error, the next look decides.

@@ -29,6 +29,9 @@ const MEMORY: &str = "/dev/shm";
 /// Many times the bytes of the directories of these tests.
 const MEMORY_FREE_BYTES_MIN: u64 = 64 << 20;
 
+#[path = "recovery/false_alarms.rs"]
+mod false_alarms;
+
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 fn config(root: &Path) -> Config {
@@ -732,7 +735,7 @@ fn a_single_server_repairs_each_file_from_memory_and_starts_again() {
 }
 
 #[test]
-fn a_damaged_snapshot_survives_neither_a_request_for_one_nor_among_the_older_ones() {
+fn a_corrupt_last_snapshot_is_replaced_and_a_corrupt_older_one_stays() {
     let root = in_memory().unwrap_or_else(|| TempDir::new().unwrap());
     life(async {
         let pitr = Retention { age_ms: u64::MAX, bytes: u64::MAX };
@@ -750,7 +753,10 @@ fn a_damaged_snapshot_survives_neither_a_request_for_one_nor_among_the_older_one
         node.snapshot().await.unwrap();
         assert!(findings(&node)[0].file().unwrap().starts_with(root.path().join("snapshots")));
         node.repair().await.unwrap();
-        assert!(findings(&node).is_empty());
+        let left = findings(&node);
+        let repairs = node.status().repairs;
+        assert_eq!((repairs.has_findings, repairs.history_findings), (false, 1));
+        fs::remove_file(left[0].file().unwrap()).unwrap();
 
         write(&node, 4..5).await;
         let intact = fs::read(root.path().join("snapshot.bin")).unwrap();

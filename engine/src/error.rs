@@ -16,6 +16,8 @@ const DAMAGE_ADVICE: &str = "in a cluster that has a leader, rebuild this node f
      aside and restart the node, but never on an old copy. Otherwise keep the files, and restore the data as \
      docs/recovery.md describes";
 
+const DEVICE_ADVICE: &str = "check the disk, its file system and the kernel log";
+
 /// A failure of the storage: a stable code, what happened, where, and what to do about it.
 ///
 /// The `Display` form is one line with the message, the file, the byte offset and the advice; the code is
@@ -116,10 +118,20 @@ impl StorageError {
         self.advise(DAMAGE_ADVICE)
     }
 
-    /// Like [`damaged`](Self::damaged), unless the error has advice, which means that its cause is known.
+    /// Like [`damaged`](Self::damaged), unless the cause is known: the error has advice, or is an I/O error.
     #[must_use]
     pub(crate) fn or_damaged(self) -> Self {
-        if self.0.advice.is_some() { self } else { self.damaged() }
+        match self.0.advice {
+            Some(_) => self,
+            None if self.is_io() => self.advise(DEVICE_ADVICE),
+            None => self.damaged(),
+        }
+    }
+
+    /// Sets advice about the content of the file. An I/O error keeps its own, because the file may be intact.
+    #[must_use]
+    pub fn advise_unless_io(self, advice: &str) -> Self {
+        if self.is_io() { self } else { self.advise(advice) }
     }
 
     /// The file has a format that this release does not know yet.
@@ -179,6 +191,12 @@ impl StorageError {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         self.0.is_damage
+    }
+
+    /// Whether the operating system has reported the error (`ENG-002`). That says nothing about the content of the file.
+    #[must_use]
+    pub fn is_io(&self) -> bool {
+        self.0.code == Code::EngineFilesystemIoFailure
     }
 
     /// Whether the device has failed, unlike the I/O errors that permissions and limits cause.
@@ -261,7 +279,7 @@ fn advice(source: &io::Error) -> &'static str {
         }
         io::ErrorKind::ReadOnlyFilesystem => "the data directory must be on a writable file system",
         io::ErrorKind::NotADirectory => "the data directory must be a directory",
-        _ => "check the disk, its file system and the kernel log",
+        _ => DEVICE_ADVICE,
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A restore begins with the newest snapshot at or before the target, or with the empty state if the log is complete,
 //! and applies the log up to the target. Later records are not restored, and may be damaged. The source is only read.
+//! An older snapshot that cannot be loaded is skipped, because an earlier one and the log give the same state.
 //!
 //! By time, every state since the first change can be restored if the log is complete; otherwise every state since the
 //! last change in the oldest snapshot that the log continues. Earlier states cannot be restored.
@@ -72,19 +73,23 @@ pub fn rebuild(
     target: RecoveryTarget,
 ) -> Result<RestoredState> {
     let log = ReadOnlyLog::open_up_to_damage(dir, keyring)?;
-    let listing = snapshot::list_checked(dir, keyring)?;
-    let source = PitrSource { keyring, content, listing: &listing, log: &log };
-    let base = source.base(target)?;
-    let (mut state, mut last) = match &base {
-        None => (State::new(), None),
-        Some(listed) => {
-            let reader = snapshot::open_file(&listed.path, keyring)?;
-            content.check_head(&reader.head()).map_err(|error| error.in_file(&listed.path).at(0))?;
-            let mut progress = Progress::bytes("loading the snapshot", listed.size_bytes);
-            let (view, info) = snapshot::read_state(reader, &mut progress)?;
-            (State::from_root(view), info.last)
-        }
+    let mut listing = snapshot::list_checked(dir, keyring)?;
+    let mut skipped = None;
+    let (mut state, mut last) = loop {
+        let source = PitrSource { keyring, content, listing: &listing, log: &log };
+        let error = match load_base(&source, target) {
+            Ok(base) => break base,
+            Err(error) => error,
+        };
+        let Some(position) = listing.older.iter().position(|older| error.file() == Some(&older.path)) else {
+            // Without an earlier base, the skipped snapshot is the cause.
+            return Err(skipped.unwrap_or(error));
+        };
+        tracing::warn!(cause = error.summary(), "skipping an older snapshot that cannot be loaded");
+        listing.older.remove(position);
+        skipped = Some(error);
     };
+    let source = PitrSource { keyring, content, listing: &listing, log: &log };
     let base = last.map(|last| last.index);
     let end = log.last_id().map(|last| last.index).max(base).unwrap_or(0);
     let up_to = match target {
@@ -156,6 +161,19 @@ pub fn rebuild(
         }
         (None, RecoveryTarget::TimestampMs(_)) => Err(unavailable("the log is empty".to_owned())),
     }
+}
+
+/// The state with which a restore to `target` begins, and its last record.
+fn load_base(
+    source: &PitrSource<'_, impl Content>,
+    target: RecoveryTarget,
+) -> Result<(State, Option<RecordId>)> {
+    let Some(listed) = source.base(target)? else { return Ok((State::new(), None)) };
+    let reader = snapshot::open_file(&listed.path, source.keyring)?;
+    source.content.check_head(&reader.head()).map_err(|error| error.in_file(&listed.path).at(0))?;
+    let mut progress = Progress::bytes("loading the snapshot", listed.size_bytes);
+    let (view, info) = snapshot::read_state(reader, &mut progress)?;
+    Ok((State::from_root(view), info.last))
 }
 
 /// The revisions to which the records after `index` raise the state. A restore must work although these records are

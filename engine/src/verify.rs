@@ -103,7 +103,8 @@ pub fn verify(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Resul
     let mut progress = Progress::bytes("reading snapshots", total);
     for listed in snapshots() {
         let is_older = listing.last.as_ref() != Some(listed);
-        let advise = |error: StorageError| if is_older { error.advise(OLDER_ADVICE) } else { error };
+        let advise =
+            |error: StorageError| if is_older { error.advise_unless_io(OLDER_ADVICE) } else { error };
         let reader = snapshot::open_file(&listed.path, keyring).map_err(advise)?;
         content.check_head(&reader.head()).map_err(|error| advise(error.in_file(&listed.path).at(0)))?;
         snapshot::read_state(reader, &mut progress).map_err(advise)?;

@@ -400,6 +400,25 @@ fn damage_is_found_by_verify_wherever_it_is() {
 }
 
 #[test]
+fn a_restore_skips_corrupt_older_snapshots() {
+    let history = write_history(&some_steps(), Retention { age_ms: 1 << 40, bytes: 1 << 40 });
+    for (name, base) in [("snapshots/20.bin", Some(10)), ("snapshots/10.bin", None)] {
+        let path = history.root.path().join(name);
+        let intact = fs::read(&path).unwrap();
+        for at in (0..intact.len()).step_by(17) {
+            let mut corrupt = intact.clone();
+            corrupt[at] ^= 1;
+            fs::write(&path, corrupt).unwrap();
+            for target in [RecoveryTarget::Sequence(25), RecoveryTarget::TimestampMs(time_ms(25))] {
+                let restored = history.rebuild(target).unwrap();
+                assert_eq!(restored.base, base, "{name} at {at}");
+                assert_eq!(model_of(&restored.root), history.models[25], "{name} at {at}");
+            }
+        }
+    }
+}
+
+#[test]
 fn records_before_damage_in_the_newest_segment_are_restored() {
     let mut steps = some_steps();
     steps[29].then = Then::Continue;

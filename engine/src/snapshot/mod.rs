@@ -75,9 +75,9 @@ pub fn write(
         }
     })?;
     if previous == Previous::Kept
-        && let Some(last) = last.filter(|last| last.path == path)
+        && let Some(last) = last
     {
-        retention::archive_current(dir, &last)?;
+        retention::archive_current(dir, last)?;
     }
     let disk = dir.disk().essential();
     disk.publish(&temporary, &path).inspect_err(|error| {
@@ -189,27 +189,30 @@ pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader> {
         .map_err(|error| error.in_file(path).or_damaged())
 }
 
-/// The last snapshot, and a number above that of every earlier snapshot. Files that cannot be read are about to be
-/// replaced, and must not prevent that.
-fn last_and_next_number(
-    dir: &DataDir,
-    keyring: &Keyring,
-    head: &Head,
-) -> Result<(Option<retention::Found>, u64)> {
+/// The last record of `snapshot.bin` if that file is worth keeping, and a number above that of every earlier snapshot.
+/// Files that cannot be read must not prevent the next snapshot.
+fn last_and_next_number(dir: &DataDir, keyring: &Keyring, head: &Head) -> Result<(Option<RecordId>, u64)> {
     // Nearly every snapshot covers at least one more record than the one before, so the index is above a lost number.
     let fallback_number = |error: &StorageError| {
-        tracing::warn!(%error, "previous snapshot is damaged: replacing it");
+        tracing::warn!(%error, "cannot read the previous snapshot or its manifest");
         let index = head.last.map_or(0, |last| last.index);
         Ok::<_, StorageError>(index.max(retention::highest_number(dir)?))
     };
+    let manifest = Manifest::load(dir, keyring);
     let (last, last_number) = match retention::find_last(dir) {
-        Ok(last) => {
-            let number = last.as_ref().map_or(0, |last| last.header.number);
-            (last, number)
+        Ok(Some(last)) if last.path == dir.snapshot() => (last.header.last, last.header.number),
+        Ok(last) => (None, last.map_or(0, |last| last.header.number)),
+        // The file may be intact, and the only base for a restore.
+        Err(error) if error.is_io() && dir.snapshot().exists() => {
+            let described = manifest.as_ref().ok().and_then(|manifest| manifest.as_ref()?.last);
+            // After a crash, the manifest may describe a snapshot that has been moved already.
+            let is_unused =
+                |last: &RecordId| !dir.older_snapshots().join(retention::file_name(*last)).exists();
+            (described.filter(is_unused), fallback_number(&error)?)
         }
         Err(error) => (None, fallback_number(&error)?),
     };
-    let described_number = match Manifest::load(dir, keyring) {
+    let described_number = match manifest {
         Ok(manifest) => manifest.map_or(0, |manifest| manifest.number),
         Err(error) => {
             // A start fails with a damaged manifest, also beside the new snapshot; without a manifest it accepts the

@@ -42,7 +42,7 @@ pub struct Listing {
     pub last: Option<SnapshotFile>,
     /// The older ones, oldest first.
     pub older: Vec<SnapshotFile>,
-    /// Files whose header is damaged or does not match their name.
+    /// Files whose header cannot be read, is damaged, or does not match their name.
     pub unreadable: Vec<StorageError>,
 }
 
@@ -76,7 +76,13 @@ pub(super) fn find_last(dir: &DataDir) -> Result<Option<Found>> {
     if let Some(header) = read_header(&path)? {
         return Ok(Some(Found { path, header }));
     }
-    Ok(find_older(dir)?.0.into_iter().max_by_key(|found| found.header.number))
+    let (found, unreadable) = find_older(dir)?;
+    let last = found.into_iter().max_by_key(|found| found.header.number);
+    let last_index = last.as_ref().and_then(|last| index_in_name(&last.path));
+    // Otherwise a failed read would make the last snapshot count as missing, which is damage.
+    let may_be_last =
+        |error: &StorageError| error.is_io() && error.file().and_then(index_in_name) > last_index;
+    unreadable.into_iter().find(may_be_last).map_or(Ok(last), Err)
 }
 
 /// The highest number among the older ones, 0 when there are none.
@@ -84,21 +90,25 @@ pub(super) fn highest_number(dir: &DataDir) -> Result<u64> {
     Ok(find_older(dir)?.0.iter().map(|found| found.header.number).max().unwrap_or(0))
 }
 
-/// Moves the last snapshot to the older ones. Durable on return; it has at least one name at any time.
-pub(super) fn archive_current(dir: &DataDir, last: &Found) -> Result<()> {
-    let Some(id) = last.header.last else { return Ok(()) };
+/// Moves `snapshot.bin`, which ends with the record `last`, to the older ones. Durable on return; it has at least one
+/// name at any time.
+pub(super) fn archive_current(dir: &DataDir, last: RecordId) -> Result<()> {
     let directory = dir.older_snapshots();
     let disk = dir.disk().essential();
     disk.create_directory(&directory)?;
     // Once the snapshot has its new name, the sync of the directory must not fail for lack of a file descriptor.
     disk.keep_open(&directory)?;
-    disk.rename(&last.path, &directory.join(file_name(id)))?;
+    disk.rename(&dir.snapshot(), &directory.join(file_name(last)))?;
     dir.disk().sync_directory(&directory)?;
     dir.disk().sync_directory(dir.root())
 }
 
-fn file_name(last: RecordId) -> String {
+pub(super) fn file_name(last: RecordId) -> String {
     format!("{}.bin", last.index)
+}
+
+fn index_in_name(path: &Path) -> Option<u64> {
+    path.file_stem()?.to_str()?.parse().ok()
 }
 
 /// Checks that an older snapshot is named after its last record.
@@ -120,14 +130,17 @@ pub fn is_snapshot_name(path: &Path) -> bool {
 
 pub(super) fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>)> {
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
-    for path in list_directory(&dir.older_snapshots())?.into_iter().filter(|path| is_snapshot_name(path)) {
+    let paths = list_directory(&dir.older_snapshots())?;
+    // Retention could not remove a directory.
+    let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.is_dir());
+    for path in paths.into_iter().filter(|path| is_snapshot_name(path) && !is_directory(path)) {
         match read_header(&path) {
             Ok(Some(header)) => match check_name(&path, &header) {
                 Ok(()) => found.push(Found { path, header }),
                 Err(error) => unreadable.push(error),
             },
             Ok(None) => {}
-            Err(error) => unreadable.push(error.advise(ADVICE)),
+            Err(error) => unreadable.push(error.advise_unless_io(ADVICE)),
         }
     }
     Ok((found, unreadable))
@@ -192,7 +205,7 @@ pub fn retain(
     let base = |listed: &'_ SnapshotFile| {
         (listed.last.map_or(0, |last| last.index), listed.time_ms, listed.size_bytes)
     };
-    let (current, current_ms, _) = base(listing.last.as_ref()?);
+    let (current, current_ms, current_bytes) = base(listing.last.as_ref()?);
     let mut bases = Vec::new();
     if log_begins_after == 0 {
         bases.push(Base { index: 0, time_ms: 0, size_bytes: 0, path: None });
@@ -207,6 +220,20 @@ pub fn retain(
         }
     }
     bases.push(Base { index: current, time_ms: current_ms, size_bytes: 0, path: None });
+    // A snapshot without a readable header keeps its log, because the next read may succeed. It is no younger than its
+    // successor, so it expires by that time. An intact file under a wrong name is the operator's, and stays.
+    let unreadable = listing.unreadable.iter().filter(|error| error.is_io() || error.is_damage());
+    for path in unreadable.filter_map(StorageError::file) {
+        match index_in_name(path) {
+            Some(index) if index < log_begins_after => removable.push(path.to_owned()),
+            Some(index) if index < current => {
+                let next = bases.partition_point(|base| base.index <= index);
+                let time_ms = bases[next].time_ms;
+                bases.insert(next, Base { index, time_ms, size_bytes: current_bytes, path: Some(path) });
+            }
+            _ => {}
+        }
+    }
 
     let newest = bases.len() - 1;
     // Begin with the last base that existed at the start of the retention period.

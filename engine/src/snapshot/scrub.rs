@@ -100,7 +100,7 @@ fn compare_last(dir: &DataDir, keyring: &Keyring) -> Result<Comparison> {
 }
 
 fn open_older(path: &Path, keyring: &Keyring) -> Result<Reader> {
-    let reader = open_file(path, keyring).map_err(|error| error.advise(retention::ADVICE))?;
+    let reader = open_file(path, keyring).map_err(|error| error.advise_unless_io(retention::ADVICE))?;
     retention::check_name(path, &reader.header).map(|()| reader)
 }
 
@@ -116,7 +116,7 @@ fn check_snapshot(
     match (checked, advice) {
         (Ok(Some(_)), _) => {}
         (Ok(None), _) => return ControlFlow::Break(()),
-        (Err(finding), Some(advice)) => observer.found(finding.advise(advice)),
+        (Err(finding), Some(advice)) => observer.found(finding.advise_unless_io(advice)),
         (Err(finding), None) => observer.found(finding),
     }
     ControlFlow::Continue(())

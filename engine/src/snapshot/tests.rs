@@ -69,6 +69,30 @@ fn a_snapshot_is_sent_to_another_node_under_a_separate_key() {
 }
 
 #[test]
+fn a_failed_read_at_any_offset_is_no_damage() {
+    struct FailingDevice;
+    impl Read for FailingDevice {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(rustix::io::Errno::IO.into())
+        }
+    }
+    let (_root, dir, keyring) = fresh();
+    let state = crate::state::State::new().root();
+    write(&dir, &keyring, &head(7), Previous::Replaced, |mut out| state.encode(&mut out)).unwrap();
+    let intact = fs::read(dir.snapshot()).unwrap();
+    let key_of = |header: &Header, encoded: &[u8]| {
+        Ok(FileKey::derive(keyring.active().secret(), &header.salt, PURPOSE, encoded))
+    };
+    for at in 0..=intact.len() {
+        let source = Box::new(io::Cursor::new(intact[..at].to_vec()).chain(FailingDevice));
+        let error = Reader::new(source, intact.len() as u64, &dir.snapshot(), &key_of)
+            .and_then(|reader| check_state(reader, &mut |_| std::ops::ControlFlow::Continue(())))
+            .unwrap_err();
+        assert!(error.is_of_device() && !error.is_damage(), "at {at}: {error}");
+    }
+}
+
+#[test]
 fn every_flipped_cut_or_added_byte_is_refused() {
     let (_root, dir, keyring) = fresh();
     write_bytes(&dir, &keyring, 7, &noise(300));

@@ -191,11 +191,12 @@ pub(super) fn open(
     recovery.unknown_up_to = damage.as_ref().map(|damage| damage.up_to);
     check(&recovery)?;
     if let Some(term_index::Damage { up_to, error }) = damage {
+        let condition = if error.is_io() { "cannot be read" } else { "is damaged" };
         tracing::error!(
             code = %error.code(),
             %error,
             up_to = up_to.index,
-            "old WAL segment is damaged: the data is intact (covered by the snapshot), but point-in-time recovery up \
+            "old WAL segment {condition}: the data is intact (covered by the snapshot), but point-in-time recovery up \
              to this entry is not possible; run `vaylix storage verify`"
         );
     }

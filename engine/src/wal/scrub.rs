@@ -128,8 +128,8 @@ impl Wal {
         let is_meant =
             |segment: &&Segment| segment.path == path || name == Name::Active { start: segment.start };
         let has_superseded = self.0.shared.state.lock().log.segments.iter().find(is_meant)?.has_superseded;
-        let is_of_content =
-            matches!(finding.code(), Code::ChecksumValidationFailure | Code::EncryptedStorageFailure);
+        let is_of_content = finding.is_io()
+            || matches!(finding.code(), Code::ChecksumValidationFailure | Code::EncryptedStorageFailure);
         let can_be_skipped = is_of_content && finding.offset() >= Some(FIRST_FRAME) && !has_superseded;
         Some(DamagedSegment { start: name.start(), closed_end: name.end(), can_be_skipped })
     }

@@ -57,6 +57,26 @@ fn many_snapshots_are_thinned_and_the_oldest_stays() {
     assert_eq!((log_after, left.len(), left[0]), (100, OLDER_MAX, 100));
 }
 
+#[test]
+fn a_snapshot_without_a_readable_header_keeps_its_log_until_it_expires() {
+    let corrupt =
+        |path: &Path| StorageError::new(Code::ChecksumValidationFailure, "header").in_file(path).damaged();
+    let failed_read = |path: &Path| StorageError::io("read", path, rustix::io::Errno::IO.into());
+    for error in [corrupt, failed_read] {
+        let mut listing = listing(4);
+        let oldest = listing.older.remove(0).path;
+        listing.unreadable = vec![error(&oldest), error(Path::new("snapshots/20270101.bin"))];
+        let plan = |age_s: u64, log_begins_after| {
+            let retention = Retention { age_ms: age_s * SECOND, bytes: u64::MAX };
+            retain(&listing, retention, 4 * SECOND, log_begins_after, |_, _| 0).unwrap()
+        };
+        assert_eq!(plan(3, 100), RetentionPlan { log_after: 100, removable: Vec::new() });
+        let removed = RetentionPlan { log_after: 200, removable: vec![oldest] };
+        assert_eq!(plan(2, 100), removed, "it has expired");
+        assert_eq!(plan(3, 101), removed, "the log does not continue it");
+    }
+}
+
 fn head(index: u64) -> Head {
     Head { last: Some(RecordId { term: 1, leader: 1, index }), time_ms: index, meta: Vec::new() }
 }

@@ -142,3 +142,16 @@ fn an_idle_log_notices_a_loss() {
     fs::remove_file(active(log.dir.root())).unwrap();
     wait_until_gone(&log);
 }
+
+#[test]
+fn a_failed_lookup_of_the_directory_is_no_loss() {
+    let parent = crate::testing::scratch();
+    let [root, away] = ["data", "away"].map(|name| parent.path().join(name));
+    let dir = DataDir::open_or_create(&root).unwrap();
+    fs::rename(&root, &away).unwrap();
+    // A link to itself fails each lookup, and not with "no such file".
+    std::os::unix::fs::symlink(&root, &root).unwrap();
+    dir.disk().presence().check_root().unwrap();
+    fs::remove_file(&root).unwrap();
+    dir.disk().presence().check_root().unwrap_err();
+}
