@@ -175,6 +175,8 @@ pub struct MemberStatus {
     pub since_last_contact: Option<Duration>,
     /// On a leader: whether the member has reported a full or failing disk.
     pub has_bad_disk: bool,
+    /// Whether the member has been asked to shut down, and still runs.
+    pub is_stopping: bool,
     /// The number of cluster secrets that the member accepts, if it has reported that.
     pub secret_count: Option<usize>,
     /// On a leader: the snapshot that it is sending to the member.
@@ -194,8 +196,9 @@ impl MemberStatus {
     /// The member's progress, as a leader reports it.
     #[must_use]
     pub fn report(&self) -> MemberReport {
-        let Self { node, matched_index, since_last_contact, has_bad_disk, secret_count, .. } = *self;
-        MemberReport { node, matched_index, since_last_contact, has_bad_disk, secret_count }
+        let Self { node, matched_index, since_last_contact, has_bad_disk, is_stopping, secret_count, .. } =
+            *self;
+        MemberReport { node, matched_index, since_last_contact, has_bad_disk, is_stopping, secret_count }
     }
 }
 
@@ -263,6 +266,8 @@ pub struct MemberReport {
     pub since_last_contact: Option<Duration>,
     /// Whether the member has reported a full or failing disk.
     pub has_bad_disk: bool,
+    /// Whether the member has been asked to shut down, and still runs.
+    pub is_stopping: bool,
     /// The number of cluster secrets that the member accepts, if it has reported that.
     pub secret_count: Option<usize>,
 }

@@ -105,6 +105,7 @@ impl Reports {
         let Some(cluster) = &status.cluster else {
             return vec![MemberStatus {
                 has_bad_disk: status.obstacle.is_some_and(|obstacle| obstacle.is_of_disk()),
+                is_stopping: false,
                 secret_count: self
                     .tls
                     .certificate()

@@ -58,6 +58,8 @@ struct Shared {
     hard_state: Mutex<HardState>,
     /// A copy of the identity in `hard_state`, for callers that must not wait for the disk.
     identity: Mutex<Identity>,
+    /// See [`LogStore::committed`].
+    committed: Mutex<Option<LogId<u64>>>,
     /// See [`LogStore::retire`].
     is_retired: AtomicBool,
     leadership_state: Arc<LeadershipState>,
@@ -87,6 +89,7 @@ impl LogStore {
             keyring,
             identity: Mutex::new(hard_state.identity),
             hard_state: Mutex::new(hard_state),
+            committed: Mutex::default(),
             is_retired: AtomicBool::new(false),
             leadership_state,
             replicators: OnceLock::new(),
@@ -178,6 +181,11 @@ impl LogStore {
             Ok(true)
         });
         stored.await.unwrap_or(false)
+    }
+
+    /// The last entry that openraft has committed in this process. It may not be applied yet.
+    pub(crate) fn committed(&self) -> Option<LogId<u64>> {
+        *self.shared.committed.lock()
     }
 
     /// The identity of this node. Never waits for the disk.
@@ -427,8 +435,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         ))
     }
 
-    /// Stores nothing. openraft calls it before it applies the entries.
+    /// Writes nothing to disk. openraft calls it before it applies the entries.
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<()> {
+        *self.shared.committed.lock() = committed;
         self.shared.leadership_state.advance_commit_index(codec::record_index(committed));
         Ok(())
     }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::handover::STATE_DIVERGED;
 use super::rpc::{MemberEntry, NodeInfo};
+use super::voter_health::STATE_DIVERGED;
 use super::{Cluster, PHASE_LAG_ENTRIES};
 use crate::host;
 use crate::readiness::Obstacle;
@@ -88,6 +88,14 @@ impl Cluster {
         }
     }
 
+    /// Whether a member, which may be this node, is known to have been asked to shut down.
+    pub(super) fn is_stopping(&self, node: u64) -> bool {
+        if node == self.id() {
+            return self.0.departure.lock().is_some();
+        }
+        self.0.voter_reports.lock().get(&node).is_some_and(|info| info.departure.is_some())
+    }
+
     fn set_departure(&self, departure: Departure) {
         *self.0.departure.lock() = Some(departure);
     }
@@ -141,10 +149,7 @@ fn decide(
     if reports.len() > 1 && reports.values().all(|info| info.departure.is_some()) {
         return stop("all running members are shutting down", ALL_STOPPING_TIME);
     }
-    let stores_entries = |info: &&NodeInfo| {
-        !has_obstacle(info, Obstacle::DiskFull) && !has_obstacle(info, Obstacle::DiskFailing)
-    };
-    let storing = reports.values().filter(stores_entries).map(|info| info.node).collect();
+    let storing = reports.values().filter(|info| info.can_store_entries()).map(|info| info.node).collect();
     if !is_quorum(&storing) || reports.values().all(|info| info.leader.is_none()) {
         return stop("the quorum is lost already", QUORUM_LOST_TIME);
     }
@@ -152,14 +157,14 @@ fn decide(
     Verdict::Needed(faults.join(", "))
 }
 
-/// Why the quorum cannot rely on a voter with this report. A voter that is drained or cannot write its audit log still
-/// stores entries and votes.
+/// Why the quorum cannot rely on a voter with this report. The voter must be able to store entries, and be up to date.
+/// It need not serve: one that is drained or cannot write its audit log still counts.
 fn fault(report: Option<&NodeInfo>, newest_index: u64) -> Option<&'static str> {
     let Some(info) = report else { return Some("does not respond") };
     let lags = info.applied_index.is_some_and(|index| index + PHASE_LAG_ENTRIES < newest_index);
     if info.departure == Some(Departure::Leaving) {
         Some("is shutting down")
-    } else if info.has_bad_disk {
+    } else if !info.can_store_entries() {
         Some("has a bad disk")
     } else if info.reason_not_to_lead.as_deref() == Some(STATE_DIVERGED) {
         Some("has a diverged state")

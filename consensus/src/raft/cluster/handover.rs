@@ -7,13 +7,15 @@
 //!
 //! A transfer needs a leader that applies its last entries and receives the request for its vote. So a leader
 //! that is [stalled](super::stall) or [unreachable](super::reachability) *resigns* instead: it stops serving
-//! and stops its heartbeats. An unreachable node gets no entry from its successor, so it cannot be elected
-//! again. A stalled node lets the others stand for [election](super::election) first.
+//! and stops its heartbeats. A stalled node lets the others stand for [election](super::election) first.
+//!
+//! The successor of an unreachable leader comes from the quorum that has reported it. A voter that still reaches the
+//! leader may be behind the same firewall, and the two would pass leadership back and forth. Such nodes get no entry
+//! from the successor, so they cannot be elected afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::departure::Departure;
@@ -22,7 +24,6 @@ use super::{Cluster, leadership_transfer};
 use crate::clock;
 use crate::host;
 use crate::limits::WINDOW_ENTRIES_MAX;
-use crate::readiness::{self, Obstacle};
 
 /// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
 /// space.
@@ -31,41 +32,15 @@ const FREE_BYTES_MIN: u64 = 4 << 20;
 /// A voter is current if it has applied all but this many of the committed entries.
 const LAG_ENTRIES_MAX: u64 = 2 * WINDOW_ENTRIES_MAX as u64;
 
-/// The reason of a quarantined node not to lead.
-pub(super) const STATE_DIVERGED: &str = "state_diverged";
-
-/// The latest reports of the other voters to this leader. Voters that did not answer are absent.
-#[derive(Default)]
-pub(super) struct VoterReports(Mutex<BTreeMap<u64, NodeInfo>>);
-
 impl Cluster {
-    pub(super) fn obstacle(&self) -> Option<Obstacle> {
-        readiness::obstacle(&self.0.log_store.wal().stats(), &self.0.applied_state)
-    }
-
-    /// Why another node should lead rather than this one.
-    pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
-        if self.is_quarantined() {
-            Some(STATE_DIVERGED)
-        } else if self.is_drained() {
-            Some("drained")
-        } else {
-            self.obstacle().map(Obstacle::name)
-        }
-    }
-
-    /// Whether this voter has reported no reason not to lead.
-    pub(super) fn is_reported_ready(&self, node: u64) -> bool {
-        self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.reason_not_to_lead.is_none())
-    }
-
-    /// Whether this member, which may be this node, is known to have a full or failing disk, or damaged files.
-    pub(super) fn has_bad_disk(&self, node: u64) -> bool {
-        if node == self.id() {
-            let has_findings = self.0.applied_state.repairs.status().has_findings;
-            return has_findings || self.obstacle().is_some_and(Obstacle::is_of_disk);
-        }
-        self.0.voter_reports.0.lock().get(&node).is_some_and(|info| info.has_bad_disk)
+    /// The voters that cannot connect to this leader, if they can elect another one among themselves.
+    pub(super) fn disconnected_quorum(&self) -> Option<BTreeSet<u64>> {
+        let own = self.node_info();
+        let reports = self.0.voter_reports.lock().clone();
+        let cannot_connect = |info: &NodeInfo| info.is_leader_unreachable && info.leader == Some(own.node);
+        let mut voters = electors(&own, &reports);
+        voters.retain(|node| reports.get(node).is_some_and(cannot_connect));
+        self.is_quorum(&voters).then_some(voters)
     }
 
     /// The number of cluster secrets that `node` is known to accept. `node` may be this node.
@@ -73,7 +48,7 @@ impl Cluster {
         if node == self.id() {
             return self.0.peers.transport.secret_count();
         }
-        self.0.voter_reports.0.lock().get(&node)?.secret_count
+        self.0.voter_reports.lock().get(&node)?.secret_count
     }
 }
 
@@ -85,7 +60,7 @@ pub(super) async fn run(cluster: Cluster) {
         cluster.0.is_short_of_space.store(is_short_of_space(&cluster).await, Ordering::Release);
         let reports = query_voters(&cluster).await;
         cluster.0.disk_speed.record_peers(reports.values());
-        *cluster.0.voter_reports.0.lock() = reports;
+        *cluster.0.voter_reports.lock() = reports;
         resign_if_useless(&cluster);
         if !has_fault!(cluster.0.leadership_state, UnreadyLeaderStays) {
             hand_over(&cluster).await;
@@ -95,17 +70,22 @@ pub(super) async fn run(cluster: Cluster) {
 
 /// A file system that does not tell its space counts as having enough.
 async fn is_short_of_space(cluster: &Cluster) -> bool {
+    if has_fault!(cluster.0.leadership_state, FindingBlocksFailover)
+        && cluster.0.applied_state.repairs.status().history_findings > 0
+    {
+        return true;
+    }
     let dir = cluster.0.log_store.dir().clone();
     let space = host::blocking(move || dir.space()).await;
     matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
 }
 
-/// The voters that can store a vote and the first entries of a new leader.
-fn voters_with_space(own: &NodeInfo, reports: &BTreeMap<u64, NodeInfo>) -> BTreeSet<u64> {
+/// The voters that can store entries, with enough margin for a leader to risk an election.
+fn electors(own: &NodeInfo, reports: &BTreeMap<u64, NodeInfo>) -> BTreeSet<u64> {
     let has_space = |info: &&NodeInfo| {
         // Releases up to 0.13 report neither their disk nor this index. They store the same log as this node.
         let known = if info.applied_index.is_some() { info } else { own };
-        !known.has_bad_disk && !known.is_short_of_space
+        known.can_store_entries() && !known.is_short_of_space
     };
     reports.values().chain([own]).filter(has_space).map(|info| info.node).collect()
 }
@@ -130,24 +110,20 @@ fn resign_if_useless(cluster: &Cluster) {
         return;
     }
     let own = cluster.node_info();
-    let reports = cluster.0.voter_reports.0.lock().clone();
-    let with_space = voters_with_space(&own, &reports);
-    let electors = || reports.values().filter(|info| with_space.contains(&info.node));
-    let cannot_reach = |info: &&NodeInfo| info.is_leader_unreachable && info.leader == Some(own.node);
+    let reports = cluster.0.voter_reports.lock().clone();
+    let mut others = electors(&own, &reports);
+    others.remove(&own.node);
     // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
     let current_index = state.applied_index().max(state.commit_index().saturating_sub(LAG_ENTRIES_MAX));
     // A costly entry takes long on every node, so only a node that is past it is better.
     let current_index = current_index + u64::from(cluster.0.applied_state.is_applying_costly_entry());
-    let is_better = |info: &NodeInfo| {
-        info.reason_not_to_lead.is_none() && info.applied_index.is_some_and(|index| index >= current_index)
-    };
-    let reason = if cluster.is_quorum(&electors().filter(cannot_reach).map(|info| info.node).collect())
-        && !has_fault!(state, UnreachableLeaderStays)
-    {
+    let is_better =
+        |info: &NodeInfo| info.can_serve() && info.applied_index.is_some_and(|index| index >= current_index);
+    let reason = if cluster.disconnected_quorum().is_some() && !has_fault!(state, UnreachableLeaderStays) {
         "a quorum cannot connect to this leader"
     } else if state.readiness.is_stalled()
-        && electors().any(is_better)
-        && cluster.is_quorum(&electors().map(|info| info.node).collect())
+        && others.iter().filter_map(|node| reports.get(node)).any(is_better)
+        && cluster.is_quorum(&others)
     {
         "this leader is stalled"
     } else {
@@ -166,15 +142,15 @@ async fn hand_over(cluster: &Cluster) {
         }
         let own = cluster.node_info();
         let target_stays =
-            cluster.0.voter_reports.0.lock().get(&target).is_some_and(|info| info.departure.is_none());
+            cluster.0.voter_reports.lock().get(&target).is_some_and(|info| info.departure.is_none());
         let reason = match cluster.reason_not_to_lead() {
             Some(reason) => reason,
             // This is no reason not to lead: a node that waits can still take over from one that is not ready.
             None if own.departure == Some(Departure::Waiting) && target_stays => "shutting_down",
             None => continue,
         };
-        let with_space = voters_with_space(&own, &cluster.0.voter_reports.0.lock());
-        if !with_space.contains(&target) || !cluster.is_quorum(&with_space) {
+        let electors = electors(&own, &cluster.0.voter_reports.lock());
+        if !electors.contains(&target) || !cluster.is_quorum(&electors) {
             continue;
         }
         match leadership_transfer::transfer_leadership_to(cluster, target).await {
@@ -195,7 +171,8 @@ mod tests {
         let info = |node, applied_index| NodeInfo { node, applied_index, ..NodeInfo::default() };
         let reports = BTreeMap::from([(2, info(2, None)), (3, info(3, Some(7)))]);
         let own = info(1, Some(7));
-        assert_eq!(voters_with_space(&own, &reports), [1, 2, 3].into());
-        assert_eq!(voters_with_space(&NodeInfo { has_bad_disk: true, ..own }, &reports), [3].into());
+        assert_eq!(electors(&own, &reports), [1, 2, 3].into());
+        let full = NodeInfo { has_bad_disk: true, reason_not_to_lead: Some("disk_full".into()), ..own };
+        assert_eq!(electors(&full, &reports), [3].into());
     }
 }

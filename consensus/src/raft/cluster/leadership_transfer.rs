@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::super::raft_status::matched;
-use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry, NodeInfo};
+use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
 use crate::leadership::LeaderId;
 use crate::limits::WINDOW_ENTRIES_MAX;
@@ -125,6 +125,8 @@ impl Cluster {
         if !self.0.leadership_state.has_resigned(leadership) {
             tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
         }
+        // Read before the wait: the voters withdraw these reports once the heartbeats have stopped.
+        let disconnected = self.disconnected_quorum();
         // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
         // the heartbeat.
         let lease = self.0.timing.lease() + self.0.timing.heartbeat / 4;
@@ -133,23 +135,17 @@ impl Cluster {
             sleep_until(due).await;
         }
         let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
+        let mut targets = self.transfer_targets();
+        if let Some(quorum) = disconnected
+            && !has_fault!(self.0.leadership_state, UnreachableSuccessor)
+        {
+            targets.retain(|node| quorum.contains(node));
+        }
+        let targets: Vec<_> = targets.into_iter().filter_map(|node| self.member(node)).collect();
         // Try the voters in turn: the best-ranked target may be unable to lead too.
-        let mut tried = Vec::new();
-        loop {
-            let is_next =
-                |listed: &MemberEntry| listed.node != leadership.node && !tried.contains(&listed.node);
-            let target = match tried.len() {
-                0 => self.transfer_targets().first().and_then(|node| self.member(*node)),
-                _ => self.voters().into_iter().find(is_next),
-            };
-            match target {
-                Some(target) => {
-                    tried.push(target.node);
-                    let answer = self.delegate(&target, &request).await;
-                    tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
-                }
-                None => tried.clear(),
-            }
+        for target in targets.iter().cycle() {
+            let answer = self.delegate(target, &request).await;
+            tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
             sleep(self.0.timing.election_min * self.0.disk_speed.peer_factor()).await;
         }
     }

@@ -14,6 +14,7 @@
 //! | `bootstrap` | bootstrap and discovery of the cluster |
 //! | `membership_change` | membership changes |
 //! | `leadership_transfer` | leadership transfer |
+//! | `voter_health` | whether a voter can store entries, and whether it can serve |
 //! | `handover` | a leader that is not ready hands over to a voter that is |
 //! | `departure` | a node that is asked to shut down waits while the quorum needs it |
 //! | `stall` | a node that is behind and applies nothing sends its clients to other nodes |
@@ -109,8 +110,9 @@ pub(in crate::raft) mod time_sync;
 mod upgrade;
 mod vote_round;
 mod voter_contact;
+mod voter_health;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -174,7 +176,8 @@ pub(crate) struct Inner {
     disk_speed: DiskSpeed,
     reachability: Reachability,
     voter_contacts: VoterContacts,
-    voter_reports: handover::VoterReports,
+    /// The latest reports of the other voters to this leader. Voters that did not respond are absent.
+    voter_reports: parking_lot::Mutex<BTreeMap<u64, NodeInfo>>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -249,7 +252,7 @@ impl Cluster {
             archive: OnceLock::new(),
             reachability: Reachability::default(),
             voter_contacts: VoterContacts::default(),
-            voter_reports: handover::VoterReports::default(),
+            voter_reports: parking_lot::Mutex::default(),
             has_founding_file: AtomicBool::new(false),
             fill: parking_lot::Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
@@ -324,6 +327,7 @@ impl Cluster {
             voter: listed.voter,
             matched_index: listed.matched_index,
             has_bad_disk: self.has_bad_disk(listed.node),
+            is_stopping: self.is_stopping(listed.node),
             secret_count: self.secret_count(listed.node),
             snapshot_transfer: inner.applied_state.sent_snapshots.progress(listed.node),
             since_last_contact: match self.leader() {
@@ -588,6 +592,7 @@ impl Cluster {
                 matched: if is_self { Some(status.last_index) } else { member.matched_index },
                 since_last_contact_ms: since_last_contact.map(clock::millis),
                 has_bad_disk: self.has_bad_disk(member.node),
+                is_stopping: self.is_stopping(member.node),
                 secret_count: self.secret_count(member.node),
             }
         };

@@ -32,7 +32,7 @@ const OTHER_HISTORY: &str = "SRV-030 this node has applied writes that its leade
      data. To keep these writes, stop all nodes and follow the quorum loss procedure to recover from this \
      node. To discard them, start this node with an empty data directory";
 
-/// Compares the last applied entry with the entries that a request of a leader names.
+/// Compares the last committed entry with the entries that a request of a leader names.
 ///
 /// # Errors
 /// `SRV-030` if only uncommitted entries differ. That proves nothing: the sender may have been deposed.
@@ -41,10 +41,10 @@ pub(super) fn check_history(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Result<(), ErrorReply> {
     let state = &cluster.0.leadership_state;
-    let Some(applied) = cluster.0.raft.data_metrics().borrow().last_applied else { return Ok(()) };
+    let Some(own) = last_committed(cluster) else { return Ok(()) };
     let entries = request.entries.iter().map(|entry| entry.log_id);
     let mut named = request.leader_commit.into_iter().chain(request.prev_log_id).chain(entries);
-    let Some(other) = named.find(|id| !can_share_log(*id, applied)) else { return Ok(()) };
+    let Some(other) = named.find(|id| !can_share_log(*id, own)) else { return Ok(()) };
     if has_fault!(state, HistoryUnchecked) {
         return Ok(());
     }
@@ -55,23 +55,31 @@ pub(super) fn check_history(
     if state.last_vote() > Some(request.vote.leader_id.into()) {
         return Ok(());
     }
-    Err(refused(format!("entry {other} contradicts entry {applied}, which this node has applied")))
+    Err(refused(format!("entry {other} contradicts entry {own}, which this node has committed")))
 }
 
-/// Compares the last applied entry with the last entry of the leader's snapshot, which is committed.
+/// Compares the last committed entry with the last entry of the leader's snapshot, which is committed.
 pub(super) fn check_snapshot(cluster: &Cluster, last: LogId<u64>) {
-    let applied = cluster.0.raft.data_metrics().borrow().last_applied;
-    if applied.is_some_and(|applied| !can_share_log(last, applied)) {
+    if last_committed(cluster).is_some_and(|own| !can_share_log(last, own)) {
         refuse_data(OTHER_HISTORY);
     }
 }
 
-/// Whether one log can hold both entries. A log has one entry per index, and its terms never decrease.
+/// The entry up to which openraft takes this node's log for the leader's, without comparing them.
+fn last_committed(cluster: &Cluster) -> Option<LogId<u64>> {
+    let applied = cluster.0.raft.data_metrics().borrow().last_applied;
+    applied.max(cluster.0.log_store.committed())
+}
+
+/// Whether one log can hold both entries. A log has one entry per index, and its leader ids never decrease.
+///
+/// Terms are not enough: nodes on old copies can elect a second leader in a term that they have forgotten. openraft orders
+/// the two by node id, and panics if a later leader commits an earlier index.
 pub(super) fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
     match one.index.cmp(&other.index) {
-        Ordering::Less => one.leader_id.term <= other.leader_id.term,
+        Ordering::Less => one.leader_id <= other.leader_id,
         Ordering::Equal => one.leader_id == other.leader_id,
-        Ordering::Greater => one.leader_id.term >= other.leader_id.term,
+        Ordering::Greater => one.leader_id >= other.leader_id,
     }
 }
 

@@ -183,6 +183,9 @@ pub(super) struct MemberContact {
     /// See [`NodeInfo::has_bad_disk`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_bad_disk: bool,
+    /// Whether the member has a [`NodeInfo::departure`]. Releases up to 0.15 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_stopping: bool,
     /// See [`NodeInfo::secret_count`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) secret_count: Option<usize>,
@@ -191,12 +194,20 @@ pub(super) struct MemberContact {
 impl From<NodeInfo> for LeaderReport {
     fn from(info: NodeInfo) -> Self {
         let member = |contact: &MemberContact| {
-            let MemberContact { node, matched, since_last_contact_ms, has_bad_disk, secret_count } = *contact;
+            let MemberContact {
+                node,
+                matched,
+                since_last_contact_ms,
+                has_bad_disk,
+                is_stopping,
+                secret_count,
+            } = *contact;
             Some(MemberReport {
                 node: NodeId::new(node)?,
                 matched_index: matched,
                 since_last_contact: since_last_contact_ms.map(Duration::from_millis),
                 has_bad_disk,
+                is_stopping,
                 secret_count,
             })
         };

@@ -18,9 +18,9 @@ fn report(node: u64, words: &str) -> Option<NodeInfo> {
             "near" => info.applied_index = Some(APPLIED_INDEX - PHASE_LAG_ENTRIES),
             "far" => info.applied_index = Some(APPLIED_INDEX - PHASE_LAG_ENTRIES - 1),
             "0.13" => info.applied_index = None,
-            "damaged" => info.has_bad_disk = true,
+            "0.15-finding" => info.has_bad_disk = true,
             reason => {
-                info.has_bad_disk = reason.starts_with("disk_");
+                info.has_bad_disk |= reason.starts_with("disk_");
                 info.reason_not_to_lead = Some(reason.to_owned());
             }
         }
@@ -54,6 +54,7 @@ fn a_node_stops_at_once_if_the_other_voters_have_a_quorum() {
         "waiting waiting waiting",
         "waiting drained audit_failing",
         "waiting near 0.13",
+        "waiting ok 0.15-finding",
         "waiting+disk_full+leaderless ok ok",
         "waiting ok ok learner+down",
         "waiting ok ok ok down",
@@ -86,7 +87,7 @@ fn a_node_that_the_quorum_needs_waits_and_names_the_cause() {
         ("waiting ok disk_full", "n3 has a bad disk"),
         ("waiting ok stalled", "n3 is stalled"),
         ("waiting ok state_diverged", "n3 has a diverged state"),
-        ("waiting damaged down", "n2 has a bad disk, n3 does not respond"),
+        ("waiting stalled down", "n2 is stalled, n3 does not respond"),
         ("waiting ok ok down", "n4 does not respond"),
         ("waiting ok ok leaving down", "n4 is shutting down, n5 does not respond"),
     ] {
@@ -111,6 +112,7 @@ fn a_node_stops_if_the_quorum_stays_lost() {
         "waiting ok down down down",
         "waiting disk_full disk_failing",
         "waiting+disk_full ok down",
+        "waiting disk_full+drained down",
         "waiting+leaderless leaderless leaderless",
     ];
     check(&clusters, &Verdict::Stop { reason: "the quorum is lost already", after: QUORUM_LOST_TIME });

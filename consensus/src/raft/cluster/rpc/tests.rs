@@ -65,6 +65,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
             matched: Some(41),
             since_last_contact_ms: None,
             has_bad_disk: false,
+            is_stopping: false,
             secret_count: None,
         }],
         log_time_ms: None,

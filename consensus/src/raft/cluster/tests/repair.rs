@@ -10,7 +10,7 @@ use vaylix_engine::{FeatureLevel, StorageError, wal};
 
 use super::super::rpc::RejoinRequest;
 use super::super::{ClusterError, rejoin};
-use super::trio::{BRISK, CALM, Trio, until};
+use super::trio::{CALM, Trio, until};
 use crate::raft::Member;
 use crate::{Node, RepairError};
 
@@ -48,22 +48,14 @@ fn first_segment(trio: &Trio, node: usize) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_member_purges_only_damage_that_would_stop_its_start_and_does_not_count_until_then() {
+async fn a_member_purges_only_damage_that_would_stop_its_start() {
     let wal = wal::Config { segment_size_bytes: 4096, initial_size_bytes: 4096, ..wal::Config::default() };
-    // The leader polls the voters once in a minimum election timeout.
-    let mut trio = Trio::start_on([BRISK, CALM, CALM], wal).await;
+    let mut trio = Trio::start_on([CALM; 3], wal).await;
     for _ in 0..20 {
         trio.set_through(&[0], "value").await;
     }
     trio.await_applied(0).await;
     let id = trio.node(1).identity().node;
-    let wait_for_report = async |trio: &Trio, is_bad: bool| {
-        until("the leader knows", || {
-            let members = trio.node(0).status().cluster?.members;
-            members.iter().any(|member| member.node == id && member.has_bad_disk == is_bad).then_some(())
-        })
-        .await;
-    };
     let segment = first_segment(&trio, 1);
     flip(&segment, 700);
     assert_eq!(count_findings(trio.node(1)), 1);
@@ -74,11 +66,10 @@ async fn a_member_purges_only_damage_that_would_stop_its_start_and_does_not_coun
 
     flip(&segment, 20);
     assert_eq!(count_findings(trio.node(1)), 1);
-    wait_for_report(&trio, true).await;
+    assert!(!trio.rpc_handler(1).0.node_info().has_bad_disk, "a leader of 0.15 would not fail over");
     trio.node(1).repair().await.unwrap();
     assert!(trio.node(1).status().repairs.has_findings, "only a verification ends that");
     assert_eq!((count_findings(trio.node(1)), segment.exists()), (0, false));
-    wait_for_report(&trio, false).await;
     trio.restart(1).await;
     assert_eq!(trio.node(1).identity().node, id);
     trio.set_through(&[0], "later").await;

@@ -1,0 +1,59 @@
+//! The health of a voter is the answer to two questions, both from its [`NodeInfo`].
+//!
+//! | Question | Decides |
+//! |---|---|
+//! | [Can it store entries?](NodeInfo::can_store_entries) | whether it counts towards a quorum: for a failover, a shutdown and the status |
+//! | [Can it serve?](NodeInfo::can_serve) | whether it should lead |
+//!
+//! Findings of a verification affect neither answer. A running node does not need those files, and a finding can last
+//! until an operator acts.
+
+use super::Cluster;
+use super::rpc::NodeInfo;
+use crate::readiness::{self, Obstacle};
+
+/// The reason of a quarantined node not to lead.
+pub(super) const STATE_DIVERGED: &str = "state_diverged";
+
+impl NodeInfo {
+    /// Whether the disk of the node is neither full nor failing.
+    pub(super) fn can_store_entries(&self) -> bool {
+        // Release 0.15 also reports a bad disk for a finding. A node with a bad disk never says that it can serve.
+        !self.has_bad_disk || self.can_serve()
+    }
+
+    /// Whether the node is [ready](crate::readiness), and neither drained nor quarantined.
+    pub(super) fn can_serve(&self) -> bool {
+        self.reason_not_to_lead.is_none()
+    }
+}
+
+impl Cluster {
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        readiness::obstacle(&self.0.log_store.wal().stats(), &self.0.applied_state)
+    }
+
+    /// Why this node cannot serve.
+    pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
+        if self.is_quarantined() {
+            Some(STATE_DIVERGED)
+        } else if self.is_drained() {
+            Some("drained")
+        } else {
+            self.obstacle().map(Obstacle::name)
+        }
+    }
+
+    /// Whether another voter has told this leader that it can serve.
+    pub(super) fn is_reported_ready(&self, node: u64) -> bool {
+        self.0.voter_reports.lock().get(&node).is_some_and(NodeInfo::can_serve)
+    }
+
+    /// Whether a member, which may be this node, is known to be unable to store entries.
+    pub(super) fn has_bad_disk(&self, node: u64) -> bool {
+        if node == self.id() {
+            return self.obstacle().is_some_and(Obstacle::is_of_disk);
+        }
+        self.0.voter_reports.lock().get(&node).is_some_and(|info| !info.can_store_entries())
+    }
+}
