@@ -112,7 +112,7 @@ impl Damage {
         let any = self.rng.usize(self.world.nodes());
         let leader = *self.world.leader.lock();
         let node = pick(&mut self.rng, [any, leader.unwrap_or(any)]);
-        let process = self.serving(node)?;
+        let process = self.world.serving(node)?;
         let episode = match self.rng.u8(..8) {
             0 => self.damage_majority(node, nemesis)?,
             1 | 2 => {
@@ -126,13 +126,6 @@ impl Damage {
         };
         self.world.count("faults");
         Some(episode)
-    }
-
-    /// The process of a node that runs on its own volume.
-    fn serving(&self, node: usize) -> Option<Arc<Process>> {
-        let process = self.world.process(node)?;
-        let has_log = process.server().is_some_and(|(server, _)| server.is_initialized());
-        (has_log && !self.world.machine(node).conditions.is_unmounted).then_some(process)
     }
 
     fn stop<'a>(&mut self, node: usize, nemesis: &'a mut Nemesis) -> &'a mut Option<Files> {
@@ -171,7 +164,7 @@ impl Damage {
     fn damage_majority(&mut self, first: usize, nemesis: &mut Nemesis) -> Option<Episode> {
         let count = self.world.shape.nodes;
         let nodes: Vec<_> = (first..=first + count / 2).map(|node| node % count).collect();
-        if nodes.iter().any(|node| self.serving(*node).is_none()) {
+        if nodes.iter().any(|node| self.world.serving(*node).is_none()) {
             return None;
         }
         let mut victims = Vec::new();
@@ -231,7 +224,7 @@ impl Damage {
         let is_added = || {
             let id = self.world.process(node)?.server()?.0.identity().node;
             let leader = *self.world.leader.lock();
-            let leader = self.serving(leader?)?;
+            let leader = self.world.serving(leader?)?;
             let (server, _) = leader.server()?;
             Some(leader.within(|| server.status()).cluster?.members.iter().any(|member| member.node == id))
         };
@@ -291,7 +284,7 @@ impl Damage {
     }
 
     fn start_verification(&mut self, node: usize) -> Option<oneshot::Receiver<bool>> {
-        let process = self.serving(node)?;
+        let process = self.world.serving(node)?;
         let (server, _) = process.server()?;
         if self.rng.u8(..3) == 0 {
             self.arm_crash(&process, "");
@@ -310,14 +303,15 @@ impl Damage {
 async fn verify_and_repair(process: &Process, server: &Node) -> bool {
     let name = name_of(process.node);
     for round in 0..=REPAIR_ROUNDS_MAX {
-        let mut findings = Findings(Vec::new());
+        let mut findings = Findings::default();
         assert!(server.scrub(&mut findings).is_continue());
         // Damaged records that a snapshot covers stay.
         if !server.status().repairs.has_findings {
             return true;
         }
         if round == REPAIR_ROUNDS_MAX {
-            process.world.fail(format_args!("{name} is still damaged after its repair: {:?}", findings.0));
+            let messages: Vec<_> = findings.0.iter().map(StorageError::message).collect();
+            process.world.fail(format_args!("{name} is still damaged after its repair: {messages:?}"));
         } else if let Err(error) = server.repair().await {
             process.world.note(format_args!("the repair of {name} has failed: {error}"));
             break;
@@ -326,8 +320,8 @@ async fn verify_and_repair(process: &Process, server: &Node) -> bool {
     false
 }
 
-/// The messages of the findings.
-struct Findings(Vec<String>);
+#[derive(Default)]
+pub(crate) struct Findings(pub(crate) Vec<StorageError>);
 
 impl Watch for Findings {
     fn begin(&mut self, _: u64) {}
@@ -337,15 +331,18 @@ impl Watch for Findings {
     }
 
     fn found(&mut self, finding: StorageError) {
-        self.0.push(finding.message().to_owned());
+        self.0.push(finding);
     }
 }
 
-/// A node may refuse to start only on files that are damaged. It then exits, and is started again.
+/// A node may refuse to start only on files that are damaged or unreadable. It then exits, and is started again.
 pub(crate) fn judge_failed_start(process: &Process, error: &(dyn Error + 'static)) {
     let name = name_of(process.node);
     let machine = process.world.machine(process.node);
     let is_expected = match error.downcast_ref::<StartError>() {
+        Some(StartError::Storage(error)) if process.unreadable.is_some() => {
+            error.is_io() && !error.is_damage()
+        }
         Some(StartError::Storage(error)) => machine.has_damage && error.is_damage(),
         _ => false,
     };

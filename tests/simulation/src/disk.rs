@@ -14,7 +14,7 @@ use crate::plan::CrashPoint;
 const TOTAL_BYTES: u64 = 100 << 30;
 
 pub(crate) struct Disk {
-    root: Box<Path>,
+    pub(crate) root: Box<Path>,
     state: Mutex<State>,
     pub(crate) syncs: AtomicU64,
     pub(crate) is_full: AtomicBool,

@@ -11,6 +11,7 @@
 //! | `clients` | the workload, and the promises that a client can check |
 //! | `judge` | the promises that need a look into the nodes |
 //! | `damage` | flips bits in files and wipes a replacement, beside the faults of the plan |
+//! | `false_alarms` | adds stray files and fails reads, on nodes whose data is intact |
 //! | `old_copies` | restores machines from copies, at the end of a run |
 //!
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly.
@@ -25,6 +26,7 @@ mod disk;
 #[path = "../../../engine/src/crash_simulator/durable_files.rs"]
 #[expect(dead_code, reason = "no sync fails here")]
 mod durable_files;
+mod false_alarms;
 mod journal;
 mod judge;
 mod nemesis;
@@ -43,13 +45,15 @@ use parking_lot::Mutex;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
 use self::journal::RARE_STATES;
+use self::plan::{Fault, Incident, Plan, Victim};
 use self::run::{Run, Summary};
+use self::world::seconds;
 
 /// The seeds of `cargo test`.
 const FIXED_SEEDS: Range<u64> = 0..8;
 
 /// The faults in the code that the simulator has to find, each with the words of its finding.
-const KNOWN_FAULTS: [(InjectedFault, &[&str]); 16] = [
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 19] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
     (InjectedFault::ReadIndexApplied, STALE_READ),
     (InjectedFault::ReadsUnconfirmed, STALE_READ),
@@ -67,6 +71,9 @@ const KNOWN_FAULTS: [(InjectedFault, &[&str]); 16] = [
     (InjectedFault::RejoinUnconfirmed, &["has changed its files"]),
     (InjectedFault::RepairWithoutSnapshot, &["is still damaged"]),
     (InjectedFault::NamesakeKept, NO_PROGRESS),
+    (InjectedFault::FindingBlocksFailover, NO_PROGRESS),
+    (InjectedFault::UnreachableSuccessor, NO_PROGRESS),
+    (InjectedFault::ReadErrorIsDamage, &["takes an intact file for corrupt"]),
 ];
 
 /// A stale read that misses a new key looks like its early end.
@@ -171,12 +178,33 @@ fn the_first_known_faults_are_found() {
     }
 }
 
+/// Checks that a cluster makes progress during these incidents, and that it makes none with the planted bug.
+fn expect_progress_unless(bug: InjectedFault, nodes: usize, incidents: &[Incident]) {
+    let run = Run::of_plan(Plan::scripted(nodes, incidents), None);
+    assert!(run.journal.finding.is_none(), "{run}");
+    let run = Run::of_plan(Plan::scripted(nodes, incidents), Some(bug));
+    let finding = run.journal.finding.as_deref().unwrap_or_default();
+    assert!(NO_PROGRESS.iter().any(|words| finding.contains(words)), "{bug:?} was not found:\n{run}");
+}
+
+#[test]
+fn followers_with_findings_take_over_from_a_full_leader() {
+    let full =
+        Incident { at: seconds(30), victim: Victim::Leader, fault: Fault::FullDisk, lasts: seconds(60) };
+    expect_progress_unless(InjectedFault::FindingBlocksFailover, 3, &[full]);
+}
+
+#[test]
+fn leadership_leaves_a_closed_zone() {
+    expect_progress_unless(InjectedFault::UnreachableSuccessor, 5, &plan::closed_zone(seconds(10)));
+}
+
 #[test]
 #[ignore = "long: tests/simulation/run --hours"]
 fn fresh_seeds_keep_all_promises() {
     let first = fresh_seed();
     println!("seeds from {first}");
-    let time = world::seconds(3_600 * variable("VAYLIX_SIMULATION_HOURS"));
+    let time = seconds(3_600 * variable("VAYLIX_SIMULATION_HOURS"));
     expect_no_finding(first..u64::MAX, |summary| summary.simulated >= time).expect_states(&RARE_STATES);
 }
 

@@ -154,6 +154,11 @@ impl Nemesis {
             Victim::Leader => leader.into_iter().collect(),
             Victim::Followers => self.world.nodes().filter(|node| Some(*node) != leader).collect(),
             Victim::All => self.world.nodes().collect(),
+            Victim::LowestIds(count) => {
+                let with_id = |node| Some((self.world.process(node)?.server()?.0.identity().node, node));
+                let by_id: BTreeMap<_, _> = self.world.nodes().filter_map(with_id).collect();
+                by_id.into_values().take(count).collect()
+            }
             Victim::SameAs(earlier) => self.victims.get(&earlier).copied().into_iter().collect(),
         };
         let first = *victims.first()?;
@@ -233,6 +238,8 @@ impl Nemesis {
         let nodes = self.world.shape.nodes;
         let mut conditions = vec![Conditions::default(); nodes];
         let mut links = vec![vec![Link::default(); nodes]; nodes];
+        let is_in_zone =
+            |node| self.active.iter().any(|&(victim, fault, _)| victim == node && fault == Fault::ClosedZone);
         for &(victim, fault, _) in &self.active {
             let own = &mut conditions[victim];
             match fault {
@@ -243,7 +250,7 @@ impl Nemesis {
                 Fault::SlowApply(time) => own.apply_time_max = Some(time),
                 Fault::SlowDisk(time) => own.sync_time = own.sync_time.max(time),
                 Fault::WrongClock(offset_ms) => own.clock_offset_ms = offset_ms,
-                Fault::InboundBlocked => {
+                Fault::InboundBlocked | Fault::ClosedZone => {
                     own.has_bad_network = true;
                     own.drops_clients = true;
                 }
@@ -257,6 +264,7 @@ impl Nemesis {
                         Fault::Deaf => link.is_cut |= to == victim,
                         Fault::Mute => link.is_cut |= from == victim,
                         Fault::InboundBlocked => link.drops_calls |= to == victim,
+                        Fault::ClosedZone => link.drops_calls |= !is_in_zone(from),
                         Fault::OutboundBlocked => link.drops_calls |= from == victim,
                         Fault::CutFrom(places) => link.is_cut |= other == (victim + places) % nodes,
                         Fault::Lossy(percent) => link.lost_percent = percent,

@@ -42,6 +42,8 @@ pub(crate) struct Shape {
     pub(crate) snapshot_log_bytes: u64,
     /// Whether the clocks of a minority, the nodes below `nodes / 2`, may jump.
     pub(crate) has_bad_clocks: bool,
+    /// Whether nodes keep older snapshots, and meet stray files and failed reads. Such runs have no damage.
+    pub(crate) has_false_alarms: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +61,8 @@ pub(crate) enum Victim {
     Leader,
     Followers,
     All,
+    /// So many running nodes with the lowest ids, which win the ties between successors.
+    LowestIds(usize),
     /// The victim of the incident with this number.
     SameAs(usize),
 }
@@ -72,6 +76,8 @@ pub(crate) enum Fault {
     Mute,
     /// No node and no client can connect to it. Its own connections work.
     InboundBlocked,
+    /// Like [`InboundBlocked`](Self::InboundBlocked), but the victims can connect to each other.
+    ClosedZone,
     /// It can connect to no node. Connections to it work.
     OutboundBlocked,
     /// Nothing gets to the node that is so many places further, or back.
@@ -142,6 +148,7 @@ impl Plan {
             segment_bytes: pick(rng, [4 << 10, 32 << 10]),
             snapshot_log_bytes: pick(rng, [2 << 10, 2 << 10, 16 << 10, 256 << 10]),
             has_bad_clocks: rng.u8(..4) == 0,
+            has_false_alarms: seed % 3 == 1,
         };
         let pause_max_ms = pick(rng, [4_000, 10_000, 25_000]);
         let mut incidents = Vec::new();
@@ -166,8 +173,42 @@ impl Plan {
             }
             at += millis(rng.u64(..pause_max_ms));
         }
-        Self { seed, shape, incidents, ends_with_old_copies: rng.u8(..3) == 0 }
+        let ends_with_old_copies = rng.u8(..3) == 0;
+        if shape.nodes == 5 && rng.u8(..3) == 0 {
+            incidents.extend(closed_zone(millis(rng.u64(5_000..90_000))));
+        }
+        Self { seed, shape, incidents, ends_with_old_copies }
     }
+
+    /// A run on fast machines with false alarms, and with no other faults than these.
+    pub(crate) fn scripted(nodes: usize, incidents: &[Incident]) -> Self {
+        let shape = Shape {
+            nodes,
+            step: millis(20),
+            distance: Duration::ZERO,
+            sync_time: Duration::ZERO,
+            apply_time_max: Duration::ZERO,
+            reserve_bytes: 4 << 10,
+            segment_bytes: 32 << 10,
+            snapshot_log_bytes: 256 << 10,
+            has_bad_clocks: false,
+            has_false_alarms: true,
+        };
+        Self { seed: 1, shape, incidents: incidents.to_vec(), ends_with_old_copies: false }
+    }
+}
+
+/// A firewall closes the zone of two nodes, soon after one of them has become the leader.
+pub(crate) fn closed_zone(at: Duration) -> [Incident; 2] {
+    [
+        Incident { at, victim: Victim::LowestIds(1), fault: Fault::TakesOver, lasts: Duration::ZERO },
+        Incident {
+            at: at + seconds(2),
+            victim: Victim::LowestIds(2),
+            fault: Fault::ClosedZone,
+            lasts: seconds(40),
+        },
+    ]
 }
 
 pub(crate) fn pick<T: Copy, const N: usize>(rng: &mut Rng, choices: [T; N]) -> T {

@@ -1,11 +1,12 @@
 //! One life of a node with its gateway, from a start to a crash.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, Runtime};
@@ -16,11 +17,13 @@ use vaylix_consensus::limits::STATE_CHECK_ENTRIES_DEFAULT;
 use vaylix_consensus::{
     Acknowledge, AppendQueue, BoxFuture, ClusterConfig, Config, Node, NodeIdentity, RpcHandler, Seed, Status,
 };
+use vaylix_engine::snapshot::Retention;
 use vaylix_engine::{BackupDir, DataDir, wal};
 
 use crate::damage;
 use crate::disk::Disk;
 use crate::durable_files::{self, CrashMode, Files};
+use crate::false_alarms::fail_reads;
 use crate::journal::as_speaker;
 use crate::network::Transport;
 use crate::plan::CrashPoint;
@@ -34,6 +37,9 @@ const DISK_POLL_INTERVAL: Duration = millis(100);
 
 pub(crate) const FOUNDING_FILE: &str = "new-cluster";
 
+/// Short, so that a follower that was away still needs a snapshot.
+const SHORT_RETENTION: Retention = Retention { age_ms: 2_000, bytes: u64::MAX };
+
 const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 
 pub(crate) struct Process {
@@ -44,6 +50,8 @@ pub(crate) struct Process {
     /// The start, by the true time and by the clock of the runtime.
     started: (Duration, Instant),
     injected_fault: Option<InjectedFault>,
+    /// The name and content of a file that this process cannot read, so that it must not start.
+    pub(crate) unreadable: Option<(PathBuf, Bytes)>,
     pub(crate) running: Mutex<Running>,
 }
 
@@ -98,6 +106,7 @@ impl Process {
                 ..wal::Config::default()
             },
             snapshot_log_bytes: Some(shape.snapshot_log_bytes),
+            pitr: if shape.has_false_alarms { SHORT_RETENTION } else { Retention::NONE },
             cluster: Some(ClusterConfig {
                 joins: false,
                 rejoins_after_damage: true,
@@ -113,6 +122,9 @@ impl Process {
             ..Config::new(dir.join("data"))
         };
         let node = Node::start_clustered(config, Arc::new(Transport(self.clone()))).await?;
+        if self.unreadable.is_some() {
+            self.world.fail(format_args!("{} has started without an intact file", name_of(self.node)));
+        }
         self.running.lock().first_status = Some(node.status());
         let mut audit = audit::Settings::new(dir.join("audit.log"));
         // The audit log keeps its thread. No event may depend on real time, or fill its queue.
@@ -217,6 +229,11 @@ impl Driver {
         if let Some(files) = files {
             durable_files::restore(files, &data);
         }
+        let unreadable = world.machine(node).unreadable_at_start.take().and_then(|name| {
+            let content = files?.get(&name)?.clone();
+            fail_reads(&data, &name);
+            Some((name, content))
+        });
         let runtime = world.new_runtime();
         let disk_seed = world.rng().u64(..);
         let process = Arc::new(Process {
@@ -226,6 +243,7 @@ impl Driver {
             disk: Arc::new(Disk::new(&data, disk_seed)),
             started: (world.now(), runtime.block_on(async { Instant::now() })),
             injected_fault,
+            unreadable,
             running: Mutex::default(),
         });
         let mut machine = world.machine(node);
@@ -262,7 +280,8 @@ impl Driver {
         let Self { process, runtime, _dir } = self;
         let (world, node) = (&process.world, process.node);
         process.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
-        let (mode, files) = process.disk.take_remains().unwrap();
+        let (mode, mut files) = process.disk.take_remains().unwrap();
+        files.extend(process.unreadable.clone());
         let has_lost_power = mode != CrashMode::Killed;
         let mut machine = world.machine(node);
         machine.process = None;

@@ -8,6 +8,7 @@ use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
 use crate::clients::Clients;
 use crate::damage::Damage;
+use crate::false_alarms::FalseAlarms;
 use crate::journal::Journal;
 use crate::judge::Judge;
 use crate::nemesis::Nemesis;
@@ -29,14 +30,20 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn of(seed: u64, injected_fault: Option<InjectedFault>) -> Self {
-        let plan = Plan::draw(seed);
+        Self::of_plan(Plan::draw(seed), injected_fault)
+    }
+
+    pub(crate) fn of_plan(plan: Plan, injected_fault: Option<InjectedFault>) -> Self {
+        let seed = plan.seed;
         let world = World::new(plan.shape, seed);
         let clients = Clients::start(&world);
         let mut nemesis = Nemesis::new(&world, &plan, clients.operator.clone(), injected_fault);
         let mut judge = Judge::new(&world);
         let mut damage = Damage::new(&world, clients.operator.clone(), seed);
+        let mut false_alarms = FalseAlarms::new(&world, seed);
         while !world.has_finding() {
             damage.step(&mut nemesis);
+            false_alarms.step(&mut nemesis);
             nemesis.step();
             clients.take_turn();
             world.advance();

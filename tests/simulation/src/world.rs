@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -56,6 +57,8 @@ pub(crate) struct Machine {
     pub(crate) has_old_copy: bool,
     /// Whether a file has a flipped bit, so that the node may refuse to start, or end when it reads that file.
     pub(crate) has_damage: bool,
+    /// A file that the next process cannot read.
+    pub(crate) unreadable_at_start: Option<PathBuf>,
     pub(crate) conditions: Conditions,
 }
 
@@ -120,6 +123,13 @@ impl World {
 
     pub(crate) fn process(&self, node: usize) -> Option<Arc<Process>> {
         self.machine(node).process.clone().filter(|process| process.is_alive())
+    }
+
+    /// The process of a node that runs on its own volume.
+    pub(crate) fn serving(&self, node: usize) -> Option<Arc<Process>> {
+        let process = self.process(node)?;
+        let has_log = process.server().is_some_and(|(server, _)| server.is_initialized());
+        (has_log && !self.machine(node).conditions.is_unmounted).then_some(process)
     }
 
     /// A runtime whose time passes only while all its tasks wait.
