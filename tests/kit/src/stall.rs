@@ -4,6 +4,7 @@
 //! unlike in a suspended process.
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -70,10 +71,23 @@ impl Stall {
         Self::inject(id, "error=EIO")
     }
 
+    /// Makes the reads of one file fail instead of the syncs, as on a network disk that is briefly away.
+    ///
+    /// # Errors
+    /// As [`Stall::begin`].
+    pub fn begin_failing_reads(id: u32, file: &Path) -> Result<Self> {
+        let file = file.to_str().context("the path is not UTF-8")?;
+        Self::attach(id, &["-P", file, "-e", "trace=read,pread64", "-e", "inject=read,pread64:error=EIO"])
+    }
+
     fn inject(id: u32, fault: &str) -> Result<Self> {
-        let inject = format!("inject=fdatasync,fsync:{fault}");
+        Self::attach(id, &["-e", "trace=fdatasync,fsync", "-e", &format!("inject=fdatasync,fsync:{fault}")])
+    }
+
+    fn attach(id: u32, options: &[&str]) -> Result<Self> {
         let tracer = isolated("strace")
-            .args(["-f", "-e", "trace=fdatasync,fsync", "-e", &inject, "-o", "/dev/null", "-p"])
+            .args(options)
+            .args(["-f", "-o", "/dev/null", "-p"])
             .arg(id.to_string())
             .stdin(Stdio::null())
             .stderr(Stdio::piped())

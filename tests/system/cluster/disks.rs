@@ -9,7 +9,7 @@ use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{self, set_command};
 use vaylix_testkit::{Mount, Server, Stall, binary};
 
-use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, until};
+use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, STABLE_ELECTIONS, TIMEOUT, until};
 
 /// Calls of a node by its former id. They take as long as several elections.
 const CALLS: usize = 15;
@@ -191,15 +191,80 @@ fn a_node_exits_if_the_others_have_gone_on_from_older_copies() {
     }
     (0..10).for_each(|_| cluster.set("k", b"new"));
 
-    let reason = "has applied writes that its leader lacks";
-    match cluster.nodes[newest].try_start() {
+    expect_exit_for_other_history(&mut cluster.nodes[newest]);
+}
+
+/// Starts a node whose snapshot has writes that its leader lacks. It must exit, and keep its snapshot and its log.
+fn expect_exit_for_other_history(node: &mut Node) {
+    let stored = |node: &Node| {
+        let found = pitr(&["inspect", "--data-dir", node.dir().to_str().unwrap()]);
+        let window: Vec<_> =
+            found.lines().filter(|line| line.contains("_restorable_")).map(str::to_owned).collect();
+        assert!(!window.is_empty(), "{found}");
+        (window, std::fs::read(node.dir().join("snapshot.bin")).unwrap())
+    };
+    let before = stored(node);
+    let reason = "SRV-030 this node has applied writes that its leader lacks";
+    match node.try_start() {
         Ok(()) => {
-            let mut server = cluster.nodes[newest].server.take().unwrap();
-            server.wait_for_log(reason).unwrap();
+            let mut server = node.server.take().unwrap();
+            if !server.startup_log().iter().any(|line| line.contains(reason)) {
+                server.wait_for_log(reason).unwrap();
+            }
             assert_eq!(server.wait().unwrap().code(), Some(3));
         }
         Err(refusal) => assert!(refusal.to_string().contains(reason), "{refusal}"),
     }
+    assert_eq!(stored(node), before);
+}
+
+/// The nodes on old copies elect a second leader in the term of the lost writes. Its higher id makes it the later one.
+#[test]
+fn a_node_exits_if_the_others_have_repeated_its_term() {
+    let flags = [&STABLE_ELECTIONS[..], &["--wal-segment-size-bytes", "1048576"]].concat();
+    let mut cluster = Cluster::start(3, &flags);
+    let mut by_id = [0, 1, 2];
+    by_id.sort_by_cached_key(|node| {
+        until("its id", || cluster.id_of(&cluster.nodes[*node].name)?.parse::<u64>().ok())
+    });
+    let [lowest, older @ ..] = by_id;
+    let term = |cluster: &Cluster| -> u64 {
+        until("the term", || cluster.status(cluster.find_leader()?)?.get("current_term").parse().ok())
+    };
+    cluster.promote(older[0], TIMEOUT).unwrap();
+    cluster.set("k", b"shared");
+    cluster.expect_everywhere("k", b"shared");
+    let copies = TempDir::new().unwrap();
+    for node in older {
+        cluster.nodes[node].signal("STOP");
+        copy(cluster.nodes[node].dir(), &copies.path().join(node.to_string()));
+        cluster.nodes[node].signal("CONT");
+    }
+    cluster.promote(lowest, TIMEOUT).unwrap();
+    (0..20).for_each(|_| cluster.set("k", b"only copy"));
+    cluster.nodes[lowest].call(&Command::Save).unwrap();
+    let lost_term = term(&cluster);
+    for node in by_id.into_iter().rev() {
+        cluster.kill(node);
+    }
+    for node in older {
+        cluster.nodes[node].wipe();
+        copy(&copies.path().join(node.to_string()), cluster.nodes[node].dir());
+        cluster.nodes[node].start();
+    }
+    // A busy machine may have needed more than one election above.
+    while term(&cluster) < lost_term {
+        cluster.promote(cluster.followers()[0], TIMEOUT).unwrap();
+    }
+    cluster.set("k", b"new");
+
+    expect_exit_for_other_history(&mut cluster.nodes[lowest]);
+    for node in older {
+        cluster.kill(node);
+    }
+    restore_in_place(cluster.nodes[lowest].dir());
+    cluster.nodes[lowest].start();
+    cluster.nodes[lowest].expect("k", b"only copy");
 }
 
 /// It has to store its vote first, which waits for the disk.

@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::http;
+use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Mount, http};
 
+use crate::disks::stop_and_move;
 use crate::support::{Cluster, FAST_ELECTIONS, Node, until};
 
 const REJOIN: &str = "--cluster-rejoin-after-damage";
@@ -19,7 +21,7 @@ const REJOIN: &str = "--cluster-rejoin-after-damage";
 const IN_RECORDS: u64 = 700;
 const IN_CONTENT: u64 = 130;
 
-fn flip(path: &Path, offset: u64) {
+pub(crate) fn flip(path: &Path, offset: u64) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -171,7 +173,7 @@ fn a_running_member_finds_and_repairs_damage_on_its_schedule() {
 }
 
 /// Starts the node, and checks that it refuses with this advice and changes no file.
-fn expect_refusal(node: &mut Node, advice: &str) {
+pub(crate) fn expect_refusal(node: &mut Node, advice: &str) {
     let before = files(node.dir());
     let refusal = node.try_start().unwrap_err().to_string();
     assert!(refusal.contains(advice), "{refusal}");
@@ -263,4 +265,29 @@ fn a_member_that_has_set_its_files_aside_bootstraps_no_cluster_with_empty_nodes(
         }
         assert_eq!(cluster.find_leader(), None);
     }
+}
+
+#[test]
+fn a_full_member_names_the_files_that_it_has_set_aside() {
+    let Some(mount) = Mount::new(16) else { return };
+    let mut cluster = Cluster::start(3, &[REJOIN, "--wal-segment-size-bytes", "1048576"]);
+    let small = cluster.followers()[0];
+    stop_and_move(&mut cluster.nodes[small], &mount);
+    flip(&mount.data_dir().join("vote.bin"), IN_CONTENT);
+    cluster.nodes[small].start();
+    cluster.set("k", b"v");
+    cluster.nodes[small].expect("k", b"v");
+    let mut numbers = 0..;
+    until("an error that names the directory", || {
+        mount.fill();
+        if cluster.nodes[small].health().get("reason").is_none_or(|reason| reason != "disk_full") {
+            let number = numbers.next()?;
+            cluster.set(&format!("k{number}"), &noise(200_000, number));
+        }
+        cluster
+            .log(small)
+            .iter()
+            .any(|line| line.contains("disk full") && line.contains("/damaged"))
+            .then_some(())
+    });
 }

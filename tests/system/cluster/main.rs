@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "what the servers said is of use when a test fails")]
 
+mod administrator;
 mod archive;
 mod coordination;
 mod current_reads;
@@ -10,6 +11,7 @@ mod disks;
 mod etcd;
 mod etcd_monitors;
 mod failover;
+mod false_alarms;
 mod feature_flags;
 mod followers;
 mod forming;
@@ -26,4 +28,5 @@ mod theft;
 mod time;
 mod tls;
 mod transfer;
+mod upstream;
 mod watches;
