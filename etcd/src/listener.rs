@@ -10,8 +10,8 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
-use vaylix_access::etcd::{Etcd, LastToken, TokenKey};
-use vaylix_access::{Access, BoxFuture, Gateway, Metric, Reports, SharedConnection};
+use vaylix_access::etcd::{Etcd, LastToken};
+use vaylix_access::{Access, BoxFuture, Gateway, Metric, Reports, SharedConnection, TokenKey};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_fairness::User;
 use vaylix_http::{

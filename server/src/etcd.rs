@@ -5,8 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::runtime::Handle;
 use tracing::info;
-use vaylix_access::Access;
-use vaylix_access::etcd::TokenKey;
+use vaylix_access::{Access, TokenKey};
 use vaylix_etcd::{KEY_BYTES_DEFAULT, Settings, VALUE_BYTES_DEFAULT, connections_within};
 use vaylix_http::Socket;
 use vaylix_tls::SharedTlsConfig;

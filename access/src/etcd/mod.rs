@@ -52,7 +52,6 @@ pub use vaylix_engine::state::Listing;
 
 pub use self::signed_token::LastToken;
 pub use self::watches::{EventId, KeyEvent, Notice, SpanWatches, Subject};
-pub use crate::core::auth::token_key::TokenKey;
 pub use crate::core::settings::TOKEN_TTL_DEFAULT;
 
 /// How long a call waits for a leader, and the pause between its attempts.

@@ -214,10 +214,10 @@ impl Issuers {
                 Ok((signed_on, verified.details()))
             }))
         };
-        let mut outcome = self.change_as_node(&log_in).await?;
+        let mut outcome = self.change_as_node(log_in).await?;
         if outcome.as_ref().is_err_and(|rejection| rejection.reason == people::NAME_TAKEN) {
             self.release_name(&id_token, verifier).await?;
-            outcome = self.change_as_node(&log_in).await?;
+            outcome = self.change_as_node(log_in).await?;
         }
         Ok(outcome.map_err(|rejection| super::unless_final(rejection, is_final)))
     }
