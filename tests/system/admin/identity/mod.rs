@@ -1,9 +1,11 @@
 //! Single sign-on and workload identity, against a mock provider.
 
+mod every_path;
 mod failover;
 mod people;
 mod programs;
 mod provider;
+mod tunnel;
 
 use std::time::Duration;
 
@@ -15,11 +17,14 @@ use crate::tokens::{by_token, change};
 
 /// Sets the issuer `corp` for programs and people, which fetches its keys.
 fn set_issuer(server: &Server, provider: &Provider) -> Value {
-    let settings = json!({
+    change(server, "PUT", "/v1/issuers/corp", issuer_settings(provider))["issuer"].take()
+}
+
+fn issuer_settings(provider: &Provider) -> Value {
+    json!({
         "url": provider.url, "caPem": provider.ca_pem, "audience": AUDIENCE,
         "clientId": CLIENT_ID, "clientSecret": CLIENT_SECRET,
-    });
-    change(server, "PUT", "/v1/issuers/corp", settings)["issuer"].take()
+    })
 }
 
 /// Creates a user without credentials and a role of the same name, which can read and write all keys.

@@ -3,12 +3,15 @@
 use std::sync::mpsc;
 
 use serde_json::{Value, json};
+use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::{Server, http, wait};
+use vaylix_testkit::{Server, binary, ctl, http, wait};
 
 use super::provider::{CLIENT_SECRET, Provider, now};
 use super::{
-    audit_log, await_event, await_refusal, create_user, events, remove_rule, set_issuer, text, trust, user_of,
+    audit_log, await_event, await_refusal, create_user, events, remove_rule, set_issuer, settled_user_of,
+    text, trust, user_of,
 };
 use crate::support::{admin_address, call, call_as, caught_up_leader, stable_cluster};
 use crate::tokens::{PASSWORD, by_token, change, create_token};
@@ -259,4 +262,108 @@ fn a_backup_has_issuers_rules_and_the_token_limit_but_no_client_secret_or_people
     assert!(issuer["name"] == "corp" && issuer["hasClientSecret"] != true, "{issuer}");
     assert!(!get("/v1/users").to_string().contains(ANN));
     assert_limited();
+}
+
+/// A server on which the group `shop-devs` has the role `shop`.
+fn start(provider: &Provider) -> Server {
+    let server = Server::start(&["--etcd-port", "0"]).unwrap();
+    set_issuer(&server, provider);
+    create_user(&server, "shop");
+    trust(&server, ("groups", "shop-devs"), "role", "shop");
+    server
+}
+
+/// The message of a login that is refused.
+fn refusal(server: &Server, provider: &Provider, person: &Value) -> String {
+    let answer = post(server, "/v1/login/finish", &authorize(server, provider, person));
+    assert_eq!(answer["code"], "SRV-008", "{answer}");
+    text(&answer["detail"])
+}
+
+#[test]
+fn a_refusal_shows_the_claims_of_the_person_and_no_value_of_a_rule() {
+    let provider = Provider::start();
+    let server = start(&provider);
+    trust(&server, ("department", "finance"), "role", "shop");
+    trust(&server, ("project_id", "42"), "user", "shop");
+    let claims = r#"the token has no claim department, groups is ["guests"]"#;
+    let message = refusal(&server, &provider, &ann(&["guests"]));
+    assert_eq!(message, format!("client authentication failed: no trust rule gives you a role ({claims})"));
+    await_event(&server, "auth", &[("subject", "ann-1"), ("claims", claims)]);
+    let listed = ctl::run(&server, "audit list --type auth").ok();
+    assert!(listed.contains(&format!("ann-1: no_rule: {claims}")), "{listed}");
+
+    let nameless = json!({ "groups": ["shop-devs"], "nickname": "ann" });
+    let message = refusal(&server, &provider, &nameless);
+    assert!(message.contains("nickname") && message.contains("--name-claim"), "{message}");
+
+    let message = refusal(&server, &provider, &ann(&[&provider.token(&json!({})), &"é".repeat(5000)]));
+    assert!(
+        message.contains(r#"["eyJ…","éé"#) && message.ends_with("é…)") && message.len() < 1000,
+        "{message}"
+    );
+}
+
+#[test]
+fn an_app_role_admits_a_person_whose_groups_were_left_out() {
+    let provider = Provider::start();
+    let server = start(&provider);
+    let person = json!({ "email": ANN, "_claim_names": { "groups": "src1" }, "roles": ["Staff"] });
+    assert!(refusal(&server, &provider, &person).contains("use app roles"));
+    create_user(&server, "staff");
+    trust(&server, ("roles", "Staff"), "role", "staff");
+    assert_eq!(log_in(&server, &provider, &person)["roles"], json!(["staff"]));
+}
+
+#[test]
+fn a_person_of_a_former_issuer_is_replaced_only_by_a_login_that_needs_the_name() {
+    let former = Provider::start();
+    let server = start(&former);
+    let earlier = text(&log_in(&server, &former, &ann(&["shop-devs"]))["token"]);
+    let lease = Etcd::new(&server, &earlier).call("lease/grant", &json!({ "TTL": 600 }));
+    log_in(&server, &former, &json!({ "sub": "bo", "email": "bo@example.com", "groups": "shop-devs" }));
+    let lists =
+        |path: &str, wanted: &str| change(&server, "GET", path, Value::Null).to_string().contains(wanted);
+    assert!(lists("/v1/leases", ANN), "{lease}");
+
+    let provider = Provider::start();
+    set_issuer(&server, &provider);
+    refusal(&server, &provider, &ann(&["guests"]));
+    assert!(lists("/v1/users", ANN), "a login without a role replaces nobody");
+    log_in(&server, &provider, &json!({ "sub": "ann-2", "email": ANN, "groups": "shop-devs" }));
+    let details = [("former_issuer_url", &*former.url), ("former_subject", "ann-1"), ("subject", "ann-2")];
+    assert_eq!(await_event(&server, "rbac_drop_user", &details)["details"]["target_user"], ANN);
+    assert_eq!(settled_user_of(&server, &earlier).unwrap_err(), "SRV-007");
+    assert!(!lists("/v1/leases", ANN), "the new person inherits no lease");
+    assert!(lists("/v1/users", "bo@example.com"));
+    assert!(refusal(&server, &provider, &ann(&["shop-devs"])).contains("another user is named"));
+}
+
+#[test]
+fn a_restore_and_the_next_login_say_that_the_client_secret_is_missing() {
+    let provider = Provider::start();
+    let server = start(&provider);
+    change(&server, "POST", "/v1/backups", json!({ "name": "b", "withUsers": true }));
+    let restore_warns = || {
+        let restored = ctl::run(&server, "backup restore b --with-users --yes");
+        assert_eq!(restored.status, 0, "{}", restored.stderr);
+        restored.stderr.contains("--client-secret-file")
+    };
+    assert!(!restore_warns(), "an unchanged issuer keeps its secret");
+    change(&server, "DELETE", "/v1/issuers/corp", Value::Null);
+    assert!(restore_warns());
+    assert!(refusal(&server, &provider, &ann(&["shop-devs"])).contains("no client secret"));
+}
+
+#[test]
+fn a_context_without_a_login_mentions_single_sign_on() {
+    let server = Server::start(&[]).unwrap();
+    change(&server, "PUT", "/v1/users/vaylix/password", json!({ "password": PASSWORD }));
+    // The context as `vaylixctl logout` leaves it.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let contexts = format!("current = 'a'\n[contexts.a]\nendpoints = ['{}']", admin_address(&server));
+    std::fs::write(&file, contexts).unwrap();
+    let mut command = binary::CTL.command().unwrap();
+    command.arg("--config").arg(file.path()).arg("whoami");
+    outcome(command).fails(2, &["a password is required", "vaylixctl login"]);
 }

@@ -17,7 +17,7 @@ use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Server, binary, ctl, grpc, http, wait};
 
-use super::provider::{CLIENT_SECRET, Provider, now, unsigned};
+use super::provider::{AUDIENCE, CLIENT_SECRET, Provider, now, unsigned};
 use super::{
     audit_log, await_event, create_user, events, remove_rule, set_issuer, settled_user_of, text, trust,
     user_of,
@@ -36,7 +36,7 @@ fn start(provider: &Provider, flags: &[&str]) -> Server {
     server
 }
 
-fn flags_address(server: &Server) -> SocketAddr {
+pub(super) fn flags_address(server: &Server) -> SocketAddr {
     address_after(server.startup_log(), "feature flags listen on ").unwrap()
 }
 
@@ -211,7 +211,13 @@ fn a_new_key_under_an_old_id_is_fetched_when_a_token_needs_it() {
 
 /// The request and the response of flagd's sync protocol, without their fields.
 #[derive(prost::Message)]
-struct Synced {}
+pub(super) struct Synced {}
+
+/// The address of OFREP's event stream, with the ticket of this token.
+fn events_path(server: &Server, token: &str) -> Option<String> {
+    let (_, all) = ofrep(flags_address(server), ALL, &[("x-api-key", token)], &json!({}));
+    all["eventStreams"][0]["endpoint"]["requestUri"].as_str().map(str::to_owned)
+}
 
 /// A stream on each listener.
 struct Streams {
@@ -219,6 +225,9 @@ struct Streams {
     control: http::Events,
     etcd: Streaming<WatchResponse>,
     flags: Streaming<Synced>,
+    ofrep: http::Events,
+    ofrep_address: SocketAddr,
+    ofrep_path: String,
 }
 
 impl Streams {
@@ -248,7 +257,12 @@ impl Streams {
         let mut flags: Streaming<Synced> =
             grpc::streaming(&connection, "/flagd.sync.v1.FlagSyncService/SyncFlags", request).await.ok()?;
         flags.message().await.ok()??;
-        Some(Self { data, control, etcd, flags })
+
+        let ofrep_address = flags_address(server);
+        let ofrep_path = events_path(server, token)?;
+        let mut ofrep = http::Events::open(ofrep_address, &ofrep_path, &[]).unwrap();
+        ofrep.await_event("message").ok()?;
+        Some(Self { data, control, etcd, flags, ofrep, ofrep_address, ofrep_path })
     }
 
     async fn expect_end(mut self) {
@@ -262,6 +276,8 @@ impl Streams {
         assert!(ended.contains("invalid auth token"), "{ended}");
         let ended = tokio::time::timeout(TIMEOUT, self.flags.message()).await.unwrap().unwrap_err();
         assert_eq!(ended.code(), Code::Unauthenticated, "{ended:?}");
+        wait::until("the end of OFREP's events", || self.ofrep.next_event().unwrap().is_none().then_some(()));
+        assert_eq!(http::Events::open(self.ofrep_address, &self.ofrep_path, &[]).unwrap().head.status, 401);
     }
 }
 
@@ -374,4 +390,70 @@ fn the_tools_take_a_jwt_without_a_user() {
     whoami(&foreign).fails(1, &["SRV-007", "configured issuer"]);
     change(&server, "PUT", "/v1/users/vaylix/password", json!({ "password": foreign }));
     assert_eq!(whoami(&foreign).json()["user"], "vaylix");
+}
+
+#[test]
+fn the_ticket_of_a_jwt_opens_only_flag_events_and_cannot_be_altered() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    trust(&server, ("sub", "web"), "user", "shop");
+    let token = provider.token(&json!({}));
+    let path = events_path(&server, &token).unwrap();
+    let status = |path: &str| http::Events::open(flags_address(&server), path, &[]).unwrap().head.status;
+    assert_eq!(status(&path), 200);
+    assert_eq!(events_path(&server, &token).unwrap(), path, "a new ticket would change the ETag");
+    assert!(!token.split('.').any(|part| path.contains(part)), "{path}");
+    for way in Way::ALL {
+        assert!(way.send(&server, path.split_once("ticket=").unwrap().1).is_err(), "{way:?}");
+    }
+    let later = events_path(&server, &provider.token(&json!({ "exp": now() + 7200 }))).unwrap();
+    let (later_claims, _) = later.rsplit_once('_').unwrap();
+    let (_, mac) = path.rsplit_once('_').unwrap();
+    assert_eq!(status(&format!("{later_claims}_{mac}")), 401);
+}
+
+#[test]
+fn a_metric_counts_failing_fetches_until_the_keys_are_uploaded() {
+    let provider = Provider::start();
+    let mut server = start(&provider, &["--metrics-bind", "127.0.0.1:0"]);
+    let has_failures = |server: &Server, count: usize| {
+        let page = http::get(server.metrics_address().unwrap(), "/metrics").unwrap().text();
+        page.contains(&format!("\nvaylix_issuer_fetches_failing {count}\n")).then_some(())
+    };
+    assert!(has_failures(&server, 0).is_some());
+    let keys = provider.key_set().to_string();
+    provider.withdraw_all_keys();
+    // A new leader fetches at once.
+    server.stop("TERM").unwrap();
+    server.restart().unwrap();
+    wait::until("a failed fetch", || has_failures(&server, 1));
+    let settings = json!({ "url": provider.url, "audience": AUDIENCE, "keysJson": keys });
+    change(&server, "PUT", "/v1/issuers/corp", settings);
+    wait::until("no failed fetch", || has_failures(&server, 0));
+}
+
+#[test]
+fn only_the_jwt_keys_of_a_spiffe_bundle_verify_tokens() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    trust(&server, ("sub", "web"), "user", "shop");
+    let by_x509_key = provider.token(&json!({}));
+    provider.rotate();
+    let mut bundle = provider.key_set();
+    bundle["keys"][0]["use"] = "x509-svid".into();
+    bundle["keys"][1]["use"] = "jwt-svid".into();
+    let settings = json!({ "url": provider.url, "audience": AUDIENCE, "keysJson": bundle.to_string() });
+    change(&server, "PUT", "/v1/issuers/corp", settings);
+    assert_eq!(user_of(&server, &provider.token(&json!({}))).unwrap(), "shop");
+    assert_eq!(settled_user_of(&server, &by_x509_key).unwrap_err(), "SRV-007");
+}
+
+#[test]
+fn trust_add_warns_of_a_star_that_is_no_wildcard() {
+    let provider = Provider::start();
+    let server = start(&provider, &[]);
+    for (condition, warns) in [("email=*@example.com", true), ("sub=a/*:b*", true), ("sub=a/*", false)] {
+        let added = ctl::run(&server, &format!("trust add corp {condition} --user shop"));
+        assert_eq!((added.status, added.stderr.contains("only a final *")), (0, warns), "{condition}");
+    }
 }

@@ -127,6 +127,14 @@ impl Provider {
         state.keys = vec![newest];
     }
 
+    pub(super) fn withdraw_all_keys(&self) {
+        self.state().keys.clear();
+    }
+
+    pub(super) fn key_set(&self) -> Value {
+        self.state().key_set()
+    }
+
     /// Publishes only a new key, under the id of the one that signed.
     pub(super) fn replace_key(&self) {
         let id = self.key_id();
@@ -217,6 +225,9 @@ fn serve(socket: TcpStream, tls: Arc<ServerConfig>, url: &str, state: &Mutex<Sta
     let (status, answer) = match head.split(" HTTP/").next() {
         Some("GET /.well-known/openid-configuration") => ("200 OK", discovery(url)),
         Some("GET /keys") => ("200 OK", state.lock().unwrap().key_set()),
+        Some("POST /token") if header("authorization").is_none() => {
+            ("401 Unauthorized", json!({ "error": "invalid_client" }))
+        }
         Some("POST /token") => match state.lock().unwrap().redeem(header("authorization"), &body) {
             Some(id_token) => ("200 OK", json!({ "id_token": id_token, "token_type": "Bearer" })),
             None => ("400 Bad Request", json!({ "error": "invalid_grant" })),
