@@ -233,6 +233,9 @@ def the_manifests_match_the_server_and_each_other(binary: pathlib.Path) -> None:
         peers = ",".join(f"{name}@{name}.{governing}.default.svc:9173" for name in names)
         require(settings["VAYLIX_CLUSTER_PEERS"] == peers, f"the peers are not {peers}")
         require(stateful["spec"]["podManagementPolicy"] == "Parallel", "nodes that wait for each other must start at once")
+        grace_period = pod["spec"]["terminationGracePeriodSeconds"]
+        require(grace_period == int(settings["VAYLIX_SHUTDOWN_WAIT_SECONDS"]) + 120, "the grace period does not follow the wait")
+        require(grace_period < 24 * 3600, "the grace period ends after the drain deadline of EKS Auto Mode")
         labels = pod["metadata"]["labels"]
         ports = {port["name"] for port in server["ports"]}
         services = of_kind(found, "Service")

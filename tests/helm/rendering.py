@@ -105,10 +105,60 @@ def a_rendered_upgrade_with_an_existing_secret_allows_no_bootstrap() -> None:
 
 
 def the_servers_anti_affinity_does_not_concern_the_setup_job() -> None:
-    values: Object = {"affinity": {"nodeAffinity": {"a": 1}, "podAntiAffinity": {"b": 1}}}
-    values["podLabels"] = {"team": "shop"}
-    job = helm("template db --show-only templates/setup.yaml", values).succeeded()
-    assert "nodeAffinity" in job and "podAntiAffinity" not in job and "team" not in job, job
+    def affinity(term: Object) -> Object:
+        rules = {
+            "requiredDuringSchedulingIgnoredDuringExecution": [term],
+            "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term}],
+        }
+        return {"nodeAffinity": {"a": 1}, "podAntiAffinity": rules}
+
+    exemption = {"key": "vaylix-setup", "operator": "DoesNotExist"}
+    has_team = {"key": "team", "operator": "Exists"}
+    labels = {"team": "shop"}
+    cases: list[tuple[Object | None, Object | None]] = [
+        ({"matchLabels": labels}, {"matchLabels": labels, "matchExpressions": [exemption]}),
+        ({"matchExpressions": [has_team]}, {"matchExpressions": [has_team, exemption]}),
+        ({}, {"matchExpressions": [exemption]}),
+        (None, None),
+    ]
+    for selector, expected in cases:
+        values = {"affinity": affinity({"labelSelector": selector}), "podLabels": labels}
+        job = helm("template db --show-only templates/setup.yaml", values).succeeded()
+        assert "nodeAffinity" in job and "podAntiAffinity" not in job, job
+        assert "team: shop" in job and 'vaylix-setup: "true"' in job, job
+        servers = helm("template db --show-only templates/statefulset.yaml", values).succeeded()
+        (rendered,) = re.findall(r" affinity: (.*)", servers)
+        assert json.loads(rendered) == affinity({"labelSelector": expected}), rendered
+
+
+def the_grace_period_follows_the_wait() -> None:
+    def setting(wait: object) -> Object:
+        return {"settings": {"shutdown-wait-seconds": wait}}
+
+    def variable(**source: object) -> Object:
+        return {"extraEnv": [{"name": "VAYLIX_SHUTDOWN_WAIT_SECONDS", **source}]}
+
+    unknown = 86400
+    cases: list[tuple[Object, int]] = [
+        ({}, 43200),
+        ({"image": "vaylix:0.14.0", "extraEnv": None}, 43200),
+        (setting(0), 0),
+        (setting(2_000_000), 2_000_000),
+        (setting("0_600"), 600),
+        (setting("2h"), 7200),
+        (setting("1h30m5s"), 5405),
+        (setting("1.5 Hours"), 5400),
+        (setting("2 weeks 1 day"), 15 * 86400),
+        (setting("5000ms"), unknown),
+        (setting("2 months"), unknown),
+        (setting(60) | variable(value="10min"), 600),
+        (setting(60) | variable(value="$(WAIT)"), unknown),
+        (setting(60) | variable(valueFrom={"configMapKeyRef": {"name": "a", "key": "b"}}), unknown),
+    ]
+    for values, wait in cases:
+        rendered = helm("template db --show-only templates/statefulset.yaml", values).succeeded()
+        periods = re.findall(r"^ {6}terminationGracePeriodSeconds: (.*)", rendered, re.MULTILINE)
+        assert periods == [str(wait + 120)], f"{values}: {periods}"
 
 
 def a_setting_overrides_a_default() -> None:
@@ -147,6 +197,7 @@ if __name__ == "__main__":
         the_setup_job_is_rendered_only_where_it_has_work_and_can_run,
         a_rendered_upgrade_with_an_existing_secret_allows_no_bootstrap,
         the_servers_anti_affinity_does_not_concern_the_setup_job,
+        the_grace_period_follows_the_wait,
         a_setting_overrides_a_default,
         the_service_account_token_is_mounted_only_on_request,
         each_section_with_commands_has_a_scenario,

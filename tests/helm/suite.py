@@ -25,6 +25,7 @@ DEFAULT = [
     "lost_secret",
     "kustomize",
     "existing_secrets",
+    "admission",
 ]
 # A scenario mostly waits for probes.
 LANE_COUNT = 5

@@ -20,8 +20,9 @@ spec:
         # Whom `kubectl logs` and `kubectl exec` mean, also where another container is beside it.
         kubectl.kubernetes.io/default-container: vaylix
     spec:
-      # A day for VAYLIX_SHUTDOWN_WAIT_SECONDS, and two minutes to transfer leadership and take a snapshot.
-      terminationGracePeriodSeconds: 86520
+      # VAYLIX_SHUTDOWN_WAIT_SECONDS, and two minutes to transfer leadership and take a snapshot. Keep it shorter than the
+      # node pool's drain deadline, or Karpenter ignores the disruption budget.
+      terminationGracePeriodSeconds: 43320
       # It asks nothing of Kubernetes.
       automountServiceAccountToken: false
       # Kubernetes would set VAYLIX_PORT to something like tcp://10.0.0.1:9173, after the service of that name.
@@ -76,9 +77,9 @@ spec:
             - name: VAYLIX_PASSWORD
               valueFrom:
                 secretKeyRef: { name: vaylix, key: password }
-            # A pod that the quorum needs keeps serving after it is deleted.
+            # A pod that the quorum needs keeps serving after it is deleted. Change terminationGracePeriodSeconds with this value.
             - name: VAYLIX_SHUTDOWN_WAIT_SECONDS
-              value: "86400"
+              value: "43200"
             # [::] takes IPv4 and IPv6. Images before 0.15 default to IPv4.
             - name: VAYLIX_BIND
               value: "[::]"

@@ -9,7 +9,7 @@ from release import CURRENT_CHART, Release
 
 
 def main() -> None:
-    for version in released.COMMITS:
+    for version in "0.13", "0.14":
         release = Release(f"from-{version[2:]}", image=released.image(version))
         release.chart = released.chart(version)
         release.upgrade()

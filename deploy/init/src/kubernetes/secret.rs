@@ -46,6 +46,7 @@ impl Contents<'_> {
                 "annotations": {
                     "kubectl.kubernetes.io/last-applied-configuration": null,
                     "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+                    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
                     "kustomize.toolkit.fluxcd.io/prune": "disabled",
                     "helm.sh/resource-policy": "keep",
                 },
