@@ -1,9 +1,59 @@
 //! With `--shutdown-wait-seconds`, a node that the quorum needs keeps serving after SIGTERM.
 
+use vaylix_testkit::wire::DEFAULT_LOGIN;
+use vaylix_testkit::{ctl, http};
+
 use crate::support::{Cluster, until};
 
 fn has_logged(cluster: &mut Cluster, node: usize, text: &str) -> bool {
     cluster.log(node).iter().any(|line| line.contains(text))
+}
+
+fn get(cluster: &Cluster, node: usize, path: &str) -> String {
+    let login = http::basic(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1);
+    let address = cluster.admin_address(node).unwrap();
+    until(path, || {
+        let response = http::request(address, "GET", path, &[("authorization", &login)], &[]).unwrap();
+        (response.status == 200).then(|| response.text())
+    })
+}
+
+/// The names of the members that this command of `vaylixctl` lists as stopping.
+fn stopping_members(cluster: &Cluster, node: usize, command: &str) -> Vec<String> {
+    let output = ctl::run(cluster.server(node).unwrap(), command).stdout;
+    let rows = output.lines().filter(|row| row.ends_with(" stopping"));
+    rows.map(|row| row.split(' ').next().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_waiting_node_shows_in_members_and_in_its_metrics() {
+    // With four voters, there is a follower that only learns of the wait from the leader.
+    let mut cluster = Cluster::start(4, &["--shutdown-wait-seconds", "3600"]);
+    cluster.set("key", b"value");
+    cluster.expect_everywhere("key", b"value");
+    let (leader, followers) = cluster.roles();
+    let waiting = followers[1];
+    cluster.kill(followers[0]);
+    cluster.nodes[waiting].signal("TERM");
+
+    let expected = [cluster.nodes[waiting].name.clone()];
+    for node in [leader, waiting, followers[2]] {
+        for command in ["members", "status"] {
+            until(command, || (stopping_members(&cluster, node, command) == expected).then_some(()));
+            let unasked = get(&cluster, node, &format!("/v1/cluster/{command}"));
+            assert!(!unasked.contains("stopping"), "{unasked}");
+        }
+        let gauge = format!("\nvaylix_node_stopping {}\n", u8::from(node == waiting));
+        assert!(get(&cluster, node, "/metrics").contains(&gauge), "node {node} lacks {gauge}");
+    }
+
+    cluster.nodes[followers[0]].start();
+    cluster.nodes[waiting].wait();
+    cluster.nodes[waiting].start();
+    until("no member is stopping", || {
+        let members = get(&cluster, leader, "/v1/cluster/members?withStopping=true");
+        (members.matches(r#""stopping":false"#).count() == 4).then_some(())
+    });
 }
 
 #[test]

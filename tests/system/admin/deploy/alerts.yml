@@ -378,6 +378,35 @@ tests:
             exp_annotations:
               summary: "the clock on a differs by 1m 30s from the cluster time used for key expiry"
               description: "Synchronise the clocks on all nodes. Cluster time adjusts gradually after a clock is corrected. See docs/clustering.md, When a node fails."
+  # a waits for a broken member. b waits for five minutes of a rollout.
+  - interval: 1m
+    input_series:
+      - { series: 'vaylix_node_stopping{job="vaylix",instance="a"}', values: "0 1x20" }
+      - { series: 'vaylix_node_stopping{job="vaylix",instance="b"}', values: "0 1x5 0x15" }
+    alert_rule_test:
+      - { eval_time: 6m, alertname: VaylixNodeWaitsToStop, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: VaylixNodeWaitsToStop
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: page }
+            exp_annotations:
+              summary: "a is waiting to shut down, because the quorum needs it"
+              description: "It stops when --shutdown-wait-seconds is over, even if the cluster then loses its quorum. Its log names the members to repair. See docs/server.md, Stopping."
+  # An identity provider is down for 40 minutes, during which the leader changes.
+  - interval: 1m
+    input_series:
+      - { series: 'vaylix_issuer_fetches_failing{job="vaylix",instance="a"}', values: "1x20 0x30" }
+      - { series: 'vaylix_issuer_fetches_failing{job="vaylix",instance="b"}', values: "0x20 1x19 0x10" }
+    alert_rule_test:
+      - { eval_time: 25m, alertname: VaylixIssuerKeysStale, exp_alerts: [] }
+      - eval_time: 35m
+        alertname: VaylixIssuerKeysStale
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "the leader cannot fetch the signing keys of an identity provider"
+              description: "JWTs signed with a new key are refused. Run vaylixctl issuer list to see why. See docs/identity.md, Provider outages."
+      - { eval_time: 45m, alertname: VaylixIssuerKeysStale, exp_alerts: [] }
   # Only b finishes the rotation of its secret.
   - interval: 4m
     input_series:
