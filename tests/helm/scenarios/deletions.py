@@ -11,6 +11,7 @@ def main() -> None:
     release.upgrade()
     make_a_pod_wait(release)
     with section("Rollouts") as take:
+        retry(take("members"), "stopping")
         retry(take("logs"))
         repair = take("delete pod vaylix-0")
         waiting = get("pod vaylix-2")["metadata"]["uid"]

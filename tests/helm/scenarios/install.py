@@ -8,7 +8,7 @@ from application import Application, url_in
 from checks import save_authority
 from commands import retry, shell
 from kubectl import get, patch, secret
-from manual import section
+from manual import command, section
 from release import Release
 
 from harness.processes import running
@@ -59,4 +59,5 @@ def an_upgrade_stops_no_second_pod(release: Release, wait_for_writes: Callable[[
     release.wait_for_ready(1, 2)
     release.try_upgrade(image="localhost/mistyped", imagePullPolicy="Never").succeeded()
     release.wait_for_delayed_shutdown(2)
+    retry(command("Rollouts", "members") + " | grep ^vaylix-2", "stopping")
     wait_for_writes(10)

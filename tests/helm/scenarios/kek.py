@@ -8,13 +8,14 @@ from release import Release
 
 
 def main() -> None:
+    with section("Replacing a volume") as take:
+        replacement = [take("delete pvc"), take("delete pod")]
     release = Release()
     release.upgrade()
     with Application(create_url(release)).writing(), section("Adding a key-encryption key") as take:
         shell(take("openssl"))
         shell(take("create secret"))
         release.try_upgrade(kek={"secret": "vaylix-kek"}).succeeded()
-        replacement = [take("delete pvc"), take("delete pod")]
         for pod in 2, 1, 0:
             retry(f"kubectl logs vaylix-{pod} --previous", "key-encryption key")
             others = {0, 1, 2} - {pod}

@@ -4,10 +4,10 @@ import secrets
 from pathlib import Path
 
 from application import Application, create_url
-from commands import shell
+from commands import retry, shell
 from kubectl import create_secret
 from manual import command, section
-from node.images import IMAGE
+from node.images import IMAGE, PAUSE_IMAGE
 from release import Release
 
 
@@ -20,7 +20,24 @@ def main() -> None:
     with application.writing():
         release.lose_volumes(int(release.leader()[-1]))
         release.wait_for_rollout()
+        a_new_volume_removes_the_damaged_files(release)
     a_survivor_restores_the_cluster(release, application)
+
+
+def a_new_volume_removes_the_damaged_files(release: Release) -> None:
+    volume = release.volume(2)
+    release.break_pod(2)
+    release.wait_for_ready(0, 1)
+    retry("kubectl get pod vaylix-2 -o jsonpath='{.status.containerStatuses[0].image}'", PAUSE_IMAGE)
+    (volume / "snapshot.bin").write_bytes(b"corrupt" * 100)
+    shell("kubectl delete pod vaylix-2")
+    release.wait_for_rollout()
+    assert (volume / "damaged").exists(), "the pod has not set its files aside"
+    with section("Replacing a volume") as take:
+        shell(take("delete pvc"))
+        shell(take("delete pod"))
+    release.wait_for_rollout()
+    assert not (release.volume(2) / "damaged").exists(), "the pod still has the damaged files"
 
 
 def a_survivor_restores_the_cluster(release: Release, application: Application) -> None:
