@@ -78,16 +78,6 @@ impl ContinuousWriters {
         })
     }
 
-    /// The longest time after `start` without an acknowledgement from any node, up to the last acknowledgement.
-    #[must_use]
-    pub fn longest_gap_since(&self, start: Instant) -> Duration {
-        let written = self.shared.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let times = written.iter().map(|write| write.acknowledged).filter(|at| *at > start);
-        let mut times: Vec<_> = std::iter::once(start).chain(times).collect();
-        times.sort_unstable();
-        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
-    }
-
     /// Ends the clients, and reads all acknowledged writes at `leader`. Returns their number, and the keys of those
     /// that are missing.
     ///

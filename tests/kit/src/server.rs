@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
@@ -175,17 +175,6 @@ impl Server {
             }
         }
         Ok(times)
-    }
-
-    /// The part of a core that it uses, measured for `window`.
-    ///
-    /// # Errors
-    /// When the system does not say, because it has ended.
-    pub fn processor_load(&self, window: Duration) -> Result<f64> {
-        let (before, begun) = (self.processor_time()?, Instant::now());
-        // The measurement is the waiting.
-        std::thread::sleep(window);
-        Ok((self.processor_time()? - before).as_secs_f64() / begun.elapsed().as_secs_f64())
     }
 
     /// What it logged before it was ready.

@@ -239,16 +239,6 @@ impl Running {
         })
     }
 
-    /// The latencies of the acknowledged writes that were invoked after `start`, sorted.
-    #[must_use]
-    pub fn latencies_since(&self, start: u64) -> Vec<Duration> {
-        let writes = self.shared.writes.lock().unwrap_or_else(PoisonError::into_inner);
-        let later = writes.iter().filter(|(invoked, _)| *invoked >= start);
-        let mut latencies: Vec<_> = later.map(|(from, to)| Duration::from_nanos(to - from)).collect();
-        latencies.sort_unstable();
-        latencies
-    }
-
     /// Ends the clients, and reads every key they wrote once more from the leader.
     ///
     /// # Errors

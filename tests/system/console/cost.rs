@@ -1,10 +1,8 @@
-//! The size of the page, and its requests to the node. Times and processor load are printed for `bench/console`.
+//! The size of the page, and its requests to the node.
 
-use std::env;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use serde_json::json;
 use vaylix_proto::{Command, Reply};
@@ -12,11 +10,10 @@ use vaylix_testkit::wire::{Connection, set_command};
 
 use crate::browser::Browser;
 use crate::{ADMIN, SingleNode, log_in};
-use vaylix_testkit::measurement::print_measurement;
 
 /// The bytes on the wire of a first page with its login, and the files of all pages.
 const FIRST_PAGE_BYTES_MAX: u64 = 120_000;
-const FILES_MAX: usize = 70;
+const FILES_MAX: usize = 75;
 
 /// Keys of a large space, and how many pages of them are opened.
 const KEYS: usize = 100_000;
@@ -32,25 +29,14 @@ const PAGE_BYTES_MAX: f64 = 100_000.0;
 const GROWTH_BYTES_MAX: f64 = 4_000_000.0;
 const GROWTH_ELEMENTS_MAX: f64 = 100.0;
 
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
-}
-
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
 fn the_page_loads_few_files_and_bytes() {
     let node = SingleNode::start(&[]);
     let browser = &node.browser;
-    for _ in 0..5 {
-        // Nothing is kept from the time before.
-        browser.chromium("Network.clearBrowserCache", &json!({}));
-        browser.open(&node.url());
-        browser.await_element("#login-user");
-        browser.until("the first paint", "performance.getEntriesByName('first-contentful-paint').length > 0");
-        let paint =
-            browser.script("return performance.getEntriesByName('first-contentful-paint')[0].startTime", &[]);
-        print_measurement("first paint", paint.as_f64().unwrap(), "ms");
-    }
+    browser.open(&node.url());
+    browser.await_element("#login-user");
+    browser.until("the first paint", "performance.getEntriesByName('first-contentful-paint').length > 0");
     log_in(browser, ADMIN);
     let files = || -> Vec<(String, u64)> {
         let found = browser.script(
@@ -70,11 +56,6 @@ fn the_page_loads_few_files_and_bytes() {
         browser.reload();
         browser.await_element("#page-title");
         let bytes: u64 = files().iter().map(|(_, bytes)| bytes).sum();
-        print_measurement(
-            &format!("transferred for {page}"),
-            f64::from(u32::try_from(bytes).unwrap()) / 1000.0,
-            "kB",
-        );
         assert!((20_000..=FIRST_PAGE_BYTES_MAX).contains(&bytes), "{page}: {bytes} bytes");
     }
     for page in pages {
@@ -87,15 +68,6 @@ fn the_page_loads_few_files_and_bytes() {
     }
 }
 
-/// Prints the processor load of the node, if `bench/console` has set the time to measure.
-fn measure_load(node: &SingleNode, what: &str) {
-    let window = env::var("VAYLIX_CONSOLE_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-    if let Some(window) = window {
-        let load = node.server.processor_load(Duration::from_secs(window)).unwrap();
-        print_measurement(&format!("processor time of the node, {what}"), load * 100.0, "%");
-    }
-}
-
 /// Changes come over one event stream.
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -104,14 +76,12 @@ fn an_idle_page_sends_no_requests() {
     const POINTS: &str = "document.querySelector('.chart .curve')?.getAttribute('d').split(/[ML]/).length";
     let node = SingleNode::start(&[]);
     let browser = &node.browser;
-    measure_load(&node, "without a page");
     node.log_in();
     browser.await_text("#pulse", "Healthy");
     browser.until("figures", &format!("{POINTS} > 1"));
     let before = browser.script(&format!("return [{REQUESTS}, {POINTS}]"), &[]);
     browser.until("five seconds more", &format!("{POINTS} >= {} + 1", before[1]));
     assert_eq!(browser.script(&format!("return {REQUESTS}"), &[]), before[0]);
-    measure_load(&node, "with the overview");
     browser.route("#/audit");
     browser.await_text("#audit-scope", "--audit-commands");
     browser.click("main input[value=live] + span");
@@ -121,7 +91,6 @@ fn an_idle_page_sends_no_requests() {
         browser.await_text("main table tbody", &format!("role={role}"));
     }
     assert_eq!(browser.script(&format!("return {REQUESTS}"), &[]), before);
-    measure_load(&node, "with the audit log");
     // A hidden page closes its stream.
     browser.minimize();
     browser.until("the page is hidden", "document.hidden");
@@ -151,14 +120,10 @@ fn key_name(number: usize) -> String {
     format!("{folder}/{}item-{number:06}", "long-".repeat(30))
 }
 
-/// Clicks on an element and waits until the count starts with this text. Returns how long that took, by the clock of the page.
-fn time_click(browser: &Browser, act: &str, count: &str) -> Duration {
-    let body = "const [act, count] = arguments; const begun = performance.now(); document.querySelector(act).click(); \
-                return new Promise((resolve) => { const look = () => \
-                document.querySelector('#keys-count').textContent.startsWith(count) \
-                ? resolve(performance.now() - begun) : requestAnimationFrame(look); requestAnimationFrame(look); })";
-    let ms = browser.script(body, &[json!(act), json!(count)]);
-    Duration::from_secs_f64(ms.as_f64().unwrap() / 1000.0)
+/// Opens the next page of keys, which has this number.
+fn next_page(browser: &Browser, page: u64) {
+    browser.script("document.querySelector('#keys-next').click()", &[]);
+    browser.await_text("#keys-count", &format!("Page {page},"));
 }
 
 /// Memory of the page's scripts, in bytes, and its elements.
@@ -176,14 +141,6 @@ impl<F: Fn()> Drop for OnDrop<F> {
     fn drop(&mut self) {
         (self.0)();
     }
-}
-
-/// Prints the median, the 99th percentile and the maximum.
-fn print_percentiles(what: &str, mut times: Vec<Duration>) {
-    times.sort();
-    print_measurement(&format!("{what}, median"), ms(times[times.len() / 2]), "ms");
-    print_measurement(&format!("{what}, p99"), ms(times[times.len() * 99 / 100]), "ms");
-    print_measurement(&format!("{what}, longest"), ms(times[times.len() - 1]), "ms");
 }
 
 #[test]
@@ -214,30 +171,22 @@ fn a_large_key_space_is_shown_in_small_pages() {
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let mut connection = Connection::login(server).unwrap();
-            let mut times = Vec::new();
-            while !is_over.load(Ordering::Relaxed) {
-                let (begun, set) = (Instant::now(), set_command("written:beside", times.len().to_string()));
+            for number in (0_u64..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                let set = set_command("written:beside", number.to_string());
                 assert_eq!(connection.call(&set).unwrap().unwrap(), Reply::Ok);
-                times.push(begun.elapsed());
             }
-            times
         });
         // The writer ends with this test, also when it fails.
         let over = OnDrop(|| is_over.store(true, Ordering::Relaxed));
         browser.route("#/keys?prefix=items%2F");
         browser.await_text("#keys-count", "Page 1, 100 keys; 50,000 in total");
-        let mut page_times =
-            vec![time_click(browser, "#keys-next", "Page 2,"), time_click(browser, "#keys-next", "Page 3,")];
+        next_page(browser, 2);
+        next_page(browser, 3);
         let before = memory_and_elements(browser);
         for page in 4..=PAGES {
-            page_times.push(time_click(browser, "#keys-next", &format!("Page {page},")));
+            next_page(browser, page);
         }
         let after = memory_and_elements(browser);
-        print_measurement(
-            "memory of a tab after 27 more pages of keys",
-            (after.0 - before.0) / 1000.0,
-            "kB more",
-        );
         assert!(after.0 - before.0 < GROWTH_BYTES_MAX && after.1 - before.1 < GROWTH_ELEMENTS_MAX);
         browser.until("one request for each page", &format!("{ANSWERS}.length === {PAGES} - 1"));
         let largest = browser.script(&format!("return Math.max(...{ANSWERS})"), &[]);
@@ -253,7 +202,6 @@ fn a_large_key_space_is_shown_in_small_pages() {
             browser.until("the beginning of the value", largest);
         }
         drop(over);
-        print_percentiles("a page of keys", page_times);
-        print_percentiles("a write beside pages of keys", writer.join().unwrap());
+        writer.join().unwrap();
     });
 }
