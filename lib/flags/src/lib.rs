@@ -15,6 +15,7 @@
 //! | `set` | all flags of a set, and which of them it has room for |
 //! | `edit` | creates and switches a flag, and rolls it out |
 //! | `targeting` | pauses a flag, and lists, adds and removes its rules |
+//! | `words` | describes the targeting in sentences |
 //! | `limits` | every limit |
 
 mod budget;
@@ -30,6 +31,7 @@ mod served;
 mod set;
 mod shared_rules;
 pub mod targeting;
+mod words;
 
 pub use context::Context;
 pub use flag::{EVALUATORS, Flag, METADATA, lacks_default_variant, validate};

@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::v1::*;
+use vaylix_flags::Flag;
 use vaylix_proto::Code;
 
 use self::rules::RuleVerb;
@@ -323,7 +324,30 @@ async fn get(mut session: Session, choice: &Choice) -> Result<(), Error> {
         ("Serves", gives(&flag)),
         ("Revision", flag.modified_revision.to_string()),
     ]);
-    session.ui.show(&answer, &format!("{summary}\n\n{}", rules::rules_table(&answer)))
+    let mut parts = vec![summary, rules::rules_table(&answer)];
+    if session.ui.is_table() && (flag.has_rules_when_resumed || !flag.rollout.is_empty()) {
+        // Only the stored definition says what a rollout is split by.
+        let request = GetKeyRequest { key: flag.key.clone(), reveal: Some(false), escaped: false };
+        match session.client.call(Kind::READ, request).await {
+            Ok(stored) => parts.extend(targeting_text(&flag, &stored.entry.unwrap_or_default())),
+            Err(error) => {
+                print_status(&escaped(&format!("warning: cannot describe the targeting: {error}")))?
+            }
+        }
+    }
+    session.ui.show(&answer, &parts.join("\n\n"))
+}
+
+/// None if the key is masked, or has changed since the flag was read.
+fn targeting_text(flag: &FlagSummary, stored: &KeyEntry) -> Option<String> {
+    if stored.modified_revision != flag.modified_revision {
+        return None;
+    }
+    let sentences = Flag::parse(&flag.name, &stored.value).ok()?.sentences();
+    let lines = Vec::from_iter(sentences.iter().map(|line| escaped(line)));
+    let is_in_effect = flag.enabled && flag.paused_variant.is_empty() && flag.problem.is_empty();
+    let heading = if is_in_effect { "Targeting" } else { "Targeting (not in effect)" };
+    Some(format!("{heading}:\n  {}", lines.join("\n  ")))
 }
 
 async fn delete(mut session: Session, change: &Change) -> Result<(), Error> {

@@ -1,0 +1,124 @@
+//! Translates a flag's targeting into sentences. An expression that has no exact wording is shown as JSON.
+//!
+//! `web/flag-logic.js` does the same for the console.
+
+use serde_json::Value;
+
+use crate::Flag;
+use crate::edit::variant_name;
+use crate::rule::operation;
+
+impl Flag {
+    /// One line for each branch of the targeting, indented by its depth. A pause is left out.
+    #[must_use]
+    pub fn sentences(mut self) -> Vec<String> {
+        self.resume();
+        sentences(&self.definition.targeting.unwrap_or_default())
+    }
+}
+
+fn sentences(targeting: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut rest = targeting;
+    while let Some(("if", operands)) = operation(rest) {
+        let (pairs, last) = operands.as_chunks();
+        for [test, served] in pairs {
+            let test = condition(test, false);
+            if served.get("if").is_some() {
+                lines.push(format!("If {test}:"));
+                lines.extend(sentences(served).iter().map(|line| format!("  {line}")));
+            } else {
+                lines.push(format!("If {test}, serve {}.", result(served)));
+            }
+        }
+        rest = last.first().unwrap_or(&Value::Null);
+    }
+    let verb = if lines.is_empty() { "Serve" } else { "Otherwise, serve" };
+    lines.push(format!("{verb} {}.", result(rest)));
+    lines
+}
+
+fn condition(logic: &Value, is_nested: bool) -> String {
+    match operation(logic) {
+        Some((operator @ ("and" | "or"), operands @ [_, ..])) => {
+            let parts = Vec::from_iter(operands.iter().map(|operand| condition(operand, true)));
+            let text = parts.join(&format!(" {operator} "));
+            if is_nested { format!("({text})") } else { text }
+        }
+        Some(("!", [operand])) => format!("not ({})", condition(operand, false)),
+        Some(("$ref", [Value::String(name)])) => format!("the shared rule {name} matches"),
+        _ => comparison(logic).unwrap_or_else(|| logic.to_string()),
+    }
+}
+
+fn comparison(logic: &Value) -> Option<String> {
+    let (left, verb, right) = match operation(logic)? {
+        ("var", _) => return Some(format!("{} is truthy", property(logic)?)),
+        ("in", [left, Value::Array(values)]) if !values.is_empty() => {
+            let values = Vec::from_iter(values.iter().map(Value::to_string));
+            return Some(format!("{} is one of {}", property(left)?, values.join(", ")));
+        }
+        ("sem_ver", [left, Value::String(relation), right]) => {
+            return Some(format!("{} is a version {relation} {right}", property(left)?));
+        }
+        ("in", [part, whole]) => (whole, "contains", part),
+        ("==" | "===", [left, right]) => (left, "is", right),
+        ("!=" | "!==", [left, right]) => (left, "is not", right),
+        ("<", [left, right]) => (left, "is less than", right),
+        ("<=", [left, right]) => (left, "is at most", right),
+        (">", [left, right]) => (left, "is greater than", right),
+        (">=", [left, right]) => (left, "is at least", right),
+        ("starts_with", [left, right]) => (left, "starts with", right),
+        ("ends_with", [left, right]) => (left, "ends with", right),
+        _ => return None,
+    };
+    Some(format!("{} {verb} {right}", property(left)?))
+}
+
+fn result(logic: &Value) -> String {
+    let words = match operation(logic) {
+        Some(("fractional", operands)) => rollout(operands),
+        Some(("$ref", [Value::String(name)])) => Some(format!("the result of the shared rule {name}")),
+        _ if logic.is_null() => Some("the default variant".to_owned()),
+        _ => variant_name(logic),
+    };
+    words.unwrap_or_else(|| format!("the result of {logic}"))
+}
+
+/// None if a variant or a weight is computed.
+fn rollout(operands: &[Value]) -> Option<String> {
+    let (split, fractions) = match operands {
+        [hashed, fractions @ ..] if !hashed.is_array() => {
+            (format!(", split by {}", hashed_properties(hashed)), fractions)
+        }
+        _ => (String::new(), operands),
+    };
+    let share = |fraction: &Value| {
+        Some((variant_name(fraction.get(0)?)?, fraction.get(1).map_or(Some(1.0), Value::as_f64)?))
+    };
+    let shares = fractions.iter().map(share).collect::<Option<Vec<_>>>()?;
+    let sum: f64 = shares.iter().map(|(_, weight)| weight).sum();
+    let percent = |weight: f64| (weight * 100_000.0 / sum).round() / 1000.0;
+    let texts = shares.iter().map(|(variant, weight)| format!("{} % {variant}", percent(*weight)));
+    (sum > 0.0).then(|| Vec::from_iter(texts).join(", ") + &split)
+}
+
+fn hashed_properties(hashed: &Value) -> String {
+    let parts = match operation(hashed) {
+        Some(("cat", parts)) => parts,
+        _ => std::slice::from_ref(hashed),
+    };
+    // Constants and the flag's own name are the same for every user.
+    let varying = parts.iter().filter(|part| part.is_object() && property(part) != Some("$flagd.flagKey"));
+    let names =
+        Vec::from_iter(varying.map(|part| property(part).map_or_else(|| part.to_string(), str::to_owned)));
+    if names.is_empty() { "a constant".to_owned() } else { names.join(" and ") }
+}
+
+/// The context property that an expression reads, if it does nothing else.
+fn property(logic: &Value) -> Option<&str> {
+    match operation(logic)? {
+        ("var", [Value::String(name)]) if !name.is_empty() => Some(name),
+        _ => None,
+    }
+}
