@@ -137,6 +137,9 @@ fixed! {
     /// The leader could not confirm its leadership, so its state may be stale.
     unconfirmed, ReplicationAcknowledgementUnavailable,
         "the read could not be confirmed by a quorum; try again";
+    /// A linearizable read needs a leader. The code makes clients look for one on other nodes.
+    no_leader_for_read, FollowerWriteRejected,
+        "no leader is known: an election is in progress, or the cluster has no quorum";
     /// The node does not have the users of its cluster yet.
     users_unknown, EngineWorkerClosed,
         "this node has not loaded the cluster's users yet: it has no leader, is catching up, or is \

@@ -182,12 +182,12 @@ pub(super) async fn find_lock(gateway: &Gateway, key: Key) -> Result<Option<(Loc
 }
 
 /// Reads leases from one state, off the threads that serve connections: there may be many. It is the applied state,
-/// so a caller that needs current data has to wait for it first.
+/// so a caller that needs current data has to wait for it first. A former leader refuses, because locks are keys.
 pub(super) async fn read_leases<T: Send + 'static>(
     gateway: &Gateway,
     read: impl FnOnce(&Gateway, &StateView) -> T + Send + 'static,
 ) -> Result<T, CallError> {
-    let view = gateway.node.read(Consistency::Stale).await.map_err(read_error)?;
+    let view = gateway.node.read(Consistency::Local).await.map_err(read_error)?;
     let own = gateway.clone();
     Ok(gateway.long_reads.run(move || read(&own, &view.reader.root())).await?)
 }

@@ -216,10 +216,10 @@ fn the_name_of_a_dropped_user_gets_advice() {
 }
 
 #[test]
-fn reads_of_a_node_without_a_majority_come_with_a_warning() {
-    let mut cluster = Cluster::start(2, &[]).unwrap();
+fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
+    let mut cluster = Cluster::start(2, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
-    let at = cluster.admin_address(leader).unwrap().to_string();
+    let at = cluster.admin_address(1 - leader).unwrap().to_string();
     let await_health = |status: i32| {
         wait::until("the health changes", || (ctl(&at, &["health"]).status == status).then_some(()));
     };
@@ -228,7 +228,7 @@ fn reads_of_a_node_without_a_majority_come_with_a_warning() {
     ctl(&at, &["prefix", "set", "f/", "--flags", "shop"]).ok();
     ctl(&at, &["flag", "create", "a"]).ok();
     assert!(!ctl(&at, &["flag", "list"]).stderr.contains(warning));
-    cluster.kill(1 - leader).unwrap();
+    cluster.kill(leader).unwrap();
     await_health(1);
     ctl(&at, &["flag", "list"]).fails(0, &[warning]);
     ctl(&at, &["flag", "eval", "a"]).fails(0, &[warning]);

@@ -135,7 +135,8 @@ impl Caller {
     }
 
     /// Waits until this node has applied every acknowledged write, so that the later reads of this request are
-    /// current. Returns `false` if no leader confirms that: the reads then show what the node has, and may be stale.
+    /// current. Returns `false` if no leader confirms that: a follower then shows what it has, which may be stale,
+    /// and a leader or former leader refuses reads of keys.
     /// With `--read-consistency local`, it returns `true` at once.
     pub fn confirm_reads(&mut self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
@@ -148,7 +149,7 @@ impl Caller {
             let confirmed =
                 timeout(time_max, node.read(Consistency::Linearizable)).await.ok().and_then(Result::ok);
             let is_confirmed = confirmed.is_some();
-            let view = confirmed.or_else(|| node.try_read(Consistency::Stale));
+            let view = confirmed.or_else(|| node.try_read(Consistency::LinearizableOnLeader));
             self.client.read_time_ms = view.map(|view| view.now_ms);
             is_confirmed
         })
