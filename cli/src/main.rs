@@ -9,6 +9,7 @@ mod input;
 mod oneshot;
 mod options;
 mod output;
+mod reads;
 mod render;
 mod repl;
 mod session;

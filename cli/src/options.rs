@@ -94,8 +94,8 @@ pub(crate) struct Options {
     /// Disable compression
     #[arg(long)]
     pub disable_compression: bool,
-    /// Consistency of reads on a follower: local (may be stale) or linearizable [default: local] [env:
-    /// VAYLIX_CONSISTENCY]
+    /// Consistency of reads on a follower: local (may be stale) or linearizable. By default, reads are
+    /// linearizable, and fall back to local with a warning if no node confirms them [env: VAYLIX_CONSISTENCY]
     #[arg(long, value_enum)]
     pub consistency: Option<Consistency>,
     /// Output format for name-value responses; jsonl also prints `range` results as one JSON object per key
@@ -133,10 +133,9 @@ pub(crate) struct Options {
 }
 
 /// The consistency of reads on a follower.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Consistency {
-    #[default]
     Local,
     Linearizable,
 }

@@ -17,6 +17,7 @@ use vaylix_settings::Secret;
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::output::{Log, print, print_error, warn};
+use crate::reads::{DefaultReads, is_under_lock};
 use crate::render::Renderer;
 use crate::settings::{Settings, library_options};
 use crate::tasks::locking::settle;
@@ -37,6 +38,8 @@ pub(crate) struct Session {
     renderer: Renderer,
     pub log: Log,
     cluster: Cluster,
+    /// None if the user has chosen a consistency.
+    default_reads: Option<DefaultReads>,
     /// See [`Settings::forwards`].
     forwards: bool,
     /// Whether the password was given by the user.
@@ -97,15 +100,18 @@ pub(crate) enum Outcome {
 impl Session {
     /// Connects and logs in; the reply to the login is printed. A refused login leaves the session unauthenticated.
     pub(crate) fn open(settings: Settings, renderer: Renderer, log: Log) -> Result<(Self, Outcome), Error> {
-        let Settings { cluster: config, has_password, password_file, forwards, .. } = settings;
+        let Settings { cluster: mut config, has_password, password_file, forwards, consistency, .. } =
+            settings;
         let runtime = runtime()?;
-        let cluster = connect(&runtime, &config, forwards, log)?;
+        let default_reads = consistency.is_none().then(DefaultReads::default);
+        let cluster = connect(&runtime, &mut config, default_reads.as_ref(), forwards, log)?;
         let mut session = Self {
             runtime,
             config,
             renderer,
             log,
             cluster,
+            default_reads,
             forwards,
             has_password,
             password_file,
@@ -127,7 +133,8 @@ impl Session {
             self.config.connection.credentials = Some(login.clone());
             self.has_password = true;
         }
-        self.cluster = connect(&self.runtime, &self.config, self.forwards, self.log)?;
+        self.cluster =
+            connect(&self.runtime, &mut self.config, self.default_reads.as_ref(), self.forwards, self.log)?;
         self.log_in()?;
         Ok(())
     }
@@ -421,8 +428,14 @@ impl Session {
     fn send(&mut self, command: &Command) -> Result<Answer, Error> {
         let in_transaction = self.in_transaction();
         let before = self.cluster.at().clone();
-        let answer = if self.handles_interrupts {
-            let answer = self.runtime.block_on(until_interrupt(self.cluster.call(command)))?;
+        let call = async {
+            match &mut self.default_reads {
+                Some(reads) => Box::pin(reads.call(&mut self.cluster, &self.config, command)).await,
+                None => (self.cluster.call(command).await, None),
+            }
+        };
+        let (answer, stale_node) = if self.handles_interrupts {
+            let answer = self.runtime.block_on(until_interrupt(call))?;
             // Ctrl-C ends the client, as it did before the watch.
             let Some(answer) = answer else {
                 let status = status_after(Signal::INT);
@@ -431,8 +444,13 @@ impl Session {
             };
             answer
         } else {
-            self.runtime.block_on(self.cluster.call(command))
+            self.runtime.block_on(call)
         };
+        if let Some(node) = stale_node {
+            let message =
+                format!("no leader has confirmed this read, so the data of {node} may be out of date");
+            warn("client.session", &message)?;
+        }
         if *self.cluster.at() != before {
             self.log.info("client.session", &format!("now connected to {}", self.cluster.at()))?;
         }
@@ -505,14 +523,30 @@ async fn until_interrupt<T>(work: impl Future<Output = T>) -> std::io::Result<Op
     }
 }
 
-fn connect(runtime: &Runtime, config: &ClusterConfig, forwards: bool, log: Log) -> Result<Cluster, Error> {
+/// With `default_reads`, `config` gets the strongest consistency that the server offers.
+fn connect(
+    runtime: &Runtime,
+    config: &mut ClusterConfig,
+    default_reads: Option<&DefaultReads>,
+    forwards: bool,
+    log: Log,
+) -> Result<Cluster, Error> {
     let seeds: Vec<_> = config.seeds.iter().map(Endpoint::to_string).collect();
     let ssl = config.connection.tls.is_some();
     log.info("client.startup", &format!("connecting to {} ssl={ssl}", seeds.join(",")))?;
     // A job under `lock` has got the lock through this address, and must be able to record its work there.
-    let cluster = match config.seeds.len() == 1 && (forwards || std::env::var_os("VAYLIX_LOCK").is_some()) {
+    let open = |config: &ClusterConfig| match config.seeds.len() == 1 && (forwards || is_under_lock()) {
         true => runtime.block_on(Cluster::connect_with_forwarding(config.clone())),
         false => runtime.block_on(Cluster::connect(config.clone())),
+    };
+    config.connection.linearizable_reads |= default_reads.is_some();
+    let cluster = match open(config) {
+        // Release 0.9 has no linearizable reads on followers.
+        Err(error) if default_reads.is_some() && error.code() == Code::TransportCapabilityMismatch => {
+            config.connection.linearizable_reads = false;
+            open(config)
+        }
+        cluster => cluster,
     };
     let cluster = cluster.map_err(Error::connecting)?;
     let at = if cluster.has_choice() { format!(" to {}", cluster.at()) } else { String::new() };

@@ -33,6 +33,8 @@ pub(crate) struct Settings {
     pub password_file: Option<PathBuf>,
     /// Whether a single server that does not lead passes writes on to its leader.
     pub forwards: bool,
+    /// The read consistency, if the user has chosen one.
+    pub consistency: Option<Consistency>,
     /// Warnings about the given settings.
     pub warnings: Vec<String>,
 }
@@ -130,11 +132,10 @@ impl Settings {
                 std::iter::once(first).chain(further).collect()
             }
         };
-        let consistency =
-            options.consistency.or(environment.consistency).or(file.consistency).unwrap_or_default();
+        let consistency = options.consistency.or(environment.consistency).or(file.consistency);
 
         let config = Config {
-            linearizable_reads: consistency == Consistency::Linearizable,
+            linearizable_reads: consistency != Some(Consistency::Local),
             tls: tls(ssl, ca_cert, cert, key)?,
             credentials,
             compression: !options.disable_compression && url.compression.unwrap_or(true),
@@ -147,6 +148,7 @@ impl Settings {
             has_password,
             password_file: password_file.filter(|_| log_in),
             forwards: file.forward,
+            consistency,
             warnings,
         })
     }
@@ -449,7 +451,7 @@ mod tests {
             resolve(arguments, environment).unwrap().cluster.connection.linearizable_reads
         };
         let asked = || Environment { consistency: Some(Consistency::Linearizable), ..Environment::default() };
-        assert!(!linearizable(&[], Environment::default()));
+        assert!(linearizable(&[], Environment::default()));
         assert!(linearizable(&["--consistency", "linearizable"], Environment::default()));
         assert!(linearizable(&[], asked()));
         assert!(!linearizable(&["--consistency", "local"], asked()));

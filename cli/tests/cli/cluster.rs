@@ -117,8 +117,21 @@ fn linearizable_reads_are_promised_or_refused() {
         );
         assert_eq!((run.stdout.as_str(), run.status), ("", Some(1)));
     }
-    let run = client(&["--port", &port, "--consistency", "local", "--", "get", "k"], &[], "");
-    assert_eq!((run.stdout.as_str(), run.status), ("new\n", Some(0)));
+    for flags in [&["--consistency", "local"][..], &[]] {
+        let run = client(&[&["--port", &port], flags, &["--", "get", "k"]].concat(), &[], "");
+        assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.status), ("new\n", "", Some(0)));
+    }
+}
+
+#[test]
+fn a_read_from_one_server_waits_for_an_election() {
+    let mut refusals = vec![Code::FollowerWriteRejected, Code::ReplicationAcknowledgementUnavailable];
+    let server = MockServer::start(move |_| {
+        let refusal = refusals.pop().map(|code| ErrorReply::new(code, "no leader is known"));
+        Action::Answer(refusal.map_or(Ok(Reply::Value("new".into())), Err))
+    });
+    let run = client(&["--port", &server.port(), "--disable-auth", "get", "k"], &[], "");
+    assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.status), ("new\n", "", Some(0)));
 }
 
 #[test]

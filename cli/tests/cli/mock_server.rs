@@ -10,8 +10,11 @@ use vaylix_proto::request::Request;
 use vaylix_proto::response::encode_reply;
 use vaylix_proto::{Command, ErrorReply, Reply};
 
-/// An accepted server hello: version 2, all capabilities but zstd, no compression, frames up to 8 MiB.
-const HELLO: &str = "f102000000000000001e0000800000018f0f6f758d70c9b2de2b9f1cb3c99900000000";
+/// A server hello of release 0.9: version 2, all capabilities but zstd, no compression, frames up to 8 MiB.
+const OLD_HELLO: &str = "f102000000000000001e0000800000018f0f6f758d70c9b2de2b9f1cb3c99900000000";
+
+/// A server hello that also accepts linearizable reads.
+const HELLO: &str = "f102000000000001001e0000800000018f0f6f758d70c9b2de2b9f1cb3c99900000000";
 
 /// The response to a command.
 pub(crate) enum Action {
@@ -29,17 +32,17 @@ impl MockServer {
     pub(crate) fn start(mut respond: impl FnMut(&Command) -> Action + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let thread = std::thread::spawn(move || serve(listener.accept().unwrap().0, &mut respond));
+        let thread = std::thread::spawn(move || serve(listener.accept().unwrap().0, HELLO, &mut respond));
         Self { port, thread }
     }
 
-    /// Starts one that serves connections one after the other until the test ends; returns its port.
+    /// Starts a server of release 0.9 that serves connections one after the other until the test ends; returns its port.
     pub(crate) fn serving(mut respond: impl FnMut(&Command) -> Action + Send + 'static) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                serve(stream.unwrap(), &mut respond);
+                serve(stream.unwrap(), OLD_HELLO, &mut respond);
             }
         });
         port
@@ -55,7 +58,7 @@ impl MockServer {
     }
 }
 
-fn serve(mut stream: TcpStream, respond: &mut dyn FnMut(&Command) -> Action) -> Vec<Command> {
+fn serve(mut stream: TcpStream, hello: &str, respond: &mut dyn FnMut(&Command) -> Action) -> Vec<Command> {
     let mut decoder = FrameDecoder::new(FRAME_LEN_MAX);
     let mut encoder = FrameEncoder::new(Compression::None, usize::MAX, FRAME_LEN_MAX);
     let mut input = BytesMut::new();
@@ -80,7 +83,7 @@ fn serve(mut stream: TcpStream, respond: &mut dyn FnMut(&Command) -> Action) -> 
                 has_handshaken = true;
                 encoder
                     .encode(&mut output, |out| {
-                        out.extend_from_slice(&unhex(HELLO));
+                        out.extend_from_slice(&unhex(hello));
                         Ok(())
                     })
                     .unwrap();

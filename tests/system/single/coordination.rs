@@ -527,7 +527,6 @@ fn a_periodic_job_runs_once() {
     let hosts = [(); 3].map(|()| {
         let mut host = session::command(&["lock", "jobs/report", "--", "./report-once"]).unwrap();
         host.current_dir(folder.path()).env("PATH", &path).env("VAYLIX_URL", &url);
-        host.env("VAYLIX_CONSISTENCY", "linearizable");
         Process::spawn(host).unwrap()
     });
     for mut host in hosts {
