@@ -3,7 +3,7 @@
 //! Nothing is filled in or merged. A value with a placeholder either leaves its key as it is, or is refused.
 //!
 //! These rules are frozen: files of released versions depend on them. A user who wants a plan to leave secrets alone
-//! says so, and the planner then does not look at their text.
+//! says so, and the planner then applies these rules only to warn.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
@@ -91,6 +91,10 @@ impl Rule<'_> {
         } else {
             Meaning::Misfit
         }
+    }
+
+    pub(super) fn has_placeholder(&self, value: &[u8]) -> bool {
+        !self.parts(&tree(value)).placeholders.is_empty()
     }
 
     /// Whether `given` keeps all placeholders of `stored`, and adds some only to texts whose password is a

@@ -196,6 +196,8 @@ struct Wanted<'a> {
     changed_secrets: Vec<&'a [u8]>,
     /// The secrets that stay, because the source lacks them or has placeholders for them.
     kept_secrets: Vec<&'a [u8]>,
+    /// The ignored secrets that differ from the source in more than its placeholders.
+    unapplied_secrets: Vec<&'a [u8]>,
     /// The masked templates that gain a placeholder.
     extended_templates: Vec<&'a [u8]>,
     /// The flags that get the definition of the source, and keep their pause.
@@ -221,6 +223,12 @@ impl Wanted<'_> {
             named(&self.changed_secrets).map(|keys| {
                 format!(
                     "the secrets {keys} will be overwritten, because the source has different values for them"
+                )
+            }),
+            named(&self.unapplied_secrets).map(|keys| {
+                format!(
+                    "the secrets {keys} are kept as a whole, so the source's other changes to them are not \
+                     applied: store the new values with `vaylixctl key put`"
                 )
             }),
             named(&self.extended_templates).map(|keys| {
@@ -397,18 +405,30 @@ impl<'a> Planner<'a> {
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
             let old = present.map(|(old, _)| old);
-            if prefixes.masks(key, old.unwrap_or(value)) && !self.is_ignored(key) {
+            if prefixes.masks(key, old.unwrap_or(value)) {
+                let is_ignored = self.is_ignored(key);
                 // Empty variants and templates are usual in a flag, so only `${NAME}` counts there.
                 let flag_name = pauses::flag_name(self.root, key);
                 let rule = Rule {
                     masks: &|value| prefixes.masks(key, value),
-                    keeps_secrets: keeps_secrets && flag_name.is_none(),
+                    keeps_secrets: (keeps_secrets || is_ignored) && flag_name.is_none(),
                 };
                 let meaning = match flag_name {
                     Some(name) => pauses::meaning(&rule, name, old, value),
                     None => rule.meaning(old, value),
                 };
                 match meaning {
+                    Meaning::Misfit if is_ignored => wanted.unapplied_secrets.push(key),
+                    // The cluster stores the placeholder too. A flag may differ only by its pause.
+                    Meaning::Value
+                        if is_ignored
+                            && flag_name.is_none()
+                            && old != Some(value)
+                            && rule.has_placeholder(value) =>
+                    {
+                        wanted.unapplied_secrets.push(key);
+                    }
+                    _ if is_ignored => {}
                     Meaning::Fits if keeps_secrets => {
                         wanted.keys.push((key, present));
                         wanted.kept_secrets.push(key);

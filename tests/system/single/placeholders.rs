@@ -170,3 +170,28 @@ fn a_template_gains_a_placeholder_and_a_diff_shows_one_over_a_secret() {
         "~ shop/password: (secret)\n- shop/url_password: (secret)\n0 to create, 1 to change, 1 to delete\n";
     assert_eq!(differences, expected);
 }
+
+#[test]
+fn a_plan_that_ignores_secrets_warns_of_a_change_beside_a_placeholder() {
+    let file = |host: &str, password: &str| {
+        format!(
+            "pools: [{{host: {host}, password: '{password}'}}]\nurl_password: pg://shop:{password}@{host}\n"
+        )
+    };
+    for stored_password in ["real", "${PW}"] {
+        let desk = Desk::managed();
+        desk.apply(&file("db1", stored_password));
+        let stored = desk.keys();
+        for (host, warns) in [("db1", false), ("db2", true)] {
+            desk.write("git.yaml", &format!("{}label: {host}", file(host, "${PW}")));
+            for (verb, status) in [("diff", 1), ("apply --plan", 0), ("apply --yes", 0), ("diff", 0)] {
+                let run = desk.run(&format!("key {verb} git.yaml --prefix shop/ --ignore-secrets"));
+                let found =
+                    ["not applied", "shop/pools", "shop/url_password"].map(|part| run.stderr.contains(part));
+                assert_eq!((run.status, found), (status, [warns; 3]), "{verb}: {run:?}");
+            }
+        }
+        let keys = desk.keys();
+        assert!(["shop/pools", "shop/url_password"].iter().all(|key| keys[key] == stored[key]), "{keys}");
+    }
+}

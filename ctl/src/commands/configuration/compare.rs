@@ -37,7 +37,8 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
     passwords::hide_and_warn(&mut plan, shown)?;
     print_status(&format!("at {}:", session.cluster()))?;
     show(&session, &plan, &plan::text(&plan, Style::of(&io::stdout(), keys_only)))?;
-    if (plan::change_count(&plan) == 0 || plan.skipped_count > 0) && !plan.warning.is_empty() {
+    let omits_keys = plan.skipped_count > 0 || !plan.kept_secrets.is_empty();
+    if (plan::change_count(&plan) == 0 || omits_keys) && !plan.warning.is_empty() {
         print_status(&format!("warning: {}", plan.warning))?;
     }
     if !prune && !prefix.is_empty() {
