@@ -1,14 +1,14 @@
-//! Completions, hints, colours and validation in the line editor.
+//! Completions, hints and colours in the line editor.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use rustyline::completion::Completer;
 use rustyline::highlight::{CmdKind, Highlighter};
 use rustyline::hint::Hinter;
-use rustyline::validate::{ValidationContext, ValidationResult, Validator};
+use rustyline::validate::Validator;
 use rustyline::{Context, Result};
 use unicode_width::UnicodeWidthStr;
-use vaylix_proto::text::TextError;
 
 use super::completion;
 
@@ -17,10 +17,9 @@ const DIMMED: &str = "\x1b[2m";
 const NORMAL: &str = "\x1b[0m";
 
 /// The line editor's support for each kind of input.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Helper {
-    /// A command.
-    Command,
+    /// A command. The editor does not return an interrupted line, so each hint records whether it has text.
+    Command { has_text: Cell<bool> },
     /// The answer to a question, or a line of a document.
     Answer,
     /// A password, which is not displayed.
@@ -34,7 +33,7 @@ impl Completer for Helper {
 
     fn complete(&self, line: &str, pos: usize, _: &Context<'_>) -> Result<(usize, Vec<String>)> {
         match self {
-            Self::Command => Ok(completion::completions(&line[..pos])),
+            Self::Command { .. } => Ok(completion::completions(&line[..pos])),
             Self::Answer | Self::Password => Ok((pos, Vec::new())),
         }
     }
@@ -44,7 +43,9 @@ impl Hinter for Helper {
     type Hint = Hint;
 
     fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<Hint> {
-        if *self != Self::Command || pos != line.len() {
+        let Self::Command { has_text } = self else { return None };
+        has_text.set(!line.is_empty());
+        if pos != line.len() {
             return None;
         }
         completion::missing_arguments(line).map(Hint)
@@ -69,7 +70,7 @@ impl Highlighter for Helper {
         match self {
             Self::Password => Cow::Owned(" ".repeat(line.width())),
             Self::Answer => Cow::Borrowed(line),
-            Self::Command => match completion::phrase_length(line) {
+            Self::Command { .. } => match completion::phrase_length(line) {
                 Some(end) => Cow::Owned(format!("{BOLD_CYAN}{}{NORMAL}{}", &line[..end], &line[end..])),
                 None => Cow::Borrowed(line),
             },
@@ -85,16 +86,4 @@ impl Highlighter for Helper {
     }
 }
 
-impl Validator for Helper {
-    fn validate(&self, context: &mut ValidationContext<'_>) -> Result<ValidationResult> {
-        let unknown = match self {
-            Self::Command => completion::unknown_word(context.input()),
-            Self::Answer | Self::Password => None,
-        };
-        Ok(match unknown {
-            // The editor shows the message dimmed, like a hint.
-            Some(word) => ValidationResult::Invalid(Some(format!(" {}", TextError::UnknownCommand(word)))),
-            None => ValidationResult::Valid(None),
-        })
-    }
-}
+impl Validator for Helper {}

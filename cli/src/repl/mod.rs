@@ -32,7 +32,7 @@ impl Prompt {
     /// Opens the prompt. It reports an unusable history, and works without it.
     pub(crate) fn open() -> Result<Self, Error> {
         let mut prompt = Self {
-            editor: editor(Helper::Command)?,
+            editor: editor(Helper::Answer)?,
             history: None,
             pasted: VecDeque::new(),
             joiner: Joiner::default(),
@@ -69,11 +69,14 @@ impl Prompt {
             let (helper, prompt) = if self.joiner.is_open() {
                 (Helper::Answer, "   ...> ")
             } else {
-                (Helper::Command, "vaylix> ")
+                (Helper::Command { has_text: false.into() }, "vaylix> ")
             };
             self.editor.set_helper(Some(helper));
             match self.editor.readline(prompt) {
                 Ok(text) => self.pasted.extend(text.split('\n').flat_map(|line| self.joiner.push(line))),
+                // Ctrl-C discards a typed line, and ends the session only on an empty one.
+                Err(ReadlineError::Interrupted) if matches!(self.editor.helper(), Some(Helper::Command { has_text }) if has_text.get()) =>
+                    {}
                 // Ctrl-C or Ctrl-D within a document ends only that, and the parser refuses it.
                 Err(error) => return self.joiner.finish().ok_or(error),
             }
@@ -112,7 +115,8 @@ impl Prompt {
 
     /// Writes the line immediately, so that a lost connection or a crash loses no history.
     fn record(&mut self, line: &str) -> Result<(), Error> {
-        if line.trim().is_empty() || !history::may_record(line) {
+        // An unknown command may be a password, or a mistyped `auth`.
+        if line.trim().is_empty() || completion::unknown_word(line).is_some() || !history::may_record(line) {
             return Ok(());
         }
         self.editor.add_history_entry(line)?;

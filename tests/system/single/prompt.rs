@@ -8,8 +8,8 @@ use vaylix_testkit::{Server, session, skip};
 
 use crate::support::{at_terminal, get, run};
 
-/// Types lines at a terminal, each at a new prompt, and ends the client.
-fn type_lines(server: &Server, lines: &[&str]) {
+/// Types lines at a terminal, each at a new prompt, and ends the client. Returns all that it shows.
+fn type_lines(server: &Server, lines: &[&str]) -> String {
     let program = session::command(&["--port", &server.address().port().to_string()]).unwrap();
     let mut terminal = at_terminal(&program);
     // The line editor does not edit at a terminal that it does not know.
@@ -23,16 +23,31 @@ fn type_lines(server: &Server, lines: &[&str]) {
         all.push(byte[0]);
         shown.push(byte[0]);
         let text = String::from_utf8_lossy(&shown);
-        assert!(!text.contains("unknown command"), "{text}");
+        assert!(!text.contains("unknown command") || text.contains("CMD-002"), "{text}");
         // While a line is edited, its prompt is drawn again and again.
         if text.contains('\n') && (text.ends_with("vaylix> ") || text.ends_with("...> ")) {
             shown.clear();
             if let Some(line) = lines.next() {
-                input.write_all(format!("{line}\r").as_bytes()).unwrap();
+                let enter = if line.ends_with('\x03') { "" } else { "\r" };
+                input.write_all(format!("{line}{enter}").as_bytes()).unwrap();
             }
         }
     }
-    assert!(terminal.wait().unwrap().success(), "{}", String::from_utf8_lossy(&all));
+    let all = String::from_utf8_lossy(&all).into_owned();
+    assert!(terminal.wait().unwrap().success(), "{all}");
+    all
+}
+
+#[test]
+fn an_unknown_command_is_reported_and_ctrl_c_exits_only_on_an_empty_line() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let server = Server::start(&[]).unwrap();
+    // The up arrow skips the unknown command, which has a password, and repeats the first line.
+    let shown = type_lines(&server, &["incr k", "auht ann hunter2", "del k\x03", "\x1b[A", "\x03"]);
+    assert!(shown.contains("CMD-002") && shown.contains("readline interrupted"), "{shown}");
+    assert_eq!(get(&server, "k").as_deref(), Some(&b"2"[..]));
 }
 
 #[test]
