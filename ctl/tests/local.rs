@@ -140,7 +140,8 @@ fn wrong_usage_has_its_own_exit_status() {
     let folder = TempDir::new().unwrap();
     let empty = folder.path().join("ctl.toml");
     fs::write(&empty, "").unwrap();
-    refused(&run(&empty, &["status"]), "VAYLIX_PASSWORD");
+    assert_eq!(run(&empty, &["status"]).status.code(), Some(3), "the default password may be valid");
+    refused(&run(&empty, &["status", "--user", "ann"]), "VAYLIX_PASSWORD");
     refused(&run(&empty, &["status", "--password-file", "/nonexistent/password"]), "/nonexistent/password");
     refused(&run(&empty, &["drain", "on", "--password", "x"]), "--yes");
     let help = done(&run(config, &["--help"]));

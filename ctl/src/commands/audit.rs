@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
+use vaylix_proto::api_token::redact;
 
 use super::Session;
 use super::audit_types::TYPES;
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::options::{AuditVerb, EventFilter};
 use crate::output::print_status;
 use crate::render::table::{fields, line};
-use crate::render::{or_none, time};
+use crate::render::{escaped, or_none, quoted, time};
 
 /// Headings and fixed widths: events are printed as they arrive, so the widest cell is unknown.
 const HEADS: [&str; 10] =
@@ -26,6 +27,15 @@ const SEARCH_STEP: u64 = 1000;
 const SEARCH_GROWTH: u64 = 4;
 
 pub(super) async fn run(mut session: Session, verb: &AuditVerb) -> Result<(), Error> {
+    if let AuditVerb::Tail { filter, .. } | AuditVerb::List { filter, .. } = verb
+        && let Some(key) = &filter.key
+        && redact(key) != *key
+    {
+        let recorded = quoted(&escaped(&redact(key)));
+        print_status(&format!(
+            "warning: the audit log hides tokens in key names; search with --key {recorded}"
+        ))?;
+    }
     match verb {
         AuditVerb::Tail { lines, follow: true, filter } => follow(session, *lines, to_proto(filter)).await,
         AuditVerb::Tail { lines, follow: false, filter } => tail(session, *lines, to_proto(filter)).await,
@@ -98,11 +108,15 @@ impl Layout {
     }
 }
 
-/// What an event is about: a member, keys, or the limit that has refused a request.
+/// What an event is about: a member, keys, a token's subject, or the reason for a refusal.
 fn subject(event: &AuditEvent) -> String {
-    let detail = |name| crate::render::escaped(event.details.get(name).map_or("", String::as_str));
+    let detail = |name| escaped(event.details.get(name).map_or("", String::as_str));
     match (&*event.event_type, keys(event)) {
         ("membership", _) => format!("{} at {}: {}", detail("node_id"), detail("address"), detail("state")),
+        ("auth", _) => {
+            let parts = ["subject", "reason", "claims"].map(detail);
+            parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+        }
         ("command", keys) if keys.is_empty() => detail("reason"),
         (_, keys) => keys,
     }

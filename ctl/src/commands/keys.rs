@@ -180,15 +180,17 @@ fn key_table(keys: &[KeySummary], has_values: bool, reveal: bool) -> String {
 /// A value on one line: control characters are escaped.
 pub(super) fn value_cell(value: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(value) else { return "(not text: use --output json)".to_owned() };
-    escaped(text)
+    if render::has_outer_space(text) { format!("{text:?}") } else { escaped(text) }
 }
 
 /// The details of a key and its value: next to its name if it is one line, below the details otherwise.
 fn entry_text(entry: &KeyEntry) -> String {
+    let cell = value_cell(&entry.value);
     let (line, lines) = match printable(&entry.value) {
         None => ("not printable: use --raw or --output json", None),
         Some("") => ("(empty)", None),
         Some(text) if text.contains(['\n', '\t']) => ("(below)", Some(text)),
+        Some(text) if render::has_outer_space(text) => (&*cell, None),
         Some(text) => (text, None),
     };
     let mut rows =

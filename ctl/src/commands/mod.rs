@@ -183,6 +183,7 @@ async fn accepts(mut client: Client, login: &settings::Login) -> Result<bool, Er
     match client.call(Kind::READ, GetSessionRequest {}).await {
         Ok(_) => Ok(true),
         Err(error) if error.is(Code::ServerFilesystemIoFailure) => Err(error),
+        Err(error @ Error::Unreachable(_)) => Err(error),
         // No password helps, so the user is not asked for one. A script is told what it lacks.
         Err(error) if can_ask() && !error.is(Code::AuthenticationFailed) => Err(error),
         Err(_) => Ok(false),

@@ -34,11 +34,16 @@ pub(crate) fn key(key: &str, is_escaped: bool) -> String {
     } else if key.contains(is_unseen) {
         // Programs put small integers into keys, and those happen to be UTF-8.
         format!("{ESCAPED_MARK}{}", vaylix_settings::escape(key.as_bytes()))
-    } else if key.trim_start_matches('"').starts_with(ESCAPED_MARK) {
+    } else if key.trim_start_matches('"').starts_with(ESCAPED_MARK) || has_outer_space(key) {
         format!("{key:?}")
     } else {
         key.to_owned()
     }
+}
+
+/// Whether a text begins or ends with a space, which a table shows only in quotes.
+pub(crate) fn has_outer_space(text: &str) -> bool {
+    text.starts_with(' ') || text.ends_with(' ')
 }
 
 /// Whether a character shows nothing, or affects the terminal. Marks that combine with a letter show.

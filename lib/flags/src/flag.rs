@@ -77,7 +77,12 @@ fn object<T: DeserializeOwned>(value: &[u8]) -> Result<T, Invalid> {
         refuse!("the definition must be a JSON object");
     }
     vaylix_settings::check_json_names(value).map_err(Invalid::new)?;
-    serde_json::from_slice(value).map_err(Invalid::new)
+    serde_json::from_slice(value).map_err(|error| {
+        let message = error.to_string();
+        // Tools send each flag of a file as one line of JSON, so this position is not one in the user's file.
+        let position = format!(" at line 1 column {}", error.column());
+        Invalid::new(if error.is_data() { message.trim_end_matches(&position) } else { &message })
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -504,3 +504,13 @@ fn only_new_clusters_rejoin_after_damage_by_default() {
     single.set_up(&["init", "db-1", "db-2", "db-3"], "").unwrap();
     assert!(!single.text("vaylix.toml").contains(SETTING));
 }
+
+#[test]
+fn init_advises_another_directory_and_no_ssh_for_a_loopback_address() {
+    let [first, second] = [(); 2].map(|()| Host::new());
+    let said = first.set_up(&["init", &first.address.to_string(), &second.address.to_string()], "").unwrap();
+    assert!(
+        said.contains("| vaylix join --dir ") && said.contains(&format!("-2 {}", second.address)),
+        "{said}"
+    );
+}

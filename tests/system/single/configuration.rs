@@ -497,3 +497,37 @@ fn the_history_says_that_a_revision_was_too_large_for_it() {
     let last = desk.run("key history shop/pool --json").json()["changes"][0]["revision"].take();
     desk.run(&format!("key undo {} --yes", last.as_str().unwrap())).failed(1, "the history lacks changes");
 }
+
+#[test]
+fn a_restore_whose_node_stops_warns_of_its_upload() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let desk = Desk::new();
+    desk.run("backup save all.json").ok();
+    let mut terminal = at_terminal(&desk.command("backup restore --file all.json"));
+    terminal.current_dir(desk.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut terminal = terminal.spawn().unwrap();
+    let mut input = terminal.stdin.take().unwrap();
+    let mut text = Vec::new();
+    let mut byte = [0];
+    while !text.ends_with(b"[y/N] ") {
+        terminal.stdout.as_mut().unwrap().read_exact(&mut byte).unwrap();
+        text.push(byte[0]);
+    }
+    drop(desk.server);
+    input.write_all(b"n\n").unwrap();
+    let text = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
+    assert!(text.contains("upload stays on the node; run `vaylixctl backup delete"), "{text}");
+}
+
+#[test]
+fn a_search_of_the_audit_log_for_a_key_with_a_token_names_its_recorded_form() {
+    let desk = Desk::new();
+    desk.run("prefix set s/ --audit").ok();
+    let key = "s/eyJhbGciOiJub25lIn0.eyJzdWIiOiJhIn0.c2ln";
+    desk.run(&format!("key put {key} 1")).ok();
+    desk.run(&format!("audit list --key {key}")).failed(0, "--key 's/eyJ…'");
+    let found = desk.run("audit list --key s/eyJ…");
+    assert!(found.stdout.contains("s/eyJ…") && !found.stderr.contains("warning"), "{found:?}");
+}

@@ -1,5 +1,6 @@
 //! The files that teams have: exports that keep their meaning, and plans that keep their passwords.
 
+use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::Process;
 
 use crate::configuration::Desk;
@@ -248,4 +249,46 @@ fn the_usual_secrets_follow_the_separator_of_the_prefix() {
     desk.write("a.yaml", "host: a\nsecrets:\n  stripe: hunter2\npasswords: [hunter2]\n");
     let said = format!("{:?}", desk.run("key apply a.yaml --prefix shop. --separator . --yes"));
     assert!(!said.contains("hunter2") && !desk.run("key list --values").ok().contains("hunter2"), "{said}");
+}
+
+#[test]
+fn the_list_of_prefixes_abbreviates_the_usual_secrets() {
+    let desk = Desk::new();
+    desk.run("prefix set shop/ --usual-secrets --secret *pin").ok();
+    let list = desk.run("prefix list").ok();
+    assert!(list.contains("*pin (usual secrets") && list.lines().all(|line| line.len() < 120), "{list}");
+    assert!(desk.run("prefix list --json").ok().contains("*token"));
+}
+
+#[test]
+fn a_bracket_under_its_key_gets_advice() {
+    let desk = Desk::new();
+    desk.write("a.yaml", "hosts: [\n  \"a\",\n  \"b\"\n]\n");
+    let refusal = desk.run("key apply a.yaml --prefix shop/ --yes").stderr;
+    assert!(refusal.contains("line 4") && refusal.contains("indent this line further"), "{refusal}");
+    desk.apply("hosts: [\n  \"a\",\n  \"b\"\n  ]\n");
+}
+
+#[test]
+fn an_error_in_a_flag_file_has_no_position_in_other_text() {
+    let desk = Desk::new();
+    desk.run("prefix set f/ --flags shop").ok();
+    desk.write(
+        "f.yaml",
+        "flags:\n  search:\n    state: ENABLED\n    variants: {a: 1}\n    defaultVarient: a\n",
+    );
+    let refusal = desk.run("key apply f.yaml --format flagd --prefix f/ --yes").failed(1, "defaultVarient");
+    assert!(refusal.contains("search") && !refusal.contains("column"), "{refusal}");
+}
+
+#[test]
+fn a_space_at_the_end_of_a_key_or_value_is_visible() {
+    let desk = Desk::new();
+    desk.apply("{'port ': '80 ', port: 80}");
+    let mut get = desk.command("key get");
+    get.arg("shop/port ");
+    for text in [desk.run("key list --values").ok(), outcome(get).ok()] {
+        assert!(text.contains("\"shop/port \"") && text.contains("\"80 \""), "{text}");
+        assert_eq!(text.matches('"').count(), 4, "{text}");
+    }
 }

@@ -347,6 +347,7 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
         Err(error) => return Err(error),
     };
     let label = file.display().to_string();
+    let cleanup = format!("run `vaylixctl backup delete {name} --endpoint {}`", session.client.address());
     let restoring = async {
         check_manifest_of_upload(file, uploaded.backup.as_ref())?;
         restore(&mut session, &label, message).await
@@ -357,17 +358,26 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
             Err(Error::Local("interrupted; if you already confirmed the restore, it may still complete".to_owned()))
         }
     };
-    // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
-    let deleted = match &restored {
-        Err(Error::OutcomeUnknown(_)) => Ok(print_status(&format!(
+    if matches!(restored, Err(Error::OutcomeUnknown(_))) {
+        print_status(&format!(
             "warning: the unencrypted upload stays on the node, because the restore may still be reading it; \
-             afterwards, run `vaylixctl backup delete {name} --endpoint {}`",
-            session.client.address()
-        ))?),
-        _ => session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await.map(drop),
-    };
-    restored?;
-    deleted.map_err(|error| {
+             afterwards, {cleanup}"
+        ))?;
+        return restored;
+    }
+    let deleted = session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await;
+    if deleted.is_err() {
+        print_status(&format!("warning: the unencrypted upload stays on the node; {cleanup}"))?;
+    }
+    match restored {
+        // The server advises downloading the backup, but the user has the file.
+        Err(Error::Refused(mut refusal)) if refusal.is(Code::FollowerWriteRejected) => {
+            "nothing was restored, because the node is no longer the leader".clone_into(&mut refusal.message);
+            return Err(Error::Refused(refusal));
+        }
+        restored => restored?,
+    }
+    deleted.map(drop).map_err(|error| {
         Error::Local(format!("{done}, but the uploaded backup {name} could not be deleted: {error}"))
     })
 }
@@ -390,9 +400,15 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
     if message.with_prefixes && plan.prefixes.is_none() {
         return Err(Error::Local(format!("the leader runs {NO_PREFIXES}")));
     }
+    let own_login = match message.with_users
+        && session.client.call(Kind::READ, GetSessionRequest {}).await?.single_sign_on
+    {
+        true => "your single sign-on ends unless the backup's issuers and trust rules allow it",
+        false => "you keep your password and will have the admin role",
+    };
     let effect = format!(
         "{}\n{}",
-        plan_text(&plan, label, message.with_users),
+        plan_text(&plan, label, message.with_users, own_login),
         prefixes_text(plan.prefixes.as_ref(), message.with_users || message.with_prefixes)
     );
     if plan.leased_key_count > 0 {
@@ -435,7 +451,7 @@ async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {
     Ok(())
 }
 
-fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> String {
+fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool, own_login: &str) -> String {
     let leased = match plan.leased_key_count {
         0 => String::new(),
         count => format!("\nthe restore deletes {} with a lease, such as locks", keys(count)),
@@ -470,9 +486,16 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> Str
             )
         }
     };
+    let sets_issuer =
+        plan.access_changes.iter().any(|change| change.kind == "issuer" && change.action != "removed");
+    let secret = if sets_issuer {
+        "\nbackups contain no client secret; if single sign-on needs one, repeat `issuer set` with --client-secret-file"
+    } else {
+        ""
+    };
     format!(
         "{keys}\nall users, roles and tokens will be replaced by the backup's \
-         {access}{}{configured}\nyou keep your password and will have the admin role; passwords \
+         {access}{}{secret}{configured}\n{own_login}; passwords \
          changed and tokens revoked since the backup become valid again",
         changes_text(&plan.access_changes)
     )

@@ -278,8 +278,7 @@ fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
             "" => "-".to_owned(),
             name => format!("{name} ({})", managed.bucketing),
         };
-        let mut cells =
-            [&[managed.prefix.clone()][..], &history, &[flags, or_none(&managed.secrets.join(" "))]].concat();
+        let mut cells = [&[managed.prefix.clone()][..], &history, &[flags, secrets_cell(managed)]].concat();
         let encloses = |other: &&ManagedPrefix| other.audit() && managed.prefix.starts_with(&other.prefix);
         let audit = match prefixes.iter().find(encloses) {
             Some(enclosing) if !managed.audit() => format!("by {}", enclosing.prefix),
@@ -291,6 +290,17 @@ fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
     let mut heads = vec!["PREFIX", "HISTORY", "SIZE", "CHANGES", "SINCE", "FLAGS", "SECRETS"];
     heads.extend(has_audit.then_some("AUDIT"));
     table(&heads, prefixes.iter().map(row))
+}
+
+/// The secret patterns. Those of `--usual-secrets` would take 300 columns, so they are abbreviated.
+fn secrets_cell(managed: &ManagedPrefix) -> String {
+    let usual: Vec<_> = usual_patterns(&managed.prefix).collect();
+    let mut patterns = managed.secrets.clone();
+    if usual.iter().all(|pattern| patterns.contains(pattern)) {
+        patterns.retain(|pattern| !usual.contains(pattern));
+        patterns.push("(usual secrets: see --json)".to_owned());
+    }
+    or_none(&patterns.join(" "))
 }
 
 /// A duration in the largest unit that divides it.

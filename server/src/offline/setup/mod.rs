@@ -138,11 +138,18 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         report += &format!("this host must be {first}: only the first host runs `vaylix init`\n");
         report += "next, for each other host:\n";
     }
-    for host in &arguments.hosts[1..] {
+    for (host, number) in arguments.hosts[1..].iter().zip(2..) {
         let place = dir_option(&dir);
-        report += &format!("  vaylix invite{place} | ssh {} vaylix join{place} {host}\n", host.host);
+        let join = match host.is_loopback() {
+            // Nodes on one machine need a directory each.
+            true => format!("vaylix join --dir {}-{number}", dir.components().as_path().display()),
+            false => format!("ssh {} vaylix join{place}", host.host),
+        };
+        report += &format!("  vaylix invite{place} | {join} {host}\n");
     }
-    report += &format!("then, on each host: {}\n", start_command(&dir));
+    let shares_host = arguments.hosts[1..].iter().any(Address::is_loopback);
+    let each = if shares_host { "with each node's directory" } else { "on each host" };
+    report += &format!("then, {each}: {}\n", start_command(&dir));
     let has_changed = node_files::install(&dir, node, Role::Founds)?;
     if has_data && has_changed {
         report += &with_data::describe_changes(&present, &read_settings(&dir)?);

@@ -367,3 +367,19 @@ fn a_context_without_a_login_mentions_single_sign_on() {
     command.arg("--config").arg(file.path()).arg("whoami");
     outcome(command).fails(2, &["a password is required", "vaylixctl login"]);
 }
+
+#[test]
+fn the_plan_of_a_restore_promises_a_person_no_password() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    change(&server, "POST", "/v1/backups", json!({ "name": "b", "withUsers": true }));
+    set_issuer(&server, &provider);
+    trust(&server, ("groups", "ops"), "role", "admin");
+    let token = text(&log_in(&server, &provider, &ann(&["ops"]))["token"]);
+    for (password, is_person) in [(&*token, true), ("vaylix", false)] {
+        let line = format!("backup restore b --with-users --plan --password {password}");
+        let plan = vaylix_testkit::ctl::run(&server, &line).ok();
+        assert_eq!(plan.contains("your single sign-on ends"), is_person, "{plan}");
+        assert_eq!(plan.contains("you keep your password"), !is_person, "{plan}");
+    }
+}
