@@ -249,7 +249,7 @@ impl LogStore {
     }
 
     /// As [`entries`](Self::entries), but waits for the disk only if they are not in memory.
-    async fn read_entries(&self, from: u64, to: u64) -> Result<Vec<Entry>> {
+    pub(crate) async fn read_entries(&self, from: u64, to: u64) -> Result<Vec<Entry>> {
         match self.wal.read_recent(from + 1, to.saturating_add(1), LOG_READ_BYTES_MAX) {
             Some(records) => to_entries(records),
             None => self.blocking(move |store| store.entries(from, to)).await,

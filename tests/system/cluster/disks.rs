@@ -218,9 +218,19 @@ fn expect_exit_for_other_history(node: &mut Node) {
     assert_eq!(stored(node), before);
 }
 
-/// The nodes on old copies elect a second leader in the term of the lost writes. Its higher id makes it the later one.
 #[test]
-fn a_node_exits_if_the_others_have_repeated_its_term() {
+fn a_node_exits_if_a_leader_with_a_higher_id_has_repeated_its_term() {
+    repeat_term(|[lowest, ..]| lowest);
+}
+
+#[test]
+fn a_node_exits_if_its_leader_has_won_the_same_term_again() {
+    repeat_term(|[.., highest]| highest);
+}
+
+/// All nodes but that with the lowest id are rolled back by one term, which the highest id then wins. `first_winner`
+/// chooses who had won that term before, from the nodes in the order of their ids.
+fn repeat_term(first_winner: fn([usize; 3]) -> usize) {
     let flags = [&STABLE_ELECTIONS[..], &["--wal-segment-size-bytes", "1048576"]].concat();
     let mut cluster = Cluster::start(3, &flags);
     let mut by_id = [0, 1, 2];
@@ -240,20 +250,24 @@ fn a_node_exits_if_the_others_have_repeated_its_term() {
         copy(cluster.nodes[node].dir(), &copies.path().join(node.to_string()));
         cluster.nodes[node].signal("CONT");
     }
-    cluster.promote(lowest, TIMEOUT).unwrap();
+    cluster.promote(first_winner(by_id), TIMEOUT).unwrap();
     (0..20).for_each(|_| cluster.set("k", b"only copy"));
-    cluster.nodes[lowest].call(&Command::Save).unwrap();
+    cluster.set("last", b"v");
+    cluster.nodes[lowest].expect("last", b"v");
     let lost_term = term(&cluster);
-    for node in by_id.into_iter().rev() {
+    for node in older {
         cluster.kill(node);
     }
+    // A clean stop takes a snapshot.
+    cluster.nodes[lowest].stop();
+    cluster.nodes[older[0]].replace_flag("--replication-election-timeout-max-ms", "600000");
     for node in older {
         cluster.nodes[node].wipe();
         copy(&copies.path().join(node.to_string()), cluster.nodes[node].dir());
         cluster.nodes[node].start();
     }
     // A busy machine may have needed more than one election above.
-    while term(&cluster) < lost_term {
+    while term(&cluster) < lost_term || cluster.leader() != older[1] {
         cluster.promote(cluster.followers()[0], TIMEOUT).unwrap();
     }
     cluster.set("k", b"new");

@@ -12,12 +12,13 @@
 
 use std::cmp::Ordering;
 
-use openraft::LogId;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{EntryPayload, LogId};
 use vaylix_engine::{DataDir, StorageError, vote};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::super::TypeConfig;
+use super::super::codec::Entry;
 use super::Cluster;
 use super::rpc_handler::AppendResult;
 use crate::error::StartError;
@@ -56,6 +57,30 @@ pub(super) fn check_history(
         return Ok(());
     }
     Err(refused(format!("entry {other} contradicts entry {own}, which this node has committed")))
+}
+
+/// Compares the content of entries that this node has committed already. A leader on an old copy can win its own term a
+/// second time, and then gives the same ids to other writes.
+pub(super) async fn check_repeated_entries(cluster: &Cluster, entries: &[Entry]) {
+    let committed = last_committed(cluster);
+    let repeated = &entries[..entries.partition_point(|entry| Some(entry.log_id) <= committed)];
+    let Some((first, last)) = repeated.first().zip(repeated.last()) else { return };
+    let stored = match cluster.0.log_store.read_entries(first.log_id.index, last.log_id.index + 1).await {
+        Ok(stored) => stored,
+        Err(error) => return tracing::debug!(%error, "cannot compare entries that the leader has sent again"),
+    };
+    // The first entries may be purged here.
+    let repeated =
+        repeated.iter().skip_while(|entry| stored.first().is_some_and(|own| entry.log_id < own.log_id));
+    for (own, sent) in stored.iter().zip(repeated) {
+        if let (EntryPayload::Normal(own_body), EntryPayload::Normal(sent_body)) =
+            (&own.payload, &sent.payload)
+            && own.log_id == sent.log_id
+            && own_body.bytes != sent_body.bytes
+        {
+            refuse_data(OTHER_HISTORY);
+        }
+    }
 }
 
 /// Compares the last committed entry with the last entry of the leader's snapshot, which is committed.

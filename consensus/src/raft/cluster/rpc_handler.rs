@@ -297,6 +297,7 @@ impl RpcHandler {
         }
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
+        old_copy::check_repeated_entries(&self.0, &request.entries).await;
         let shortage = log_space::trim(&self.0, &mut request).await;
         let last = request.entries.last().map(|entry| entry.log_id);
         // Call openraft even if no entry is left: the request has the commit index, and the leader has to
