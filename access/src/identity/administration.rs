@@ -305,7 +305,9 @@ impl IssuerSettings {
         } = self;
         let audience = Some(audience).filter(|audience| !audience.is_empty());
         let keys = match key_source {
-            KeySource::Uploaded => keys::parse(keys_json.as_bytes(), &url, audience.as_deref())?,
+            KeySource::Uploaded => {
+                keys::parse(keys_json.as_bytes(), keys::UPLOADED_USES, &url, audience.as_deref())?
+            }
             KeySource::Discovery | KeySource::Kubernetes => Vec::new(),
         };
         if scopes.is_empty() {

@@ -20,6 +20,13 @@ use crate::core::auth::api_token::digest;
 const KEYS_MAX: usize = 64;
 pub(super) const KID_BYTES_MAX: usize = 256;
 
+/// The values of `use` that mark a signing key in a fetched set. Another value would make stored trust rules accept
+/// more tokens, and leaders of different releases would store different keys.
+pub(super) const FETCHED_USES: &[&str] = &["sig"];
+
+/// The values of `use` that mark a signing key in an uploaded set, which may be a SPIFFE bundle.
+pub(super) const UPLOADED_USES: &[&str] = &["sig", "jwt-svid"];
+
 #[derive(Deserialize)]
 struct KeySet {
     keys: Vec<Value>,
@@ -29,13 +36,18 @@ struct KeySet {
 ///
 /// # Errors
 /// Why the set cannot be used.
-pub(super) fn parse(json: &[u8], url: &str, audience: Option<&str>) -> Result<Vec<Key>, String> {
+pub(super) fn parse(
+    json: &[u8],
+    uses: &[&str],
+    url: &str,
+    audience: Option<&str>,
+) -> Result<Vec<Key>, String> {
     let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
     // The parser's message could quote a private key.
     let set: KeySet =
         serde_json::from_slice(json).map_err(|_| "the key set is not a JSON object with a list `keys`")?;
     let key = |jwk: &Value| {
-        let material = material(jwk)?;
+        let material = material(jwk, uses)?;
         let kid = jwk["kid"].as_str().unwrap_or_default().to_owned();
         let (KeyMaterial::Rsa { n: first, e: second } | KeyMaterial::P256 { x: first, y: second }) =
             &material;
@@ -55,7 +67,7 @@ pub(super) fn parse(json: &[u8], url: &str, audience: Option<&str>) -> Result<Ve
     }
 }
 
-fn material(jwk: &Value) -> Option<KeyMaterial> {
+fn material(jwk: &Value, uses: &[&str]) -> Option<KeyMaterial> {
     let allows = |name: &str, wanted: &str| jwk.get(name).is_none_or(|given| given == wanted);
     // Some providers pad their numbers, or begin a modulus with a zero byte.
     let number = |name: &str| URL_SAFE_NO_PAD.decode(jwk[name].as_str()?.trim_end_matches('=')).ok();
@@ -67,8 +79,7 @@ fn material(jwk: &Value) -> Option<KeyMaterial> {
         number(name).filter(|bytes| bytes.len() == 32).map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
     };
     match jwk["kty"].as_str()? {
-        // A SPIFFE bundle marks its signing keys as `jwt-svid`.
-        _ if !allows("use", "sig") && !allows("use", "jwt-svid") => None,
+        _ if !uses.iter().any(|wanted| allows("use", wanted)) => None,
         "RSA" if allows("alg", "RS256") => {
             Some(KeyMaterial::Rsa { n: integer("n", 256..=1024)?, e: integer("e", 1..=5)? })
         }

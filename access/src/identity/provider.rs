@@ -61,7 +61,8 @@ pub(super) async fn discover(mut issuer: Issuer) -> Result<Issuer, String> {
     }
     // The document of Kubernetes may name a public address, which must not get the pod's token.
     let keys_url = if is_kubernetes { format!("{base}/openid/v1/jwks") } else { found.jwks_uri };
-    issuer.keys = keys::parse(&client.get(&keys_url).await?, &issuer.url, issuer.audience.as_deref())?;
+    let key_set = client.get(&keys_url).await?;
+    issuer.keys = keys::parse(&key_set, keys::FETCHED_USES, &issuer.url, issuer.audience.as_deref())?;
     if let Some(login) = &mut issuer.login {
         let endpoint = |name: &str, url: Option<String>| {
             url.filter(|url| is_https(url)).ok_or(format!("the discovery document has no HTTPS {name}"))

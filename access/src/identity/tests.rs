@@ -203,7 +203,8 @@ fn unusable_keys_are_skipped_and_a_set_needs_one_usable_key() {
     encrypting["use"] = json!("enc");
     let unusable = [rsa(128), encrypting, json!({ "kty": "oct", "k": "c2VjcmV0" }), json!(7)];
     let count = |keys: &[Value]| {
-        keys::parse(json!({ "keys": keys }).to_string().as_bytes(), URL, None).map(|keys| keys.len())
+        keys::parse(json!({ "keys": keys }).to_string().as_bytes(), keys::UPLOADED_USES, URL, None)
+            .map(|keys| keys.len())
     };
     assert!(count(&unusable).is_err() && count(&[]).is_err());
     assert_eq!(count(&[&unusable[..], &[usable.clone(), usable, rsa(256)]].concat()), Ok(2));

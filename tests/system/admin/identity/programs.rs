@@ -449,6 +449,15 @@ fn only_the_jwt_keys_of_a_spiffe_bundle_verify_tokens() {
 }
 
 #[test]
+fn a_fetch_skips_spiffe_keys() {
+    let provider = Provider::start();
+    provider.set_key_use("jwt-svid");
+    provider.rotate();
+    let server = Server::start(&[]).unwrap();
+    assert_eq!(set_issuer(&server, &provider)["keyIds"], json!([provider.key_id()]));
+}
+
+#[test]
 fn trust_add_warns_of_a_star_that_is_no_wildcard() {
     let provider = Provider::start();
     let server = start(&provider, &[]);

@@ -52,6 +52,8 @@ pub(super) struct Provider {
 struct State {
     /// The published keys by their ids. The last one signs.
     keys: Vec<(String, EcdsaKeyPair)>,
+    /// The `use` of a key by its id, unless it is `sig`.
+    key_uses: BTreeMap<String, &'static str>,
     /// How often the keys were fetched.
     fetches: usize,
     /// The authorization codes that were not redeemed yet.
@@ -125,6 +127,12 @@ impl Provider {
         let mut state = self.state();
         let newest = state.keys.pop().unwrap();
         state.keys = vec![newest];
+    }
+
+    /// Publishes the key that signs with this `use`.
+    pub(super) fn set_key_use(&self, key_use: &'static str) {
+        let id = self.key_id();
+        self.state().key_uses.insert(id, key_use);
     }
 
     pub(super) fn withdraw_all_keys(&self) {
@@ -258,7 +266,8 @@ impl State {
         let keys = self.keys.iter().map(|(id, key)| {
             // An uncompressed point: one byte, then both coordinates.
             let (x, y) = key.public_key().as_ref()[1..].split_at(32);
-            json!({ "kty": "EC", "crv": "P-256", "use": "sig", "kid": id, "x": BASE64.encode(x), "y": BASE64.encode(y) })
+            let key_use = self.key_uses.get(id).unwrap_or(&"sig");
+            json!({ "kty": "EC", "crv": "P-256", "use": key_use, "kid": id, "x": BASE64.encode(x), "y": BASE64.encode(y) })
         });
         json!({ "keys": keys.collect::<Vec<_>>() })
     }
