@@ -510,11 +510,13 @@ impl Snapshots {
     async fn retain(&self, retention: Retention) -> Result<Option<u64>, SnapshotError> {
         let (dir, wal) = (self.node.dir.clone(), self.node.wal.clone());
         let now_ms = host::wall_ms();
+        let applied_state = self.node.applied_state.clone();
         let retained = blocking(move || {
-            let listing = snapshot::list(&dir)?;
+            let mut listing = snapshot::list(&dir)?;
             for error in &listing.unreadable {
                 tracing::warn!(%error, "cannot read older snapshot");
             }
+            applied_state.repairs.distrust_snapshots(&mut listing);
             let log_begins_after = wal.purged().map_or(0, |purged| purged.index);
             let log_bytes = |after, up_to| wal.segment_bytes(after, up_to);
             let kept = snapshot::retain(&listing, retention, now_ms, log_begins_after, log_bytes);

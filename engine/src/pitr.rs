@@ -87,7 +87,9 @@ pub fn rebuild(
         };
         tracing::warn!(cause = error.summary(), "skipping an older snapshot that cannot be loaded");
         listing.older.remove(position);
-        skipped = Some(error);
+        skipped = Some(error.advise_unless_io(
+            "choose a later target, or restore from another node, a backup or the archive",
+        ));
     };
     let source = PitrSource { keyring, content, listing: &listing, log: &log };
     let base = last.map(|last| last.index);

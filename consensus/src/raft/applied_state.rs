@@ -393,8 +393,10 @@ impl AppliedState {
         let body = |sink: &mut dyn Write| snapshot_file::encode(&view.root, sink, &|| ());
         self.write_snapshot(&view.meta, view.log_bytes, PreviousSnapshot::Replaced, body)
             .inspect_err(|_| self.count_failed_snapshot())?;
+        let listing = snapshot::list(&self.dir)?;
+        let unread = listing.unreadable.iter().filter(|error| error.is_io()).filter_map(StorageError::file);
         let doubtful: Vec<_> =
-            snapshot::list(&self.dir)?.older.into_iter().map(|listed| listed.path).collect();
+            listing.older.into_iter().map(|listed| listed.path).chain(unread.map(Into::into)).collect();
         snapshot::remove_older(&self.dir, &doubtful)
     }
 

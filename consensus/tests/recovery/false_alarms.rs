@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use vaylix_engine::disk::{Operation, Probe};
 use vaylix_engine::layout::Space;
+use vaylix_engine::snapshot::{self, Head, Previous};
 
 use super::*;
 
@@ -179,4 +180,41 @@ fn a_restore_without_another_base_names_the_corrupt_snapshot() {
     flip(&history.oldest, 200);
     let Err(StartError::Storage(error)) = history.restore() else { panic!("no storage error") };
     assert!(error.is_damage() && error.file() == Some(&history.oldest), "{error}");
+}
+
+#[test]
+fn retention_keeps_the_base_before_a_corrupt_snapshot() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut history = History::new(0);
+    history.config.pitr.age_ms = HOUR_MS;
+    // Takes the last snapshot out of the retention period.
+    let backdate = |history: &History| {
+        let dir = DataDir::open_or_create(&history.config.data_dir).unwrap();
+        let keyring = Keyring::open(&dir, None).unwrap();
+        let mut reader = snapshot::load(&dir, &keyring).unwrap().unwrap();
+        let head = Head { time_ms: reader.head().time_ms - 2 * HOUR_MS, ..reader.head() };
+        snapshot::write(&dir, &keyring, &head, Previous::Replaced, |out| {
+            io::copy(&mut reader, out).map(drop)
+        })
+        .unwrap();
+        head.last.unwrap().index
+    };
+    let take_snapshot = |config: Config, expected_findings: usize| {
+        life(async {
+            let node = Node::start(config).await.unwrap();
+            assert_eq!(findings(&node).len(), expected_findings);
+            write(&node, 0..12).await;
+            node.snapshot().await.unwrap();
+        });
+    };
+    let keeping_all =
+        Config { pitr: Retention { age_ms: u64::MAX, bytes: u64::MAX }, ..history.config.clone() };
+    backdate(&history);
+    take_snapshot(keeping_all.clone(), 0);
+    let corrupt = backdate(&history);
+    take_snapshot(keeping_all, 0);
+    flip(&history.path(format!("snapshots/{corrupt}.bin")), 200);
+    take_snapshot(history.config.clone(), 1);
+    history.point = corrupt + 3;
+    history.restore().unwrap();
 }

@@ -205,7 +205,7 @@ pub fn retain(
     let base = |listed: &'_ SnapshotFile| {
         (listed.last.map_or(0, |last| last.index), listed.time_ms, listed.size_bytes)
     };
-    let (current, current_ms, current_bytes) = base(listing.last.as_ref()?);
+    let (current, current_ms, _) = base(listing.last.as_ref()?);
     let mut bases = Vec::new();
     if log_begins_after == 0 {
         bases.push(Base { index: 0, time_ms: 0, size_bytes: 0, path: None });
@@ -229,7 +229,9 @@ pub fn retain(
             Some(index) if index < current => {
                 let next = bases.partition_point(|base| base.index <= index);
                 let time_ms = bases[next].time_ms;
-                bases.insert(next, Base { index, time_ms, size_bytes: current_bytes, path: Some(path) });
+                // An unknown size must not make other history expire.
+                let size_bytes = file_len(path).unwrap_or(0);
+                bases.insert(next, Base { index, time_ms, size_bytes, path: Some(path) });
             }
             _ => {}
         }
