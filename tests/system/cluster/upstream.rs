@@ -47,7 +47,7 @@ fn await_value(server: &Server, value: &str) {
 
 fn await_log(server: &Server, text: &str) {
     if !server.startup_log().iter().any(|line| line.contains(text)) {
-        server.wait_for_log(text).unwrap();
+        until(text, || server.take_log().into_iter().find(|line| line.contains(text)));
     }
 }
 

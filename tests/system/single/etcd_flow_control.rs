@@ -2,6 +2,7 @@
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Instant;
 
 use prost::Message;
 use vaylix_etcd_proto::etcdserverpb::{
@@ -32,6 +33,8 @@ struct Call {
     /// What the client may still send on the connection, and on the stream.
     windows: [usize; 2],
     received: Vec<u8>,
+    /// When the last frame other than a ping arrived. Pings keep the socket's timeout from detecting a hang.
+    progress_at: Instant,
 }
 
 impl Call {
@@ -40,8 +43,13 @@ impl Call {
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
         let unsent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        let mut call =
-            Self { socket: BufReader::new(socket), unsent, windows: [65_535, 0], received: Vec::new() };
+        let mut call = Self {
+            socket: BufReader::new(socket),
+            unsent,
+            windows: [65_535, 0],
+            received: Vec::new(),
+            progress_at: Instant::now(),
+        };
         let own_window = (1_u32 << 30).to_be_bytes();
         call.queue(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &own_window].concat());
         call.queue(WINDOW_UPDATE, 0, 0, &own_window);
@@ -106,6 +114,10 @@ impl Call {
             "the server ended the call: {}",
             payload.escape_ascii()
         );
+        if kind != PING {
+            self.progress_at = Instant::now();
+        }
+        assert!(self.progress_at.elapsed() < TIMEOUT, "the call hangs");
         match kind {
             DATA => self.received.extend(payload),
             SETTINGS if flags != ACK => {
@@ -158,7 +170,7 @@ fn a_call_without_a_login_keeps_no_surplus_data_in_memory() {
     let server = Server::start(&["--etcd-port", "0"]).unwrap();
     let mut call = Call::open(server.etcd_address(), "/grpc.health.v1.Health/Watch");
     call.send(&with_prefix(&()));
-    for _ in 0..=call.windows[1] / FRAME_BYTES_MAX {
+    for _ in 0..3 * call.windows[1] / FRAME_BYTES_MAX {
         call.send(&[0; FRAME_BYTES_MAX]);
     }
     call.receive::<()>(1);

@@ -18,6 +18,7 @@ mod ctl;
 mod disk;
 mod etcd_answers;
 mod etcd_clients;
+mod etcd_flow_control;
 mod etcd_limits;
 mod etcd_operators;
 mod feature_flags;
