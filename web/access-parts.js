@@ -1,7 +1,7 @@
 // The pieces that the tabs of Access share.
 
 import { get, path, post, query } from "./api.js";
-import { h } from "./dom.js";
+import { fill, h } from "./dom.js";
 import { visible } from "./format.js";
 import { confirm, textInput } from "./parts.js";
 
@@ -50,6 +50,34 @@ export const options = (names, onchange) =>
 export async function names(url, list) {
   const page = await get(query(url, { pageSize: 1000 }));
   return (page[list] ?? []).map((one) => one.name);
+}
+
+/** A `datalist` with the names of the `users` or `roles`. */
+export function suggestions(id, list) {
+  const node = h("datalist", { id });
+  names(`/v1/${list}`, list)
+    .then((found) =>
+      fill(
+        node,
+        found.map((value) => h("option", { value })),
+      ),
+    )
+    .catch(() => {
+      // Only the suggestions are missing.
+    });
+  return node;
+}
+
+/** The rows of all pages of a list. */
+export async function everything(url, list, options) {
+  const rows = [];
+  let pageToken = "";
+  do {
+    const answer = await get(query(url, { ...options, pageSize: 1000, pageToken }));
+    rows.push(...(answer[list] ?? []));
+    pageToken = answer.nextToken;
+  } while (pageToken);
+  return rows;
 }
 
 export const page = (url, list, options) => async (token) => {

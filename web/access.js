@@ -1,6 +1,6 @@
 // The tabs of Access, and those for roles, sessions and rights.
 
-import { chip, confirmRevocation, names, options, page, requiredInput } from "./access-parts.js";
+import { chip, confirmRevocation, options, page, requiredInput, suggestions } from "./access-parts.js";
 import { get, path, post, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { moment, relative, visible } from "./format.js";
@@ -20,7 +20,8 @@ import {
   table,
   toast,
 } from "./parts.js";
-import { may, session } from "./session.js";
+import { may, nodeLabel, session } from "./session.js";
+import { sso } from "./sso.js";
 import { tokenList } from "./tokens.js";
 import { usageView } from "./usage.js";
 import { users } from "./users.js";
@@ -55,6 +56,7 @@ const TABS = [
   ["users", "Users"],
   ["roles", "Roles"],
   ["tokens", "Tokens"],
+  ["sso", "Single sign-on"],
   ["sessions", "Sessions"],
   ["usage", "Usage"],
   ["rights", "Check permissions"],
@@ -87,7 +89,7 @@ export function access(root, parameters) {
       fill(actions);
       fill(body);
       reload =
-        { users, roles, tokens, sessions, usage: usageView, rights }[tab](body, actions, wanted) ??
+        { users, roles, tokens, sso, sessions, usage: usageView, rights }[tab](body, actions, wanted) ??
         (() => {});
     }
   }
@@ -272,7 +274,7 @@ function sessions(body) {
         text: (one) => one.user ?? "",
       },
       { title: "Kind", cell: (one) => SESSION_KINDS[one.id.split("-")[0]] ?? "connection" },
-      { title: "Node", cell: (one) => visible(one.id.split("@")[1] ?? "this node") },
+      { title: "Node", cell: (one) => nodeLabel(one.id.split("@")[1] ?? "this node") },
       { title: "API token", kind: "mono", cell: (one) => one.apiTokenId ?? "–" },
       { title: "Address", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
       {
@@ -367,7 +369,7 @@ function rights(body, _actions, wanted) {
     PERMISSIONS.map((name) => h("option", { value: name }, name)),
   );
   const key = requiredInput({ id: "rights-key", required: false, placeholder: "app:flag" });
-  const known = h("datalist", { id: "rights-users" });
+  const known = suggestions("rights-users", "users");
   const ask = h("button", { type: "submit", class: "button primary", id: "rights-ask" }, "Check");
   const answer = h("div", { class: "stack" });
   const form = h(
@@ -433,16 +435,6 @@ function rights(body, _actions, wanted) {
     }
   }
 
-  names("/v1/users", "users")
-    .then((found) =>
-      fill(
-        known,
-        found.map((name) => h("option", { value: name })),
-      ),
-    )
-    .catch(() => {
-      // Only the suggestions are missing.
-    });
   if (user.value !== "") void show();
   return show;
 }

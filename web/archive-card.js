@@ -2,22 +2,36 @@
 
 import { post } from "./api.js";
 import { archiveState } from "./archive.js";
-import { fill, h } from "./dom.js";
+import { fill, h, setText } from "./dom.js";
 import { moment, span, visible, zone } from "./format.js";
 import { unescapeKeys } from "./key-bytes.js";
 import { asFolder, invalid } from "./key-store.js";
 import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toastProblem } from "./parts.js";
 import { planDialog, secretsChoice } from "./plan.js";
 import { may, mayAnywhere } from "./session.js";
+import { timeline } from "./timeline.js";
 
 /** The field takes whole seconds. */
 const firstSecond = ({ fromMs }) => Math.ceil(fromMs / 1000) * 1000;
-const rangeText = (range) => `${moment(firstSecond(range))} to ${moment(range.toMs)}`;
+const rangeText = ({ from, to }) => `${moment(from)} to ${moment(to)}`;
 
-function restoreFolder({ restorable = [] }) {
+/** The restorable ranges in whole seconds. A working archive has every write that is older than its lag. */
+function rangesOf({ restorable = [], state, lagMs = 0 }) {
+  const complete = state === "ARCHIVE_STATE_ARCHIVING" ? Date.now() - lagMs : 0;
+  const end = (range) => Math.max(range.toMs, range === restorable.at(-1) ? complete : 0);
+  return restorable
+    .map((range) => ({ from: firstSecond(range), to: Math.floor(end(range) / 1000) * 1000 }))
+    .filter(({ from, to }) => from <= to);
+}
+
+/** `chosenMs` is the time that was selected on the timeline, if any. */
+function restoreFolder(status, chosenMs) {
+  const ranges = rangesOf(status);
   const prunes = checkbox("Delete keys created after the selected time", true);
   const secrets = secretsChoice();
   const time = h("input", { type: "datetime-local", step: "1", id: "archive-time", required: true });
+  if (chosenMs) time.value = moment(chosenMs).replace(" ", "T");
+  const chosenText = time.value;
   formDialog({
     title: "Restore a folder to a point in time",
     label: "Review plan",
@@ -46,14 +60,15 @@ function restoreFolder({ restorable = [] }) {
         name: "time",
         label: "Time (in your browser's time zone)",
         control: time,
-        hint: restorable.length > 0 && `The archive covers ${restorable.map(rangeText).join(", and ")}.`,
+        hint: ranges.length > 0 && `The archive covers ${ranges.map(rangeText).join(", and ")}.`,
       },
     ],
     act(typed) {
-      const timeMs = new Date(typed.time).getTime();
+      // A local time is ambiguous in the hour when daylight saving time ends.
+      const timeMs = typed.time === chosenText ? chosenMs : new Date(typed.time).getTime();
       if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("the time must be in the past");
-      if (restorable.length > 0 && timeMs < firstSecond(restorable[0]))
-        throw invalid(`the earliest restorable time is ${moment(firstSecond(restorable[0]))}`);
+      if (ranges.length > 0 && timeMs < ranges[0].from)
+        throw invalid(`the earliest restorable time is ${moment(ranges[0].from)}`);
       return {
         prefix: asFolder(typed.prefix),
         timeMs: String(timeMs),
@@ -74,13 +89,11 @@ function restoreFolder({ restorable = [] }) {
   });
 }
 
-function windowTile({ restorable, state, lagMs }) {
-  if (!restorable) return tile("tile-window", "Restore window", "None", "");
-  const from = firstSecond(restorable[0]);
-  const gaps = restorable.length > 1;
-  // Without a lag, the archive has every write up to now.
-  const to = state === "ARCHIVE_STATE_ARCHIVING" && !lagMs ? Date.now() : Number(restorable.at(-1).toMs);
-  const length = span(to - from);
+function windowTile(ranges) {
+  if (ranges.length === 0) return tile("tile-window", "Restore window", "None", "");
+  const [{ from }] = ranges;
+  const gaps = ranges.length > 1;
+  const length = span(ranges.at(-1).to - from);
   return tile(
     "tile-window",
     "Restore window",
@@ -90,8 +103,12 @@ function windowTile({ restorable, state, lagMs }) {
   );
 }
 
-/** A section that follows the archive until `signal` ends it. */
+/** A section that follows the archive until `signal` ends it. `setBackups` puts backup files on its timeline. */
 export function archiveCard(signal) {
+  const mayRestore = may("restore") && mayAnywhere("write");
+  const picture = timeline(mayRestore && ((ms) => restoreFolder(archive.current(), ms)));
+  const where = h("p", { class: "hint break" });
+  let backups = [];
   const body = h("div", { class: "stack" });
   const startDrill = () =>
     post("/v1/archive/drills").then(() => toast("Restore drill started"), toastProblem);
@@ -99,29 +116,31 @@ export function archiveCard(signal) {
   const restore = button("Restore a folder to a point in time", () => restoreFolder(archive.current()), {
     id: "archive-restore",
   });
-  const actions = h(
-    "div",
-    { class: "actions", hidden: true },
-    drill,
-    may("restore") && mayAnywhere("write") && restore,
-  );
+  const actions = h("div", { class: "actions", hidden: true }, drill, mayRestore && restore);
   const node = h(
     "section",
     { class: "part", id: "archive", "aria-labelledby": "archive-title", hidden: true },
     h("div", { class: "bar" }, h("h2", { id: "archive-title" }, "Archive"), actions),
     body,
+    picture.node,
+    where,
   );
   const archive = archiveState(signal, (isOff) => {
     const status = archive.current();
     node.hidden = status === null && !isOff;
     actions.hidden = status === null;
+    drawTimeline();
+    setText(
+      where,
+      status?.location ? `The leader encrypts every write and uploads it to ${visible(status.location)}` : "",
+    );
     if (status === null)
       return fill(
         body,
         h(
           "p",
-          { class: "muted" },
-          "Continuous archiving is not configured for this cluster. Set --archive to enable point-in-time recovery.",
+          { class: "lead" },
+          "Continuous archiving is off. Set --archive to keep a copy of every write outside the cluster, and to restore folders here. Point-in-time recovery of a stopped node works without an archive: see vaylix pitr.",
         ),
       );
     redraw(
@@ -133,14 +152,25 @@ export function archiveCard(signal) {
           { class: "banner warn" },
           `The last restore drill was skipped: ${visible(status.lastDrill.reason)}. Last successful drill: ${moment(status.drillPassedAtMs)}.`,
         ),
-      h("dl", { class: "tiles" }, windowTile(status), archive.tiles("Age of the oldest unarchived write")),
-      status.location &&
-        h(
-          "p",
-          { class: "hint break" },
-          `The leader encrypts every write and uploads it to ${visible(status.location)}`,
-        ),
+      h(
+        "dl",
+        { class: "tiles" },
+        windowTile(rangesOf(status)),
+        archive.tiles("Age of the oldest unarchived write"),
+      ),
     );
   });
-  return node;
+
+  function drawTimeline() {
+    const status = archive.current() ?? {};
+    picture.set(rangesOf(status), status.lastDrill, backups);
+  }
+
+  function setBackups(rows) {
+    backups = rows;
+    drawTimeline();
+  }
+
+  addEventListener("resize", drawTimeline, { signal });
+  return { node, setBackups };
 }

@@ -1,7 +1,7 @@
 // The audit logs of all members as one list, that of this node as it is written, and whether its chain holds.
 
 import { get, post, query } from "./api.js";
-import { eventWords, hasUnknownOutcome } from "./audit-words.js";
+import { eventWords, hasUnknownOutcome, isRoutine } from "./audit-words.js";
 import { fill, h, setText } from "./dom.js";
 import { clock, moment, visible, whole, zone } from "./format.js";
 import {
@@ -20,6 +20,7 @@ import {
   problem,
   table,
 } from "./parts.js";
+import { nodeLabel } from "./session.js";
 import { listen } from "./stream.js";
 
 /** Rows that are kept on the page. */
@@ -101,7 +102,7 @@ export function audit(root, parameters) {
     { id: "audit-status", onchange: typed },
     ["", "ok", "error", "not_found"].map((value) => h("option", { value }, value || "any")),
   );
-  const routine = checkbox("Show logins and other routine events", false);
+  const routine = checkbox("Show logins, reads and other routine events", false);
   routine.box.id = "audit-routine";
   const since = h("input", { type: "datetime-local", step: "1" });
   const until = h("input", { type: "datetime-local", step: "1" });
@@ -114,6 +115,7 @@ export function audit(root, parameters) {
   );
   const bounds = h("div", { class: "bounds" }, field("From", since), field("To", until));
   const gaps = h("div", {});
+  const heading = h("h2", { class: "bar", id: "audit-shown" });
   const refresh = button("Refresh", () => begin(), { id: "audit-refresh" });
   const chain = h("div", { class: "chain" });
   const check = button("Verify this node's log", () => busy(check, verify), { id: "audit-verify" });
@@ -155,7 +157,7 @@ export function audit(root, parameters) {
               ),
         text: () => "",
       },
-      { title: "Node", kind: "break", cell: (event) => visible(event.node || "–") },
+      { title: "Node", kind: "break", cell: (event) => nodeLabel(event.node || "–") },
       { title: "Details", kind: "details", cell: detailsOf, text: () => "" },
     ],
   });
@@ -193,6 +195,7 @@ export function audit(root, parameters) {
     chain,
     form,
     gaps,
+    heading,
     h("div", { class: "card flush events" }, state, list.node, more),
   );
 
@@ -218,6 +221,10 @@ export function audit(root, parameters) {
     withoutRoutine: !routine.box.checked,
   });
 
+  // A search must also find who has read a key.
+  const isSearch = () => [key, user, type, status].some((control) => control.value !== "");
+  const isShown = (event) => routine.box.checked || isSearch() || !isRoutine(event);
+
   function typed() {
     clearTimeout(typing);
     typing = setTimeout(begin, TYPING_MS);
@@ -233,6 +240,10 @@ export function audit(root, parameters) {
     controller = null;
     events = [];
     turn += 1;
+    setText(
+      heading,
+      isSearch() ? "Matching events" : routine.box.checked ? "All events" : "Changes and refusals",
+    );
     bounds.hidden = mode === "live";
     refresh.hidden = mode === "live";
     fill(more);
@@ -251,7 +262,7 @@ export function audit(root, parameters) {
       fill(state, events.length === 0 ? h("p", { class: "muted" }, "New events will appear here.") : null);
     let pending = false;
     const event = (name, data) => {
-      if (name !== "audit" || data.event === undefined) return;
+      if (name !== "audit" || data.event === undefined || !isShown(data.event)) return;
       // After a pause the last events come again.
       if (events.some((one) => one.sequence === data.event.sequence)) return;
       events.unshift(data.event);
@@ -302,7 +313,7 @@ export function audit(root, parameters) {
           page: { size: PAGE_SIZE - found.length, token: page.nextToken },
         });
         if (own !== turn) return;
-        found.push(...(page.events ?? []));
+        found.push(...(page.events ?? []).filter(isShown));
       }
       events = events.concat(found);
       const silent = page.missing

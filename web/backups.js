@@ -98,10 +98,16 @@ export function backups(root) {
       },
     ],
   });
+  const over = new AbortController();
+  const archive = archiveCard(over.signal);
+  const set = (rows) => {
+    list.set(rows);
+    archive.setBackups(rows);
+  };
   const shown = pagedList({
     what: "backups",
     permission: "the backup permission on *",
-    list,
+    list: { node: list.node, set },
     fetchPage: async (token) => {
       const page = await get(query("/v1/backups", { details: true, pageSize: 100, pageToken: token }));
       return { rows: page.backups ?? [], nextToken: page.nextToken };
@@ -109,11 +115,10 @@ export function backups(root) {
     emptyNode: () => empty("No backups on this node", "Create a backup or upload an existing one."),
   });
 
-  const over = new AbortController();
   fill(
     root,
     pageHead("Backups"),
-    archiveCard(over.signal),
+    archive.node,
     h(
       "section",
       { class: "part", "aria-labelledby": "files-title" },

@@ -25,7 +25,7 @@ import {
   table,
   toast,
 } from "./parts.js";
-import { may, session } from "./session.js";
+import { may, nodeLabel, session } from "./session.js";
 
 /** The effect of a change on the quorum. */
 function planTable(plan) {
@@ -220,7 +220,7 @@ function planned({ title, plan, explain, label, danger, under, act, done }) {
 }
 
 function removeMember(member) {
-  const name = visible(member.name);
+  const name = nodeLabel(member.name);
   planned({
     title: `Remove ${name}?`,
     plan: () => remove(query(path`/v1/cluster/members/${member.name}`, { validateOnly: "true" })),
@@ -267,7 +267,7 @@ function transfer(member) {
 function drain(draining) {
   const act = () => put("/v1/drain", { draining });
   const done = () => toast(draining ? "The node is drained" : "The node is no longer drained");
-  const name = visible(session.nodeName);
+  const name = nodeLabel(session.nodeName);
   confirm({
     title: draining ? `Drain ${name}?` : `Stop draining ${name}?`,
     text: draining
@@ -357,7 +357,7 @@ export function cluster(root) {
       {
         title: "Member",
         cell: (member) => [
-          h("strong", {}, visible(member.name)),
+          h("strong", {}, nodeLabel(member.name)),
           member.own && h("span", { class: "muted" }, " this node"),
         ],
         text: (member) => `${member.name} ${member.own}`,
@@ -386,7 +386,7 @@ export function cluster(root) {
         cell: (member) =>
           may("admin") &&
           live.status.clustered &&
-          menu(`Actions for ${visible(member.name)}`, () => memberActions(member.nodeId)),
+          menu(`Actions for ${nodeLabel(member.name)}`, () => memberActions(member.nodeId)),
         text: (member) => `${live.status.clustered} ${member.name}`,
       },
     ],
@@ -440,7 +440,7 @@ export function cluster(root) {
     fill(
       whole_,
       facts([
-        ["Leader", leaderOf(status) ? visible(leaderOf(status).name) : badge("none", "bad")],
+        ["Leader", leaderOf(status) ? nodeLabel(leaderOf(status).name) : badge("none", "bad")],
         ["Failure tolerance", `${tolerance(status)} of ${many(status.voterCount, "voter")}`],
         ["Membership", `version ${whole(status.configVersion)}`],
         [

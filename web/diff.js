@@ -1,7 +1,18 @@
 // What differs between two values, line by line.
 
 import { h } from "./dom.js";
-import { asText, fromBase64, hexDump, many, moment, prettyJson, visible, zone } from "./format.js";
+import {
+  asText,
+  fromBase64,
+  hexDump,
+  many,
+  markEnd,
+  markStart,
+  moment,
+  prettyJson,
+  printable,
+  zone,
+} from "./format.js";
 
 /** Larger differences are not searched for common lines: the cost is the product of both lengths. */
 const COMPARED_LINES_MAX = 1500;
@@ -61,11 +72,24 @@ export function comparable(...sides) {
   return indented[0] === indented[1] ? texts : indented;
 }
 
+/** A changed line in which blanks at the ends, and the absence of any text, can be seen. */
+function changedLine(line, isFirst) {
+  const text = line.split("\r").map(markEnd).join("␍");
+  return (isFirst ? markStart(text) : text) || "↵";
+}
+
 /** The changed lines of two values with some lines around them. Each is bytes, or null if there is none. */
 export function difference(before, after) {
+  const texts = comparable(before, after);
+  // Line endings are shown only where they can be the difference.
+  const hasOnlyCrlf = !texts.some((text) => /(?<!\r)\n/.test(text ?? ""));
   const rows = compareLines(
-    ...comparable(before, after).map((text) => text?.replace(LONG_LINE, "$&↩\n") ?? null),
+    ...texts.map(
+      (text) => text && (hasOnlyCrlf ? text.replaceAll("\r\n", "\n") : text).replace(LONG_LINE, "$&↩\n"),
+    ),
   );
+  // The first line of each value. Spaces at the start of other lines are indentation.
+  const firstRows = ["ins", "del"].map((other) => rows.findIndex(([tag]) => tag !== other));
   const isNear = (at) =>
     rows.slice(Math.max(0, at - CONTEXT_LINES), at + CONTEXT_LINES + 1).some(([tag]) => tag !== "span");
   const shown = [];
@@ -79,12 +103,8 @@ export function difference(before, after) {
     if (isNear(at)) {
       if (skipped > 0) gap(many(skipped, "unchanged line"));
       skipped = 0;
-      // Blanks at the end of a changed line, and a line that is empty, could not be seen.
-      const seen =
-        tag === "span"
-          ? line
-          : line.trimEnd() + line.slice(line.trimEnd().length).replace(/[^\r]/g, "·") || "↵";
-      shown.push(h(tag, {}, seen.split("\t").map(visible).join("\t")));
+      const seen = tag === "span" ? line.replace(/\r$/, "") : changedLine(line, firstRows.includes(at));
+      shown.push(h(tag, {}, seen.split("\t").map(printable).join("\t")));
     } else {
       skipped += 1;
     }

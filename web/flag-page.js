@@ -4,27 +4,33 @@ import { get, query } from "./api.js";
 import { changeDifference } from "./diff.js";
 import { fill, h } from "./dom.js";
 import { deleteFlag, describe, editDialog, flip, rollOut, serveOne } from "./flag-dialogs.js";
+import {
+  branches,
+  conditionWords,
+  isLiteral,
+  resultWords,
+  shares,
+  sharesText,
+  splitWords,
+} from "./flag-logic.js";
 import { preview } from "./flag-preview.js";
 import { hasForm, ruleDialog } from "./flag-rule.js";
 import {
   changeWords,
-  conditionParts,
   isOn,
   isTargeted,
   othersText,
   quoted,
+  readTargeting,
   rolloutBar,
 } from "./flag-words.js";
-import { visible } from "./format.js";
+import { parseExact, visible } from "./format.js";
 import { historyView } from "./history.js";
-import { hash } from "./key-store.js";
+import { hash, readKey } from "./key-store.js";
 import { menu } from "./menu.js";
-import { badge, button, card, empty, failed, focusCancel, hasFocus, loading, mono, toggle } from "./parts.js";
+import { badge, button, card, empty, failed, focusCancel, hasFocus, loading, toggle } from "./parts.js";
 import { mayOn } from "./session.js";
 import { watchKeys } from "./watch.js";
-
-/** A custom condition is cut to this length; the flag's JSON has all of it. */
-const CONDITION_LENGTH_MAX = 200;
 
 /** The switch of a flag. Its knob is in the middle while only some users get the flag. */
 export const flagSwitch = (target) => {
@@ -67,10 +73,47 @@ function stateBanner(flag) {
   );
 }
 
+/** A condition in words, followed by what it serves or by the list of its nested rules. */
+function branchView(flag, words, result) {
+  const { rules, rest } = branches(result);
+  const condition = h("span", { class: "rule-condition" }, words);
+  if (rules.length > 0) {
+    const nested = rules.map(([test, served]) => branchView(flag, ["If ", conditionWords(test)], served));
+    nested.push(branchView(flag, "Otherwise", rest));
+    return [
+      condition,
+      h(
+        "ol",
+        { class: "nested-rules" },
+        nested.map((view) => h("li", {}, view)),
+      ),
+    ];
+  }
+  const served = isLiteral(rest) ? badge(resultWords(rest), "accent") : resultWords(rest);
+  return [
+    condition,
+    h("span", { class: "rule-result" }, "serve ", served, rolloutBar({ ...flag, rollout: shares(rest) })),
+  ];
+}
+
+/** The response of `GET /v1/flag`, with the `rest` of the targeting. */
+export async function readFlag(set, name) {
+  const { header: _, ...answer } = await get(query("/v1/flag", { set: set.name, name }));
+  return { ...answer, rest: await readRest(answer) };
+}
+
+/** The expression for the users who match no rule. Only the flag's key says what its rollout is split by. */
+async function readRest({ flag, otherTargetingJson = "null" }) {
+  if (!flag.rollout) return parseExact(otherTargetingJson);
+  const entry = await readKey(flag.key);
+  // A secret has no text. After a newer revision, the watch loads the flag again.
+  if (!entry?.text || entry.modifiedRevision !== flag.modifiedRevision) return null;
+  return readTargeting(parseExact(entry.text).targeting).rest;
+}
+
 function ruleRow(target, rules, at, mayEdit) {
   const rule = rules[at];
   const position = at + 1;
-  const [property, comparison, values] = rule.condition?.valuesJson ? conditionParts(rule.condition) : [];
   const isForm = hasForm(rule);
   const ask = (route, title, intro, label, fields) =>
     focusCancel(editDialog(target, route, { title, intro, label, fields: () => fields }));
@@ -103,40 +146,30 @@ function ruleRow(target, rules, at, mayEdit) {
         ),
     ],
   ];
-  const custom =
-    rule.conditionJson.length > CONDITION_LENGTH_MAX
-      ? `${rule.conditionJson.slice(0, CONDITION_LENGTH_MAX)}…`
-      : rule.conditionJson;
   return h(
     "li",
     {},
     h("span", { class: "rule-number" }, position),
-    h(
-      "span",
-      { class: "rule-condition" },
-      "If ",
-      property === undefined
-        ? mono(custom)
-        : [h("strong", {}, property), ` ${comparison} `, h("strong", {}, values)],
-    ),
-    h(
-      "span",
-      { class: "rule-result" },
-      "serve ",
-      badge(rule.variant ? visible(rule.variant) : "computed", "accent"),
+    branchView(
+      target.flag,
+      ["If ", conditionWords(parseExact(rule.conditionJson))],
+      parseExact(rule.resultJson),
     ),
     mayEdit && menu(`Actions for rule ${position}`, actions, { id: `rule-menu-${position}` }),
   );
 }
 
-function rulesCard(target, { rules = [] }, mayEdit) {
+function rulesCard(target, { rules = [], rest }, mayEdit) {
   const { flag } = target;
+  let served = badge(othersText(flag), "accent");
+  if (flag.isOtherComputed) served = resultWords(rest);
+  else if (flag.rollout) served = [h("strong", {}, sharesText(flag.rollout)), splitWords(rest)];
   const others = h(
     "li",
     { id: "flag-others" },
     h("span", { class: "rule-number" }),
     h("span", { class: "rule-condition" }, rules.length > 0 ? "All other users" : "All users"),
-    h("span", { class: "rule-result serving" }, rolloutBar(flag), h("strong", {}, othersText(flag))),
+    h("span", { class: "rule-result" }, "serve ", served, rolloutBar(flag)),
     mayEdit &&
       !flag.isOtherComputed &&
       flag.variants.length > 1 &&
@@ -223,7 +256,7 @@ export function flagPage(root, set, name) {
   async function load() {
     const own = ++turn;
     try {
-      const { header: _, ...answer } = await get(query("/v1/flag", { set: set.name, name }));
+      const answer = await readFlag(set, name);
       if (own !== turn || JSON.stringify(answer) === shown) return;
       shown = JSON.stringify(answer);
       const held = hasFocus(root) && document.activeElement.id;

@@ -2,6 +2,7 @@
 
 import { post } from "./api.js";
 import { fill, h } from "./dom.js";
+import { splitWords } from "./flag-logic.js";
 import { jsonOf, kindOf } from "./flag-rule.js";
 import { visible } from "./format.js";
 import { invalid } from "./key-store.js";
@@ -24,8 +25,8 @@ function members(entries) {
   });
 }
 
-/** `answer` is that of `GET /v1/flag`. Each property of its rules gets a field. */
-export function preview(set, { flag, rules = [] }) {
+/** Takes the result of `readFlag`. Each property of the rules gets a field. */
+export function preview(set, { flag, rules = [], rest }) {
   const kinds = new Map(
     rules
       .filter((rule) => rule.condition)
@@ -45,7 +46,8 @@ export function preview(set, { flag, rules = [] }) {
     spellcheck: "false",
     placeholder: '{"plan": "pro"}',
   });
-  const hasCustomRules = flag.isOtherComputed || rules.some((rule) => !rule.condition || !rule.variant);
+  const hasCustomRules =
+    flag.isOtherComputed || splitWords(rest) !== "" || rules.some((rule) => !rule.condition || !rule.variant);
   const result = h("div", { id: "flag-result", role: "status" });
 
   /** As text, so that large numbers keep their digits. */

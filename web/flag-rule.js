@@ -2,7 +2,8 @@
 
 import { h } from "./dom.js";
 import { editDialog, linesOf, NUMBER, variantInput } from "./flag-dialogs.js";
-import { OPERATORS, operatorOf, valueText } from "./flag-words.js";
+import { OPERATORS } from "./flag-logic.js";
+import { operatorOf, valueText } from "./flag-words.js";
 import { invalid } from "./key-store.js";
 import { select, textInput } from "./parts.js";
 

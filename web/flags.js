@@ -3,7 +3,7 @@
 import { get, post, query } from "./api.js";
 import { fill, h } from "./dom.js";
 import { deleteFlag, newFlag, rollOut } from "./flag-dialogs.js";
-import { flagPage, flagSwitch } from "./flag-page.js";
+import { flagPage, flagSwitch, readFlag } from "./flag-page.js";
 import { preview } from "./flag-preview.js";
 import { serving } from "./flag-words.js";
 import { visible } from "./format.js";
@@ -64,8 +64,7 @@ function flagList(body, actions, set) {
   function flagActions(name) {
     const flag = shown.rows().find((one) => one.name === name);
     const mayWrite = mayOn("write", flag.key);
-    const look = () =>
-      get(query("/v1/flag", { set: set.name, name })).then((answer) => preview(set, answer), toastProblem);
+    const look = () => readFlag(set, name).then((answer) => preview(set, answer), toastProblem);
     return [
       ["Open", pageOf(set, name)],
       !flag.problem && ["Preview for a user", look],

@@ -72,6 +72,13 @@ export function relative(ms, now = Date.now()) {
 export const ago = (ms) =>
   Date.now() - Number(ms) < 60_000 ? "just now" : `${span(Date.now() - Number(ms)).split(" ")[0]} ago`;
 
+/** The time until a moment, rounded so that a new TTL reads as it was set: in 2 h, in 1 h 30 min. */
+export function remaining(ms) {
+  const left = Number(ms) - Date.now();
+  const unit = left >= UNITS.d ? UNITS.h : left >= 10 * UNITS.m ? UNITS.m : UNITS.s;
+  return left < UNITS.s ? "now" : `in ${span(Math.round(left / unit) * unit)}`;
+}
+
 const two = (number) => String(number).padStart(2, "0");
 
 /** A moment by the clock of the browser: 2026-01-31 23:59:59. */
@@ -93,8 +100,17 @@ const UNSEEN =
   // biome-ignore lint/suspicious/noControlCharactersInRegex: the pattern exists to find them
   /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
 
-/** A name or key from another user, with invisible characters escaped. */
-export function visible(text) {
+const blanks = (count) => "␣".repeat(count);
+/** Shows the spaces at the start of a text. */
+export const markStart = (text) => blanks(text.length - text.trimStart().length) + text.trimStart();
+/** Shows the spaces at the end of a text. */
+export const markEnd = (text) => text.trimEnd() + blanks(text.length - text.trimEnd().length);
+
+/** A name or key from another user, with invisible characters escaped and spaces at either end shown. */
+export const visible = (text) => markStart(markEnd(printable(text)));
+
+/** A text with invisible characters escaped. */
+export function printable(text) {
   if (isBinary(text ?? "")) return escapeKey(text);
   return String(text ?? "").replace(UNSEEN, (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`);
 }
@@ -126,6 +142,20 @@ export function asText(data) {
 
 /** The tokens of valid JSON. */
 export const jsonTokens = (text) => text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
+
+/** Begins a string that stands for a number which a double would round. */
+const DIGITS = "\0";
+
+/** Parses JSON without rounding 64-bit IDs. */
+export const parseExact = (text) =>
+  JSON.parse(
+    jsonTokens(text)
+      .map((token) => (/^-?\d{16,}$/.test(token) ? JSON.stringify(DIGITS + token) : token))
+      .join(""),
+  );
+
+/** The inverse of `parseExact`. */
+export const exactJson = (value) => JSON.stringify(value).replace(/"\\u0000(-?\d{16,})"/g, "$1");
 
 /** Documents that would be longer than this are not indented: a deep one grows with the square of its length. */
 const PRETTY_LENGTH_MAX = 4_000_000;

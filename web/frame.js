@@ -9,7 +9,7 @@ import { hash } from "./key-store.js";
 import { isStale, live } from "./live.js";
 import { menu } from "./menu.js";
 import { brandMark, consoleAt, markCurrent, toast } from "./parts.js";
-import { cluster, logout, mayAnywhere, session } from "./session.js";
+import { cluster, logout, mayAnywhere, nodeLabel, session } from "./session.js";
 
 /** How long the search waits for the next letter. */
 const TYPING_MS = 200;
@@ -127,6 +127,12 @@ function notices(page) {
       "stale-reads",
       "The data on this page may be out of date, because this node could not confirm it with a leader.",
     ]);
+  if (page === "flags" && cluster.servesFlags === false)
+    found.push([
+      "warn",
+      "flags-off",
+      "The flag listener is off on this node, so applications cannot evaluate flags here. To enable it, start the server with --flags-port 8015.",
+    ]);
   if (status === null || live.state === "forbidden") return found;
   if (isLeaderless(status)) {
     const silent = silentText(status)
@@ -196,7 +202,7 @@ export function frame(pages) {
       onkeydown: (event) => event.key === "Escape" && showPages(false),
     },
     groups,
-    h("p", { class: "side-foot" }, "Node ", h("span", { class: "node-name" }, visible(session.nodeName))),
+    h("p", { class: "side-foot" }, "Node ", h("span", { class: "node-name" }, nodeLabel(session.nodeName))),
   );
   const pulse = h("a", { id: "pulse", href: mayAnywhere("inspect") ? "#/overview" : undefined });
   const search = searchField();
@@ -277,7 +283,7 @@ export function frame(pages) {
     current = name;
     main.dataset.page = name;
     markCurrent(links, `nav-${name}`);
-    document.title = `${title} · ${visible(cluster.name || session.nodeName) || "Vaylix"}`;
+    document.title = `${title} · ${visible(cluster.name) || nodeLabel(session.nodeName) || "Vaylix"}`;
     search.follow(name, parameters);
     draw();
   }

@@ -2,7 +2,7 @@
 
 import { get, query } from "./api.js";
 import { fill, h, setText } from "./dom.js";
-import { bytes, many, relative, visible, whole } from "./format.js";
+import { bytes, many, remaining, visible, whole } from "./format.js";
 import { icon } from "./icons.js";
 import { flip } from "./key-dialogs.js";
 import { DELIMITERS, hash, nameIn, readable } from "./key-store.js";
@@ -28,11 +28,15 @@ function marked(name, glob) {
     : [name.slice(0, at), h("mark", {}, name.slice(at, at + glob.length)), name.slice(at + glob.length)];
 }
 
+/** The start of a value on one line. The end of a truncated preview is not the end of the value. */
+function previewText({ preview, sizeBytes = 0 }) {
+  const isWhole = new TextEncoder().encode(preview).length >= Number(sizeBytes);
+  const line = (isWhole ? preview : `${preview}…`).replace(/(?<=\S)\s+(?=\S)/g, " ");
+  return visible(line.replace(/\r?\n/g, "↵"));
+}
+
 const expiry = ({ expiresAtMs }) =>
-  expiresAtMs &&
-  (Number(expiresAtMs) <= Date.now()
-    ? "expired"
-    : `expires ${relative(expiresAtMs).split(" ", 2).join(" ")}`);
+  expiresAtMs && (Number(expiresAtMs) <= Date.now() ? "expired" : `expires ${remaining(expiresAtMs)}`);
 
 /**
  * Lists `place`: a prefix, and perhaps a search and a scope. `tree` has its folders, `changed` hears of a switched value, and `loaded`
@@ -92,7 +96,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
               ? "••••••••"
               : row.preview === undefined
                 ? `binary, ${bytes(row.sizeBytes)}`
-                : marked(visible(row.preview.replace(/\s+/g, " ")), scope === "values" ? glob : ""),
+                : marked(previewText(row), scope === "values" ? glob : ""),
           );
     return h(
       "div",

@@ -54,6 +54,16 @@ const VALUE_BYTES_MAX = 780_000;
 /** How often the page looks whether an open key has changed, beside the watch. */
 const LOOK_EVERY_MS = 3000;
 
+/** Names the spaces at either end of a value. Marks in the value itself would be copied with it. */
+function spacesNote(text) {
+  const content = text.replace(/\r?\n$/, "");
+  const ends = [/^[^\S\r\n]/.test(content) && "begins", /[^\S\r\n]$/.test(content) && "ends"].filter(Boolean);
+  return (
+    ends.length > 0 &&
+    h("p", { class: "hint warn", id: "key-spaces" }, `The value ${ends.join(" and ")} with whitespace.`)
+  );
+}
+
 /** A value as `json`, `text` or `hex`; of a long one at first the beginning. */
 function valueView(key, data, view, isWhole = false) {
   if (data.length === 0) return h("p", { class: "muted" }, "The value is empty.");
@@ -67,6 +77,7 @@ function valueView(key, data, view, isWhole = false) {
     text === null
       ? viewer(hexDump(data, end), "", { id: "key-value", class: "value dump" })
       : viewer(text.slice(0, end), key, { id: "key-value" }),
+    text !== null && spacesNote(asText(data)),
   );
   const showAll = () => {
     fill(node, valueView(key, data, view, true));

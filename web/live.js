@@ -147,7 +147,7 @@ async function follow(signal) {
   let delay = RETRY_MS_MIN;
   const opened = async () => {
     // Another cluster may have taken the address. The status does not name its cluster.
-    if (!knowsClusterId()) await checkName(signal);
+    if (!knowsClusterId() || live.state === "away") await checkName(signal);
     await confirmCluster(signal);
     delay = RETRY_MS_MIN;
     became("open");
@@ -179,7 +179,10 @@ async function probe(signal) {
   while (!signal.aborted) {
     try {
       await get("/v1/session", { signal });
-      if (live.state === "away") return became("connecting");
+      if (live.state === "away") {
+        await checkName(signal);
+        return became("connecting");
+      }
       live.isReady = (await fetch("/readyz", { signal, cache: "no-store" })).ok;
     } catch (refusal) {
       // After an abort, `stop` would end the stream of the next user.

@@ -4,6 +4,7 @@ import { archiveState } from "./archive.js";
 import { chart } from "./chart.js";
 import { fill, h } from "./dom.js";
 import { followMembers, latencyPoints, requestPoints } from "./figures.js";
+import { firstSteps } from "./first-steps.js";
 import { ago, bytes, compact, many, micros, moment, relative, span, visible, whole, zone } from "./format.js";
 import {
   FREE_PART_MIN,
@@ -21,6 +22,7 @@ import {
 } from "./health.js";
 import { isStale, live, subscribe } from "./live.js";
 import { badge, card, consoleAt, empty, facts, forbidden, loading, pageHead, redraw, tile } from "./parts.js";
+import { nodeLabel } from "./session.js";
 
 /** Older figures of a member are not shown. */
 const FIGURES_AGE_MS_MAX = 10_000;
@@ -56,7 +58,7 @@ function memberCard(member, status, report) {
     h(
       "div",
       { class: "card-head" },
-      h("h2", {}, visible(member.name)),
+      h("h2", {}, nodeLabel(member.name)),
       badge(...memberRole(member, status)),
       report?.draining && badge("Drained", "warn"),
       h("span", { class: `state ${kind}` }, text),
@@ -142,9 +144,15 @@ function tiles(status, reports, known) {
 function leaderFacts(status) {
   const leader = leaderOf(status);
   const change = (one) =>
-    h("li", {}, h("time", { class: "muted" }, moment(one.atMs)), " ", visible(one.leaderName || "no leader"));
+    h(
+      "li",
+      {},
+      h("time", { class: "muted" }, moment(one.atMs)),
+      " ",
+      nodeLabel(one.leaderName || "no leader"),
+    );
   return facts([
-    ["Leader", h("span", { id: "leader" }, leader ? visible(leader.name) : "none")],
+    ["Leader", h("span", { id: "leader" }, leader ? nodeLabel(leader.name) : "none")],
     ["Term", h("span", { id: "term" }, whole(status.term))],
     ["Quorum", `${whole(status.quorumSize)} of ${many(status.voterCount, "voter")}`],
     [
@@ -218,10 +226,12 @@ export function overview(root) {
     h("ul", { class: "members", "aria-label": "Members" }),
   ];
   const [state, leaders, about] = [h("div"), h("div"), h("div")];
+  const steps = firstSteps();
   const body = h(
     "div",
     { class: "stack" },
     glance,
+    steps,
     figures,
     cards,
     h("div", { class: "columns charts" }, requests.node, latency.node),
@@ -251,10 +261,12 @@ export function overview(root) {
     redraw(
       glance,
       headline(status, [
-        ...unready.map((member) => `${visible(member.name)} is not ready`),
+        ...unready.map((member) => `${nodeLabel(member.name)} is not ready`),
         ...archive.troubles(),
       ]),
     );
+    if (steps)
+      steps.hidden = !status.ready || reports.length === 0 || reports.some((report) => report.keyCount > 0);
     redraw(figures, tiles(status, reports, known), archive.tiles());
     redraw(
       cards,

@@ -1,7 +1,7 @@
 // Who uses the page. The token is in a cookie that scripts cannot read; the page knows the user and the proof for changes.
 
 import { get, leaveOtherCluster, onCsrfRefresh, onSignedOut, post, setCsrfToken } from "./api.js";
-import { matches } from "./format.js";
+import { matches, visible } from "./format.js";
 
 /** How often a session in use is renewed. */
 const RENEW_EVERY_MS = 300_000;
@@ -10,8 +10,6 @@ const IN_USE_MS = 3_600_000;
 /** How long a node keeps a password session after its last renewal. */
 const SESSION_MS = 900_000;
 const IDLE_CHECK_EVERY_MS = 5000;
-/** In `localStorage`, so that a hidden tab does not log out one that is in use. */
-const IDLE_AT_KEY = "vaylix-idle-at";
 /** In `sessionStorage`, while the browser is at the provider. */
 const PENDING_LOGIN_KEY = "vaylix-login";
 
@@ -40,14 +38,16 @@ export const session = {
   endedUser: "",
 };
 
-/** How the operator has labelled the cluster. */
-export const cluster = { name: "" };
+/** How the operator has labelled the cluster, and whether this node has a flag listener. */
+export const cluster = { name: "", servesFlags: true };
 
 const listeners = new Set();
 let lastUse = Date.now();
 let timer = 0;
 /** When an unused single sign-on session is logged out; 0 until a login or input on this page. */
 let idleAt = 0;
+/** The cookie that shares `idleAt` between tabs. Like the login's cookie, and unlike `localStorage`, it covers all ports. */
+let idleCookie = "";
 /** The CSRF token of the last session. */
 let lastCsrfToken = "";
 /** Whether the node has yet to confirm the logout of an idle page. */
@@ -82,6 +82,9 @@ export const mayScan = (prefix) =>
     (right) => right.permission === "read" && right.pattern.endsWith("*") && matches(right.pattern, prefix),
   );
 
+/** A node's name for display. Without --node-id, a standalone server's name is only its numeric ID. */
+export const nodeLabel = (name) => (name === session.nodeId ? "standalone" : visible(name));
+
 function take(answer) {
   session.user = answer.user ?? "";
   session.permissions = answer.permissions ?? [];
@@ -94,6 +97,8 @@ function take(answer) {
   lastCsrfToken = answer.csrfToken;
   isLogoutDue = false;
   setCsrfToken(answer.csrfToken);
+  idleCookie = idleCookieOf(answer);
+  if (session.singleSignOn && sharedIdleAt() === 0) postponeLogout();
 }
 
 function changed() {
@@ -103,6 +108,7 @@ function changed() {
 async function loadLabel() {
   const label = await get("/console/cluster.json");
   cluster.name = label.name;
+  cluster.servesFlags = label.servesFlags;
   document.documentElement.dataset.color = label.color;
 }
 
@@ -110,6 +116,8 @@ async function loadLabel() {
 export async function checkName(signal) {
   const label = await get("/console/cluster.json", { signal });
   if (label.name !== cluster.name) leaveOtherCluster();
+  // The node may have restarted with other settings.
+  cluster.servesFlags = label.servesFlags;
 }
 
 /** Asks the node who this is. Throws a `Refusal` when it cannot be asked. */
@@ -182,7 +190,9 @@ export async function finishSingleSignOn() {
     throw new Error(`the provider returned ${reason}`);
   }
   const body = { code: redirect.get("code"), verifier, redirectUri, cookie: true };
-  await post("/v1/login/finish", body, { quiet: true, timeoutMs: FINISH_TIMEOUT_MS });
+  idleCookie = idleCookieOf(
+    await post("/v1/login/finish", body, { quiet: true, timeoutMs: FINISH_TIMEOUT_MS }),
+  );
   postponeLogout();
   pages.postMessage("login");
 }
@@ -218,23 +228,21 @@ function end(refusal) {
   changed();
 }
 
-function postponeLogout() {
-  idleAt = Date.now() + SESSION_MS;
-  try {
-    localStorage.setItem(IDLE_AT_KEY, idleAt);
-  } catch (_refused) {
-    // Then each tab counts for itself.
-  }
+const idleCookieOf = ({ header }) => `console_idle_at_${header?.clusterId}`;
+
+/** The deadline that any tab has last set; 0 if there is none. */
+function sharedIdleAt() {
+  const pair = document.cookie.split("; ").find((one) => one.startsWith(`${idleCookie}=`));
+  return Number(pair?.split("=")[1]) || 0;
 }
 
-function isIdle() {
-  if (!session.singleSignOn || Date.now() < idleAt) return false;
-  try {
-    return Date.now() >= Number(localStorage.getItem(IDLE_AT_KEY));
-  } catch (_refused) {
-    return true;
-  }
+function postponeLogout() {
+  idleAt = Date.now() + SESSION_MS;
+  // biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API requires HTTPS and newer browsers
+  document.cookie = `${idleCookie}=${idleAt}; Path=/; SameSite=Strict`;
 }
+
+const isIdle = () => session.singleSignOn && Date.now() >= Math.max(idleAt, sharedIdleAt());
 
 /** Ends a single sign-on session when a password session would have expired. Its token would last for hours. */
 async function logOutIfIdle() {

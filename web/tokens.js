@@ -1,9 +1,10 @@
 // API tokens: their list with the last use, a new one, and Revoke.
 
+import { everything } from "./access-parts.js";
 import { get, path, post, query, remove } from "./api.js";
 import { lifetimeInput, lifetimeOf, showUrl } from "./application.js";
 import { fill, h } from "./dom.js";
-import { moment, relative, visible, zone } from "./format.js";
+import { moment, remaining, visible, zone } from "./format.js";
 import {
   badge,
   button,
@@ -23,14 +24,8 @@ const EXPIRES_SOON_MS = 14 * 86_400_000;
 
 /** The tokens of a user that have not expired. */
 export async function validTokens(user) {
-  const found = [];
-  let pageToken = "";
-  do {
-    const page = await get(query("/v1/tokens", { user, withoutLastUse: true, pageSize: 1000, pageToken }));
-    found.push(...(page.tokens ?? []).filter((token) => !token.expired));
-    pageToken = page.nextToken;
-  } while (pageToken);
-  return found;
+  const tokens = await everything("/v1/tokens", "tokens", { user, withoutLastUse: true });
+  return tokens.filter((token) => !token.expired);
 }
 
 export const revokeToken = (token) => remove(path`/v1/tokens/${token.id}`);
@@ -72,7 +67,7 @@ function lastUse({ lastUsedAtMs, lastUseKnown }) {
 function expiry({ expiresAtMs, expired }) {
   if (!expiresAtMs) return h("span", { class: "muted" }, "never");
   if (expired) return badge("expired", "bad");
-  const text = relative(expiresAtMs).split(" ", 2).join(" ");
+  const text = remaining(expiresAtMs);
   const title = `${moment(expiresAtMs)} ${zone()}`;
   return Number(expiresAtMs) - Date.now() < EXPIRES_SOON_MS
     ? badge(text, "warn", { title })

@@ -33,16 +33,32 @@ function sizeOf(text) {
   return size;
 }
 
+/** All bars have one scale, on which `largest` bytes fill the bar. */
+function sizeCell({ usedBytes = 0 }, largest) {
+  const bar = h("progress", {
+    class: "size",
+    max: "1",
+    value: usedBytes / largest,
+    "aria-label": "Relative size",
+  });
+  return h("div", { class: "serving" }, bar, h("span", {}, bytes(usedBytes)));
+}
+
 function quotaCell({ usedBytes = 0, quotaBytes }) {
   if (!quotaBytes) return h("span", { class: "muted" }, "none");
   const part = usedBytes / quotaBytes;
   const bar = h("progress", {
-    class: part > HIGH_PART ? "warn" : null,
+    class: part >= 1 ? "bad" : part > HIGH_PART ? "warn" : null,
     max: "1",
     value: part,
     "aria-label": "Quota used",
   });
-  return h("div", { class: "serving" }, bar, `${Math.floor(part * 100)} % of ${bytes(quotaBytes)}`);
+  return h(
+    "div",
+    { class: "serving" },
+    bar,
+    h("span", {}, `${Math.floor(part * 100)} % of ${bytes(quotaBytes)}`),
+  );
 }
 
 /** Without `row`, the dialog asks for the prefix. */
@@ -114,6 +130,7 @@ export function usageView(body, actions) {
     void load();
   };
   let rows = [];
+  let largest = 1;
   function entries(prefix) {
     const row = rows.find((one) => one.prefix === prefix);
     return [
@@ -131,8 +148,8 @@ export function usageView(body, actions) {
         text: () => "",
       },
       { title: "Keys", kind: "number", cell: (row) => whole(row.keyCount) },
-      { title: "Size", kind: "number", cell: (row) => bytes(row.usedBytes) },
-      { title: "Quota", cell: quotaCell, text: (row) => `${row.usedBytes} ${row.quotaBytes}` },
+      { title: "Size", kind: "bars", cell: (row) => sizeCell(row, largest) },
+      { title: "Quota", kind: "bars", cell: quotaCell, text: (row) => `${row.usedBytes} ${row.quotaBytes}` },
       {
         title: "Actions",
         kind: "actions",
@@ -165,6 +182,7 @@ export function usageView(body, actions) {
     try {
       const usage = await get("/v1/team-usage");
       rows = usage.prefixes ?? [];
+      largest = Math.max(1, ...rows.map((row) => Number(row.usedBytes ?? 0)));
       prefixes.set(rows);
       users.set(usage.users ?? []);
       cards.hidden = false;

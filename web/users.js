@@ -3,10 +3,11 @@
 import {
   chip,
   confirmRevocation,
+  everything,
   names,
   options,
-  PASSWORD_HINT,
   page,
+  PASSWORD_HINT,
   passwordInput,
   requiredInput,
 } from "./access-parts.js";
@@ -28,7 +29,22 @@ const ownWarning = (user) =>
 function authentication(user) {
   if (!user.enabled) return badge("disabled", "warn");
   if (user.singleSignOn) return badge("single sign-on");
-  return user.noPassword ? "API token or certificate" : "password";
+  if (user.issuers?.length > 0)
+    return `${user.noPassword ? "" : "password or "}JWT from ${user.issuers.map(visible).join(", ")}`;
+  if (!user.noPassword) return "password";
+  return user.issuers ? "API token or certificate" : "API token, JWT or certificate";
+}
+
+/** A page of users. For those who may read the trust rules, each has the `issuers` whose JWTs log in as it. */
+async function fetchPage(token) {
+  const [{ rows, nextToken }, rules] = await Promise.all([
+    page("/v1/users", "users")(token),
+    // The users must be listed even where the rules cannot be, as during an upgrade.
+    may("admin") ? everything("/v1/trust", "rules").catch(() => null) : null,
+  ]);
+  const issuersOf = ({ name }) =>
+    new Set(rules.filter((rule) => rule.user === name).map((rule) => rule.issuer));
+  return { rows: rows.map((user) => ({ ...user, issuers: rules && [...issuersOf(user)] })), nextToken };
 }
 
 export function users(body, actions) {
@@ -46,8 +62,9 @@ export function users(body, actions) {
       },
       {
         title: "Authentication",
+        kind: "break",
         cell: authentication,
-        text: (user) => `${user.enabled} ${user.noPassword} ${user.singleSignOn}`,
+        text: (user) => `${user.enabled} ${user.noPassword} ${user.singleSignOn} ${user.issuers}`,
       },
       {
         title: "Roles",
@@ -83,7 +100,7 @@ export function users(body, actions) {
     what: "users",
     permission: "the user_admin permission on *",
     list,
-    fetchPage: page("/v1/users", "users"),
+    fetchPage,
     emptyNode: () => empty("No users"),
   });
   fill(

@@ -35,6 +35,9 @@ pub struct ClusterLabel {
     pub name: String,
     /// The name of a color of `web/style.css`.
     pub color: String,
+    /// Whether this node has a flag listener.
+    #[serde(rename = "servesFlags")]
+    pub serves_flags: bool,
 }
 
 /// A file as it is sent.
@@ -63,7 +66,7 @@ pub(crate) fn routes() -> [(&'static str, MethodRouter); 3] {
         answer(name.as_ref().map_or("", |Path(name)| name), &headers)
     };
     let label = async |Extension(label): Extension<Arc<ClusterLabel>>| {
-        let text = serde_json::to_string(&*label).expect("two texts have a JSON form");
+        let text = serde_json::to_string(&*label).expect("a label has a JSON form");
         ([(header::CONTENT_TYPE, "application/json")], text)
     };
     [("/", get(index)), ("/console/cluster.json", get(label)), ("/console/{file}", get(file))]

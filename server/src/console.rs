@@ -22,5 +22,6 @@ pub(crate) fn label(options: &Options) -> ClusterLabel {
     ClusterLabel {
         name: options.console_name.clone().unwrap_or_default(),
         color: color.get_name().to_owned(),
+        serves_flags: options.openfeature.flags_port.is_some(),
     }
 }

@@ -197,7 +197,7 @@ fn dialogs_tell_the_present_state(node: &SingleNode) {
     node.set("prod/level", &[vec![b'x'; 3000], b"old".to_vec()].concat());
     node.set("prod/level", &[vec![b'x'; 3000], b"new ".to_vec()].concat());
     browser.click("#key-tab-history");
-    browser.await_texts(".history > li:first-child :is(del, ins)", &["old", "new·"]);
+    browser.await_texts(".history > li:first-child :is(del, ins)", &["old", "new␣"]);
     node.set("prod/level", &[0xFF; 16_384]);
     node.set("prod/level", &[[0xFF; 16_384].as_slice(), b"tail"].concat());
     browser.await_text(".history > li:first-child ins", "tail");

@@ -11,6 +11,8 @@ mod browser;
 mod cost;
 mod encrypted;
 mod finding;
+mod first_view;
+mod flag_words;
 mod flags;
 mod folders;
 mod history;
@@ -18,8 +20,14 @@ mod hostile;
 mod other_cluster;
 mod page_data;
 mod pages;
+#[expect(dead_code, reason = "the tests of the control plane use the rest")]
+#[path = "../admin/identity/provider.rs"]
+mod provider;
 mod recovery;
 mod slips;
+mod sso;
+mod timeline;
+mod whitespace;
 mod workflows;
 
 use std::cell::RefCell;
@@ -33,7 +41,7 @@ use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::semaphore::{Permit, Semaphore};
 use vaylix_testkit::timeouts::ELECTIONS_UNDER_LOAD;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster, Server, http, measurement, port, wait};
+use vaylix_testkit::{Cluster, Server, http, port, wait};
 
 use crate::browser::Browser;
 
@@ -42,6 +50,9 @@ const ADMIN: (&str, &str) = ("vaylix", "vaylix");
 
 /// The password of users that tests make.
 const PASSWORD: &str = "correct horse 7 battery";
+
+/// A text that becomes an element if a page takes it for HTML.
+const MARKUP: &str = "<img/src=x>";
 
 /// The buttons that close a dialog: they submit a form, confirm a dangerous action, or acknowledge an outcome.
 const SUBMIT: &str = "dialog button[type=submit]";

@@ -166,3 +166,18 @@ fn settings_are_shown_with_their_sources() {
     browser.route("#/audit");
     browser.await_text("#audit-scope", "Key changes are logged");
 }
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_new_ttl_reads_as_it_was_set() {
+    let node = SingleNode::logged_in(&[]);
+    node.run("set session x ex 7200");
+    let entry = node.call("GET", "/v1/keys/session", "");
+    // The page's clock stands still, three seconds after the write.
+    node.browser.script(
+        "const now = arguments[0] - 7_197_000; Date.now = () => now",
+        &[entry["entry"]["expiresAtMs"].clone()],
+    );
+    node.browser.route("#/keys");
+    node.browser.await_text("main .badge", "expires in 2 h");
+}

@@ -98,6 +98,31 @@ const collide = (a, b) => Math.min(a.right, b.right) - Math.max(a.left, b.left) 
 return boxes.flatMap(([name, box], at) => boxes.slice(at + 1).filter(([, other]) => collide(box, other)).map(([other]) => `${name} and ${other}`));
 ";
 
+/// In a narrow table, the labels that run into their values.
+const WIDE_LABELS: &str = r"
+return [...document.querySelectorAll('td[data-label]')]
+  .filter((cell) => parseFloat(getComputedStyle(cell, '::before').width) > parseFloat(getComputedStyle(cell).paddingLeft))
+  .map((cell) => cell.dataset.label);
+";
+
+fn check_page(browser: &Browser, label: &str) {
+    browser.save_screenshot(label);
+    let over = "document.documentElement.scrollWidth - document.documentElement.clientWidth";
+    assert_eq!(browser.script(&format!("return {over}"), &[]), 0, "{label} fits into its window");
+    assert_eq!(unnamed_elements(browser), Vec::<String>::new(), "{label}");
+    assert_eq!(browser.script(LOW_CONTRAST, &[]), json!([]), "{label} can be read");
+    assert_eq!(browser.script(OVERLAPPING, &[]), json!([]), "{label}");
+    assert_eq!(browser.script(WIDE_LABELS, &[]), json!([]), "{label}");
+}
+
+/// Checks the open page in both themes and sizes, and returns to the first appearance of a browser.
+pub(crate) fn check_every_appearance(browser: &Browser, name: &str) {
+    for appearance in [Appearance::NARROW, Appearance::NARROW_DARK, Appearance::DARK, Appearance::LIGHT] {
+        browser.set_appearance(appearance);
+        check_page(browser, &format!("{name}-{}", appearance.name));
+    }
+}
+
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
 fn every_page_fits_and_is_accessible_in_every_theme() {
@@ -133,13 +158,7 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
         for (name, route, sign) in PAGES {
             browser.route(route);
             browser.await_element(sign);
-            let label = format!("{name}-{}", appearance.name);
-            browser.save_screenshot(&label);
-            let over = "document.documentElement.scrollWidth - document.documentElement.clientWidth";
-            assert_eq!(browser.script(&format!("return {over}"), &[]), 0, "{label} fits into its window");
-            assert_eq!(unnamed_elements(browser), Vec::<String>::new(), "{label}");
-            assert_eq!(browser.script(LOW_CONTRAST, &[]), json!([]), "{label} can be read");
-            assert_eq!(browser.script(OVERLAPPING, &[]), json!([]), "{label}");
+            check_page(browser, &format!("{name}-{}", appearance.name));
         }
     }
     // A narrow window has all pages behind a button.

@@ -1,0 +1,106 @@
+//! The rules of a flag as sentences, in the console and in `vaylixctl flag get`.
+
+use serde_json::{Value, json};
+use vaylix_testkit::ctl::run;
+
+use crate::pages::check_every_appearance;
+use crate::{MARKUP, PASSWORD, SUBMIT, SingleNode, log_in};
+
+const PAGE: &str = "#/flags?set=shop&flag=pay";
+const LISTENER_OFF: &str = "[data-notice=flags-off]";
+
+fn flag(sweden_weight: u32) -> Value {
+    let var = |name: &str| json!({ "var": name });
+    let invited = json!({ "or": [{ "in": [MARKUP, var("groups")] }, { "!": var("guest") }] });
+    let sweden = json!({ "fractional": [["on", sweden_weight], ["off"]] });
+    let hashed = json!({ "cat": [var("$flagd.flagKey"), "salt", var("company")] });
+    let targeting = json!({ "if": [
+        { "and": [{ ">=": [var("age"), 18] }, invited] }, "on",
+        { "==": [var("country"), "SE"] }, sweden,
+        { "!=": [var("plan"), "free"] }, { "if": [{ "in": [var("id"), [9_007_199_254_740_993_u64]] }, "on"] },
+        { "<": [1, var("seats"), 5] }, { "fractional": [["on", var("weight")], ["off", 1]] },
+        { "fractional": [hashed, ["on", 20], ["off", 80]] },
+    ] });
+    json!({ "state": "ENABLED", "variants": { "on": true, "off": false }, "defaultVariant": "off", "targeting": targeting })
+}
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn nested_rules_and_percentages_read_as_sentences() {
+    let node = SingleNode::logged_in(&[]);
+    let browser = &node.browser;
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"flags/","flags":"shop"}"#);
+    for weight in [2, 1] {
+        node.set("flags/pay", flag(weight).to_string().as_bytes());
+    }
+    let first = format!("If age is at least 18 and (groups contains {MARKUP} or not (guest is truthy))");
+    let shows_the_rules = || {
+        browser.route(PAGE);
+        browser.await_texts(
+            ".rule-condition, .rule-result",
+            &[
+                &first,
+                "serve on",
+                "If country is SE",
+                "serve 50 % on, 50 % off",
+                "If plan is not free",
+                "If id is one of 9007199254740993",
+                "serve on",
+                "Otherwise",
+                "serve the default variant",
+                r#"If {"<":[1,{"var":"seats"},5]}"#,
+                r#"serve the result of {"fractional":[["on",{"var":"weight"}],["off",1]]}"#,
+                "All other users",
+                "serve 20 % on, 80 % off, split by company",
+            ],
+        );
+        browser.await_text(LISTENER_OFF, "--flags-port");
+    };
+    shows_the_rules();
+    browser.await_text(".flag-changes", "Rule removed: if country is SE, serve 66.667 % on, 33.333 % off");
+    check_every_appearance(browser, "nested rules");
+    browser.click("#flag-switch");
+    browser.click(SUBMIT);
+    browser.await_text("main .banner", "Paused");
+
+    node.user("reader", &[("read", "flags/*")]);
+    browser.pick("#user", "Log out");
+    log_in(browser, ("reader", PASSWORD));
+    shows_the_rules();
+    browser.await_none(".rules button");
+}
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_running_flag_listener_needs_no_notice() {
+    let node = SingleNode::logged_in(&["--flags-port", "0"]);
+    node.browser.route("#/flags");
+    node.browser.await_text("main", "No flag sets");
+    assert_eq!(node.browser.text(LISTENER_OFF), "");
+}
+
+#[test]
+fn flag_get_adds_sentences_below_its_table() {
+    let server = crate::Server::start(&[]).unwrap();
+    run(&server, "prefix set flags/ --flags shop").ok();
+    let value = json!({ "text": flag(1).to_string() }).to_string();
+    crate::call(server.admin_address().unwrap(), "PUT", "/v1/keys/flags%2Fpay", &value);
+    let sentences = r#"
+  If age is at least 18 and (groups contains "MARKUP" or not (guest is truthy)), serve on.
+  If country is "SE", serve 50 % on, 50 % off.
+  If plan is not "free":
+    If id is one of 9007199254740993, serve on.
+    Otherwise, serve the default variant.
+  If {"<":[1,{"var":"seats"},5]}, serve the result of {"fractional":[["on",{"var":"weight"}],["off",1]]}.
+  Otherwise, serve 20 % on, 80 % off, split by company."#
+        .replace("MARKUP", MARKUP);
+    for heading in ["Targeting:", "Targeting (not in effect):"] {
+        let shown = run(&server, "flag get pay").ok();
+        let table = run(&server, "flag rule list pay").ok();
+        assert!(
+            shown.trim_end().ends_with(&format!("{}\n\n{heading}{sentences}", table.trim_end())),
+            "{shown}"
+        );
+        run(&server, "flag pause pay").ok();
+    }
+}
