@@ -74,7 +74,7 @@ impl Desk {
     }
 
     /// Runs a command at a terminal, and gives one answer to each question. Returns all that it shows.
-    fn at_terminal(&self, line: &str, answers: &[&str]) -> String {
+    pub(crate) fn at_terminal(&self, line: &str, answers: &[&str]) -> String {
         let mut terminal = at_terminal(&self.command(line));
         terminal.current_dir(self.folder.path()).env("TERM", "xterm");
         let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -2,6 +2,7 @@
 
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::Process;
+use vaylix_testkit::skip;
 
 use crate::configuration::Desk;
 
@@ -252,10 +253,15 @@ fn the_usual_secrets_follow_the_separator_of_the_prefix() {
 }
 
 #[test]
-fn the_list_of_prefixes_abbreviates_the_usual_secrets() {
+fn the_list_of_prefixes_abbreviates_the_usual_secrets_only_on_a_terminal() {
     let desk = Desk::new();
     desk.run("prefix set shop/ --usual-secrets --secret *pin").ok();
-    let list = desk.run("prefix list").ok();
+    let piped = desk.run("prefix list").ok();
+    assert!(piped.contains("*token"), "{piped}");
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let list = desk.at_terminal("prefix list", &[]);
     assert!(list.contains("*pin (usual secrets") && list.lines().all(|line| line.len() < 120), "{list}");
     assert!(desk.run("prefix list --json").ok().contains("*token"));
 }

@@ -1,5 +1,7 @@
 //! Managed prefixes, and the advice to turn their history on.
 
+use std::io::{self, IsTerminal as _};
+
 use serde::Serialize;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
@@ -292,11 +294,12 @@ fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
     table(&heads, prefixes.iter().map(row))
 }
 
-/// The secret patterns. Those of `--usual-secrets` would take 300 columns, so they are abbreviated.
+/// The secret patterns. Those of `--usual-secrets` would take 300 columns, so they are abbreviated on a
+/// terminal. A script may search for them.
 fn secrets_cell(managed: &ManagedPrefix) -> String {
     let usual: Vec<_> = usual_patterns(&managed.prefix).collect();
     let mut patterns = managed.secrets.clone();
-    if usual.iter().all(|pattern| patterns.contains(pattern)) {
+    if io::stdout().is_terminal() && usual.iter().all(|pattern| patterns.contains(pattern)) {
         patterns.retain(|pattern| !usual.contains(pattern));
         patterns.push("(usual secrets: see --json)".to_owned());
     }
