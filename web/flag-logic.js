@@ -104,18 +104,21 @@ export function branches(logic) {
   return { rules, rest };
 }
 
-/** The variants and percentages of a `fractional`; null for anything else, or if they are computed. */
+/** The variants and percentages of a `fractional`; null for anything else, or if they have no exact wording. */
 export function shares(logic) {
   const [operator, ...operands] = operation(logic);
   const fractions = Array.isArray(operands[0]) ? operands : operands.slice(1);
   const isFixed = (one) => Array.isArray(one) && isLiteral(one[0]) && typeof (one[1] ?? 1) === "number";
   if (operator !== "fractional" || !fractions.every(isFixed)) return null;
+  // Another first operand can evaluate to a list, which counts as a share, or to null, which selects none.
+  if (fractions !== operands && !["var", "cat"].includes(operation(operands[0])[0])) return null;
   const sum = fractions.reduce((total, [, weight = 1]) => total + weight, 0);
   if (sum <= 0) return null;
-  return fractions.map(([variant, weight = 1]) => ({
+  const all = fractions.map(([variant, weight = 1]) => ({
     variant: String(variant),
     percent: (weight * 100) / sum,
   }));
+  return all.some(({ percent }) => percent > 0 && percentText(percent) === percentText(0)) ? null : all;
 }
 
 export const sharesText = (all) =>

@@ -162,14 +162,15 @@ function ruleRow(target, rules, at, mayEdit) {
 function rulesCard(target, { rules = [], rest }, mayEdit) {
   const { flag } = target;
   let served = badge(othersText(flag), "accent");
-  if (flag.isOtherComputed) served = resultWords(rest);
+  const isExpression = flag.isOtherComputed || (flag.rollout && rest && !shares(rest));
+  if (isExpression) served = resultWords(rest);
   else if (flag.rollout) served = [h("strong", {}, sharesText(flag.rollout)), splitWords(rest)];
   const others = h(
     "li",
     { id: "flag-others" },
     h("span", { class: "rule-number" }),
     h("span", { class: "rule-condition" }, rules.length > 0 ? "All other users" : "All users"),
-    h("span", { class: "rule-result" }, "serve ", served, rolloutBar(flag)),
+    h("span", { class: "rule-result" }, "serve ", served, !isExpression && rolloutBar(flag)),
     mayEdit &&
       !flag.isOtherComputed &&
       flag.variants.length > 1 &&

@@ -85,11 +85,11 @@ fn result(logic: &Value) -> String {
     words.unwrap_or_else(|| format!("the result of {logic}"))
 }
 
-/// None if a variant or a weight is computed.
+/// None if a variant or a weight may be computed, or if a share would be rounded to 0 %.
 fn rollout(operands: &[Value]) -> Option<String> {
     let (split, fractions) = match operands {
         [hashed, fractions @ ..] if !hashed.is_array() => {
-            (format!(", split by {}", hashed_properties(hashed)), fractions)
+            (format!(", split by {}", hashed_properties(hashed)?), fractions)
         }
         _ => (String::new(), operands),
     };
@@ -100,19 +100,22 @@ fn rollout(operands: &[Value]) -> Option<String> {
     let sum: f64 = shares.iter().map(|(_, weight)| weight).sum();
     let percent = |weight: f64| (weight * 100_000.0 / sum).round() / 1000.0;
     let texts = shares.iter().map(|(variant, weight)| format!("{} % {variant}", percent(*weight)));
-    (sum > 0.0).then(|| Vec::from_iter(texts).join(", ") + &split)
+    let hides_share = shares.iter().any(|(_, weight)| *weight > 0.0 && percent(*weight) <= 0.0);
+    (sum > 0.0 && !hides_share).then(|| Vec::from_iter(texts).join(", ") + &split)
 }
 
-fn hashed_properties(hashed: &Value) -> String {
+fn hashed_properties(hashed: &Value) -> Option<String> {
     let parts = match operation(hashed) {
         Some(("cat", parts)) => parts,
-        _ => std::slice::from_ref(hashed),
+        Some(("var", _)) => std::slice::from_ref(hashed),
+        // Another operand can evaluate to a list, which counts as a share, or to null, which selects none.
+        _ => return None,
     };
     // Constants and the flag's own name are the same for every user.
     let varying = parts.iter().filter(|part| part.is_object() && property(part) != Some("$flagd.flagKey"));
     let names =
         Vec::from_iter(varying.map(|part| property(part).map_or_else(|| part.to_string(), str::to_owned)));
-    if names.is_empty() { "a constant".to_owned() } else { names.join(" and ") }
+    Some(if names.is_empty() { "a constant".to_owned() } else { names.join(" and ") })
 }
 
 /// The context property that an expression reads, if it does nothing else.

@@ -21,6 +21,19 @@ fn flag(sweden_weight: u32) -> Value {
         { "<": [1, var("seats"), 5] }, { "fractional": [["on", var("weight")], ["off", 1]] },
         { "fractional": [hashed, ["on", 20], ["off", 80]] },
     ] });
+    flag_with(&targeting)
+}
+
+/// Each would read as "100 %" of one variant, although some users get the other.
+fn rollouts_without_words() -> [Value; 3] {
+    [
+        json!({ "fractional": [["on", 1], ["off", 999_999]] }),
+        json!({ "fractional": [{ "if": [{ "var": "staff" }, ["on", 99], ["on", 10]] }, ["off", 1]] }),
+        json!({ "fractional": [null, ["on", 1]] }),
+    ]
+}
+
+fn flag_with(targeting: &Value) -> Value {
     json!({ "state": "ENABLED", "variants": { "on": true, "off": false }, "defaultVariant": "off", "targeting": targeting })
 }
 
@@ -68,6 +81,11 @@ fn nested_rules_and_percentages_read_as_sentences() {
     log_in(browser, ("reader", PASSWORD));
     shows_the_rules();
     browser.await_none(".rules button");
+
+    for rollout in rollouts_without_words() {
+        node.set("flags/pay", flag_with(&rollout).to_string().as_bytes());
+        browser.await_text("#flag-others", &format!("serve the result of {rollout}"));
+    }
 }
 
 #[test]
@@ -102,5 +120,12 @@ fn flag_get_adds_sentences_below_its_table() {
             "{shown}"
         );
         run(&server, "flag pause pay").ok();
+    }
+
+    for rollout in rollouts_without_words() {
+        let value = json!({ "text": flag_with(&rollout).to_string() }).to_string();
+        crate::call(server.admin_address().unwrap(), "PUT", "/v1/keys/flags%2Fpay", &value);
+        let shown = run(&server, "flag get pay").ok();
+        assert!(shown.contains(&format!("Serve the result of {rollout}.")), "{shown}");
     }
 }
