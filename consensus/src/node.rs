@@ -35,7 +35,8 @@ use crate::log_time::watch_clock;
 use crate::parts::Parts;
 use crate::proposal::{Change, Proposal};
 use crate::queue;
-use crate::raft::cluster::{Cluster, ClusterError, RpcHandler};
+use crate::raft::cluster::error::ClusterError;
+use crate::raft::cluster::{Cluster, RpcHandler};
 use crate::raft::start::start;
 use crate::raft::{self, Raft};
 use crate::readiness;
@@ -63,7 +64,7 @@ pub struct Node(Arc<Inner>);
 
 struct Inner {
     node: Arc<Parts>,
-    cluster: Option<Cluster>,
+    cluster: Option<Arc<Cluster>>,
     snapshots: Arc<Snapshots>,
     keys: Arc<KeyRotator>,
     leases: Arc<LeaseKeeper>,
@@ -625,19 +626,19 @@ impl Node {
     /// Whether this node of a cluster has a log, or has ever voted.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
-        self.0.cluster.as_ref().is_some_and(Cluster::is_initialized)
+        self.0.cluster.as_ref().is_some_and(|cluster| cluster.is_initialized())
     }
 
     /// Whether this node of a cluster has no log yet, and is not meant to restore one.
     #[must_use]
     pub fn is_newcomer(&self) -> bool {
-        self.0.cluster.as_ref().is_some_and(Cluster::is_newcomer)
+        self.0.cluster.as_ref().is_some_and(|cluster| cluster.is_newcomer())
     }
 
     /// The handler for requests of other nodes; `None` for a standalone node.
     #[must_use]
     pub fn rpc_handler(&self) -> Option<RpcHandler> {
-        self.0.cluster.as_ref().map(Cluster::rpc_handler)
+        self.0.cluster.as_ref().map(|cluster| cluster.rpc_handler())
     }
 
     /// Checks that [`Node::join`] would find the node called `name` at `address`, and changes nothing.
@@ -770,11 +771,11 @@ impl Node {
         Ok(())
     }
 
-    fn cluster(&self) -> Result<&Cluster, MembershipError> {
+    fn cluster(&self) -> Result<&Arc<Cluster>, MembershipError> {
         self.0.cluster.as_ref().ok_or(MembershipError::Alone)
     }
 
-    fn cluster_if_leader(&self) -> Result<&Cluster, MembershipError> {
+    fn cluster_if_leader(&self) -> Result<&Arc<Cluster>, MembershipError> {
         let cluster = self.cluster()?;
         if self.is_leader() { Ok(cluster) } else { Err(MembershipError::NotLeader { leader: self.leader() }) }
     }
@@ -811,7 +812,7 @@ impl Node {
         let applied_index = inner.node.applied_state.applied_record_index();
         let mut wal = inner.node.wal.stats();
         wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
-        let commit_index = inner.cluster.as_ref().map_or(0, Cluster::commit_index);
+        let commit_index = inner.cluster.as_ref().map_or(0, |cluster| cluster.commit_index());
         // Copied first: a guard in the struct literal would be held during the wait for the keyring, and the
         // worker needs these locks.
         let (batches, sweeps) = (*inner.node.batches.lock(), *inner.node.sweeps.lock());
@@ -823,7 +824,7 @@ impl Node {
             role: if wal.is_directory_gone && !self.is_leader() { Role::Follower } else { status.role },
             obstacle: readiness::obstacle(&wal, &inner.node.applied_state),
             term: status.term,
-            leader: inner.cluster.as_ref().map_or(status.leader, Cluster::leader_id),
+            leader: inner.cluster.as_ref().map_or(status.leader, |cluster| cluster.leader_id()),
             leader_changes: inner.node.leadership_state.leader_changes(),
             voters: status.voters,
             membership_index: status.membership_index,

@@ -77,7 +77,7 @@ pub(crate) struct Worker {
     /// What a write waits for in a cluster; `None` for a standalone node.
     pub(crate) cluster: Option<ClusterConfig>,
     /// This node as a cluster member; `None` for a standalone node.
-    pub(crate) member: Option<Cluster>,
+    pub(crate) member: Option<Arc<Cluster>>,
     /// The maximum number of yields before a batch is closed.
     pub(crate) gather_yields: u32,
     /// How long a failing disk may keep a write waiting before its callers are told that its outcome is unknown. At this
@@ -327,7 +327,7 @@ impl Worker {
                 && !self.node.reader.is_new()
                 && jobs.iter().all(|job| job.may_be_followed())
         };
-        let round_trip = self.member.as_ref().and_then(Cluster::quorum_round_trip);
+        let round_trip = self.member.as_ref().and_then(|cluster| cluster.quorum_round_trip());
         let interval = round_trip.and_then(|round_trip| pace.interval(round_trip)).filter(may_be_followed);
         let work = interval.map_or(0, |_| jobs.iter().map(|job| job.work(&self.node.reader)).sum());
         self.node.batches.lock().count(commands(&jobs) as u64, len as u64);
@@ -405,7 +405,7 @@ impl Worker {
     }
 
     fn not_leader(&self) -> ProposeError {
-        ProposeError::NotLeader { leader: self.member.as_ref().and_then(Cluster::leader_hint) }
+        ProposeError::NotLeader { leader: self.member.as_ref().and_then(|cluster| cluster.leader_hint()) }
     }
 
     /// How long callers wait for the disk and for other nodes.

@@ -32,13 +32,13 @@ use super::TypeConfig;
 use super::codec::{self, Entry};
 use super::hard_state::HardState;
 use super::membership::is_sole_voter;
-use super::network::PeerReplicators;
 use super::read_ahead::ReadAhead;
 use super::storage_error;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
+use crate::raft::network::PeerReplicators;
 
 /// The pause before a vote that could not be written is written again.
 const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -31,15 +31,16 @@ use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
 use self::append_state::{AppendAnswer, AppendKey, AppendState, InFlightAppend};
-use super::applied_state::AppliedState;
-use super::cluster::{
-    CommitNotifier, PeerCommitIndex, RaftResponse, VoteResponses, VoteRpc, encode, send_snapshot,
-};
-use super::{Member, TypeConfig, codec};
 use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
+use crate::raft::applied_state::AppliedState;
+use crate::raft::cluster::commit_notifier::{CommitNotifier, PeerCommitIndex};
+use crate::raft::cluster::rpc::{RaftResponse, VoteRpc, encode};
+use crate::raft::cluster::snapshot_transfer::send_snapshot;
+use crate::raft::cluster::vote_round::VoteResponses;
+use crate::raft::{Member, TypeConfig, codec};
 use crate::transport::{Peer, PeerCall, PeerTransport};
 
 /// The backoff for an unreachable peer doubles from `BACKOFF_MIN` to `BACKOFF_MAX`.

@@ -17,12 +17,9 @@ use vaylix_engine::{set_aside, snapshot, vote};
 use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
-use super::cluster::time_sync::log_jump;
-use super::cluster::{old_copy, rejoin};
 use super::hard_state::HardState;
 use super::log_store::LogStore;
 use super::membership::is_sole_voter;
-use super::network::{Network, PeerReplicators};
 use super::raft_status::wait_until_stopped;
 use super::snapshot_file::PreviousSnapshot;
 use super::state_machine::StateMachine;
@@ -36,6 +33,10 @@ use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{APPEND_TIME_MAX, LOG_READ_BYTES_MAX, REPLICATED_ENTRIES_MAX};
 use crate::parts::Parts;
 use crate::queue::Queue;
+use crate::raft::cluster::old_copy::check_marker;
+use crate::raft::cluster::rejoin::set_files_aside;
+use crate::raft::cluster::time_sync::log_jump;
+use crate::raft::network::{Network, PeerReplicators};
 use crate::status::Recovery;
 use crate::transport::PeerTransport;
 
@@ -144,7 +145,7 @@ async fn open_or_rejoin(
     };
     match attempt().await.map_err(consensus)? {
         Ok(opened) => return Ok(opened),
-        Err(failure) => rejoin::set_files_aside(failure, &config, &dir, transport).await?,
+        Err(failure) => set_files_aside(failure, &config, &dir, transport).await?,
     }
     attempt().await.map_err(consensus)?
 }
@@ -237,7 +238,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         ),
     }
     // Everything is read and checked before anything is changed, so that a failed start leaves the evidence as it was.
-    old_copy::check_marker(&dir)?;
+    check_marker(&dir)?;
     // What the snapshot covers need not be read again.
     let covered = snapshot::covered(&dir, &keyring)?.map_or(0, |last| last.index);
     let stored = HardState::load(&dir, &keyring)?;

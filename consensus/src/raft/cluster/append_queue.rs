@@ -9,10 +9,10 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::mpsc;
 use vaylix_proto::ErrorReply;
 
-use super::super::{TypeConfig, codec};
 use super::rpc::{decode, encode};
 use super::rpc_handler::RpcHandler;
 use crate::limits::{LOG_READ_BYTES_MAX, WINDOW_ENTRIES_MAX};
+use crate::raft::{TypeConfig, codec};
 use crate::transport::{NodeIdentity, PeerCall};
 
 /// The maximum number of waiting requests. Each entry in flight may be followed by a request with a new

@@ -1,28 +1,29 @@
 //! Finds the members that may still serve what the leader has replaced.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::super::codec;
-use super::super::raft_status::matched;
 use super::Cluster;
+use crate::raft::codec;
+use crate::raft::raft_status::matched;
 
 /// An operator waits this long for the answer while a member is down.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    pub(crate) async fn members_behind(&self) -> Vec<String> {
-        let index = self.0.applied_state.applied_record_index();
+    pub(crate) async fn members_behind(self: &Arc<Self>) -> Vec<String> {
+        let index = self.applied_state.applied_record_index();
         self.announce_commit();
         let mut waits = JoinSet::new();
         for listed in self.members() {
-            let cluster = self.clone();
+            let this = self.clone();
             waits.spawn(async move {
                 let applied = async {
-                    while cluster.applied_index_of(listed.node).await < Some(index) {
+                    while this.applied_index_of(listed.node).await < Some(index) {
                         sleep(POLL_INTERVAL).await;
                     }
                 };
@@ -36,7 +37,7 @@ impl Cluster {
 
     /// A member of release 0.13 does not report its applied index. Its match index is used instead.
     async fn applied_index_of(&self, node: u64) -> Option<u64> {
-        let stored = || codec::record_index(matched(&self.0.raft.metrics().borrow(), node));
+        let stored = || codec::record_index(matched(&self.raft.metrics().borrow(), node));
         Some(self.query_member(node).await?.applied_index.unwrap_or_else(stored))
     }
 }

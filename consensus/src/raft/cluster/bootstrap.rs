@@ -18,21 +18,23 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::super::{Member, origin};
+use super::error::ClusterError;
 use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
-use super::{Cluster, ClusterError, RpcError};
+use super::{Cluster, RpcError};
 use crate::config::Seed;
 use crate::error::StartError;
 use crate::fatal::refuse_data;
 use crate::host;
 use crate::identity::{ClusterId, NodeId};
 use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::{Member, origin};
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
 /// How often the seeds are asked.
@@ -44,90 +46,85 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged reason for waiting is logged again after this many rounds, some 30 seconds.
 const LOG_EVERY_ROUNDS: u32 = 150;
 
-/// Runs until this node is a member, and then keeps its membership up to date until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let mut rounds = 0_u32;
-    let mut logged = None;
-    while !cluster.is_initialized() {
-        if let Err(obstacle) = discover(&cluster).await
-            && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
-        {
-            tracing::info!("not part of a cluster yet: {obstacle}");
-            logged = Some(obstacle);
-        }
-        rounds = rounds.wrapping_add(1);
-        sleep(DISCOVERY_INTERVAL).await;
-    }
-    delete_founding_file(&cluster).await;
-    let mut was_pair = false;
-    loop {
-        let is_pair = cluster.voters().len() == 2;
-        if is_pair && !was_pair {
-            tracing::warn!(
-                "two voters tolerate no failure: if either node stops, this cluster loses its quorum. Add a \
-                 third node"
-            );
-        }
-        was_pair = is_pair;
-        check_removed(&cluster).await;
-        if let Err(obstacle) = reconcile_membership(&cluster).await {
-            tracing::debug!("membership not reconciled yet: {obstacle}");
-        }
-        cluster.0.applied_state.expire_outgoing_snapshot();
-        cluster.0.snapshot_receiver.expire().await;
-        let next_round = Instant::now() + RECONCILE_INTERVAL;
-        call_founders(&cluster, next_round).await;
-        sleep_until(next_round).await;
-    }
-}
-
-/// Calls the seeds until this time, while this node is the only member. A survivor that was
-/// restored as a cluster of one has no other reason to call the founders.
-async fn call_founders(cluster: &Cluster, until: Instant) {
-    let config = &cluster.0.config;
-    let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
-    while has_other_seeds && cluster.is_seed() && cluster.members().len() == 1 && Instant::now() < until {
-        // An unreachable seed must not delay the next call to the others.
-        let _calls = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
-        sleep(DISCOVERY_INTERVAL).await;
-    }
-}
-
-/// Whether the founding file of this node exists. The other seeds get this answer too.
-async fn look_for_founding_file(cluster: &Cluster) -> Result<bool, ClusterError> {
-    let Some(file) = cluster.0.config.founding_file.clone() else { return Ok(false) };
-    let exists = host::blocking(move || allows_bootstrap(&file)).await.map_err(ClusterError::failed)?;
-    cluster.0.has_founding_file.store(exists, Ordering::Release);
-    Ok(exists)
-}
-
-/// A file that cannot be deleted, as in a Kubernetes ConfigMap, is disabled by `FILE.done` next to it. Blocks.
-fn allows_bootstrap(founding_file: &Path) -> bool {
-    founding_file.is_file() && !founding_file.with_added_extension("done").exists()
-}
-
-async fn delete_founding_file(cluster: &Cluster) {
-    let Some(file) = cluster.0.config.founding_file.clone() else { return };
-    // A read-only file system refuses even the deletion of a file that it does not have.
-    let delete = move || {
-        if allows_bootstrap(&file)
-            && let Err(error) = std::fs::remove_file(&file)
-        {
-            tracing::warn!(
-                file = %file.display(), %error,
-                "the cluster is bootstrapped: delete the bootstrap file, or nodes with empty disks could \
-                 bootstrap a second cluster"
-            );
-        }
-    };
-    if let Err(error) = host::blocking(delete).await {
-        tracing::debug!(%error, "the bootstrap file will be deleted on the next start");
-    }
-}
-
 impl Cluster {
+    /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
+    pub(super) async fn maintain(self: Arc<Self>) {
+        let mut rounds = 0_u32;
+        let mut logged = None;
+        while !self.is_initialized() {
+            if let Err(obstacle) = self.discover().await
+                && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
+            {
+                tracing::info!("not part of a cluster yet: {obstacle}");
+                logged = Some(obstacle);
+            }
+            rounds = rounds.wrapping_add(1);
+            sleep(DISCOVERY_INTERVAL).await;
+        }
+        self.delete_founding_file().await;
+        let mut was_pair = false;
+        loop {
+            let is_pair = self.voters().len() == 2;
+            if is_pair && !was_pair {
+                tracing::warn!(
+                    "two voters tolerate no failure: if either node stops, this cluster loses its quorum. Add a \
+                     third node"
+                );
+            }
+            was_pair = is_pair;
+            self.check_removed().await;
+            if let Err(obstacle) = self.reconcile_membership().await {
+                tracing::debug!("membership not reconciled yet: {obstacle}");
+            }
+            self.applied_state.expire_outgoing_snapshot();
+            self.snapshot_receiver.expire().await;
+            let next_round = Instant::now() + RECONCILE_INTERVAL;
+            self.call_founders(next_round).await;
+            sleep_until(next_round).await;
+        }
+    }
+
+    /// Calls the seeds until this time, while this node is the only member. A survivor that was
+    /// restored as a cluster of one has no other reason to call the founders.
+    async fn call_founders(self: &Arc<Self>, until: Instant) {
+        let config = &self.config;
+        let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
+        while has_other_seeds && self.is_seed() && self.members().len() == 1 && Instant::now() < until {
+            // An unreachable seed must not delay the next call to the others.
+            let _calls = self.query_seeds(PEER_REQUEST_TIME_MAX);
+            sleep(DISCOVERY_INTERVAL).await;
+        }
+    }
+
+    /// Whether the founding file of this node exists. The other seeds get this answer too.
+    async fn look_for_founding_file(&self) -> Result<bool, ClusterError> {
+        let Some(file) = self.config.founding_file.clone() else { return Ok(false) };
+        let exists = host::blocking(move || allows_bootstrap(&file)).await.map_err(ClusterError::failed)?;
+        self.has_founding_file.store(exists, Ordering::Release);
+        Ok(exists)
+    }
+
+    async fn delete_founding_file(&self) {
+        let Some(file) = self.config.founding_file.clone() else { return };
+        // A read-only file system refuses even the deletion of a file that it does not have.
+        let delete = move || {
+            if allows_bootstrap(&file)
+                && let Err(error) = std::fs::remove_file(&file)
+            {
+                tracing::warn!(
+                    file = %file.display(), %error,
+                    "the cluster is bootstrapped: delete the bootstrap file, or nodes with empty disks could \
+                     bootstrap a second cluster"
+                );
+            }
+        };
+        if let Err(error) = host::blocking(delete).await {
+            tracing::debug!(%error, "the bootstrap file will be deleted on the next start");
+        }
+    }
+
     fn is_seed(&self) -> bool {
-        self.0.config.seeds.iter().any(|seed| seed.name == self.0.config.name)
+        self.config.seeds.iter().any(|seed| seed.name == self.config.name)
     }
 
     /// Makes sure that a node that is the only member according to its data, but has seeds, does not use the data directory
@@ -135,12 +132,12 @@ impl Cluster {
     ///
     /// # Errors
     /// What a seed of another cluster answers. Seeds that do not respond are ignored.
-    pub(crate) async fn check_foreign_cluster(&self) -> Result<(), StartError> {
+    pub(crate) async fn check_foreign_cluster(self: &Arc<Self>) -> Result<(), StartError> {
         let is_alone = matches!(&self.members()[..], [only] if only.node == self.id());
         if !is_alone || !self.is_seed() {
             return Ok(());
         }
-        let mut responses = query_seeds(self, PEER_REQUEST_TIME_MAX);
+        let mut responses = self.query_seeds(PEER_REQUEST_TIME_MAX);
         while let Some(response) = responses.join_next().await {
             match response {
                 Ok((_, Err(error))) if error.is_of_another_cluster() => {
@@ -157,15 +154,15 @@ impl Cluster {
     /// cluster has never had a key exits if the survivor's cluster has a member at this address: the seeds
     /// founded a second cluster before the survivor reached them.
     pub(super) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
-        let is_seed = self.0.config.seeds.iter().any(|seed| seed.name == caller.name);
-        if is_seed || caller.cluster().is_none_or(|other| other == self.0.log_store.identity().cluster) {
+        let is_seed = self.config.seeds.iter().any(|seed| seed.name == caller.name);
+        if is_seed || caller.cluster().is_none_or(|other| other == self.log_store.identity().cluster) {
             return;
         }
         if !self.is_initialized() {
-            self.0.survivor.get_or_init(|| caller.name.clone());
+            self.survivor.get_or_init(|| caller.name.clone());
         } else if wanted.is_some()
-            && self.0.leadership_state.is_caught_up()
-            && self.0.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
+            && self.leadership_state.is_caught_up()
+            && self.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
         {
             let survivor = &caller.name;
             refuse_data(&format!(
@@ -179,10 +176,10 @@ impl Cluster {
 
     /// A node that is known to have data of a cluster, although this one may have no log.
     pub(super) fn survivor(&self) -> Option<String> {
-        if self.0.applied_state.repairs.status().has_files_set_aside {
-            return Some(self.0.config.name.clone());
+        if self.applied_state.repairs.status().has_files_set_aside {
+            return Some(self.config.name.clone());
         }
-        self.0.survivor.get().cloned()
+        self.survivor.get().cloned()
     }
 
     /// Checks that the node at `address` has this name, and belongs to no other cluster.
@@ -200,284 +197,291 @@ impl Cluster {
                 expected: name.to_owned(),
             });
         }
-        if cluster != ClusterId::NONE && cluster != self.0.log_store.identity().cluster {
+        if cluster != ClusterId::NONE && cluster != self.log_store.identity().cluster {
             return Err(ClusterError::OtherCluster { address, cluster });
         }
         Ok(())
     }
-}
 
-/// Asks all other seeds for their identity.
-fn query_seeds(cluster: &Cluster, timeout: Duration) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
-    let mut responses = JoinSet::new();
-    let others = cluster.0.config.seeds.iter().filter(|seed| seed.name != cluster.0.config.name);
-    for seed in others {
-        let (cluster, seed) = (cluster.clone(), seed.clone());
-        responses.spawn(async move {
-            let peer = Peer { node: None, address: seed.address.clone() };
-            (seed, cluster.query(&peer, timeout).await)
-        });
-    }
-    responses
-}
-
-/// Checks whether this node was removed. Members do not call a removed node, so no message says so.
-async fn check_removed(cluster: &Cluster) {
-    let inner = &*cluster.0;
-    let hears_leader =
-        cluster.contact().since_last_contact().is_some_and(|elapsed| elapsed < cluster.quorum_timeout());
-    let is_removed = if hears_leader || cluster.is_elected() {
-        false
-    } else {
-        // Without a leader the membership does not change.
-        let Some(is_member) = is_member(cluster).await else { return };
-        !is_member
-    };
-    if !inner.leadership_state.set_removed(is_removed) {
-        return;
-    }
-    if is_removed {
-        tracing::warn!(
-            "this node was removed from its cluster: stop it, or add it again with `vaylixctl member add {} {}`",
-            inner.config.name,
-            inner.config.address
-        );
-    } else {
-        tracing::info!("this node is a cluster member again");
-    }
-}
-
-/// Whether the current leader lists this node as a member; `None` if no leader is found.
-async fn is_member(cluster: &Cluster) -> Option<bool> {
-    let own = cluster.id();
-    let query = async |peer: Peer| cluster.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
-    for known in cluster.members().into_iter().filter(|listed| listed.node != own) {
-        let Some(found) = query(known.peer()).await else { continue };
-        let Some(leader) = found.leader else { continue };
-        let Some(listed) = found.members.iter().find(|listed| listed.node == leader) else { continue };
-        // Only the leader itself is sure to have the newest membership.
-        let Some(leader) = query(listed.peer()).await else { continue };
-        if leader.leader == Some(leader.node) {
-            return Some(leader.members.iter().any(|listed| listed.node == own));
+    /// Asks all other seeds for their identity.
+    fn query_seeds(self: &Arc<Self>, timeout: Duration) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
+        let mut responses = JoinSet::new();
+        let others = self.config.seeds.iter().filter(|seed| seed.name != self.config.name);
+        for seed in others {
+            let (this, seed) = (self.clone(), seed.clone());
+            responses.spawn(async move {
+                let peer = Peer { node: None, address: seed.address.clone() };
+                (seed, this.query(&peer, timeout).await)
+            });
         }
+        responses
     }
-    None
-}
 
-/// Reconciles the membership. A leader that is the only member updates its own name and address, and any
-/// leader finishes an interrupted change and removes replaced ids.
-/// A node that has lost its disk and is not a voter yet asks again to
-/// replace its old id, because an earlier leader may have left the replacement unfinished.
-async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
-    if cluster.0.leadership_state.may_write().is_some() {
-        cluster.update_own_address().await?;
-        cluster.finish_change().await?;
-        return cluster.remove_replaced_id().await;
-    }
-    let members = cluster.members();
-    let own = cluster.id();
-    let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
-    let is_replacing = members
-        .iter()
-        .any(|listed| listed.node != own && listed.voter && listed.member.name == cluster.0.config.name);
-    if cluster.0.config.joins && !is_voter && !is_replacing && cluster.member(own).is_some() {
-        // The leader that has added this node may have failed before giving it a vote.
-        return ask_to_join(cluster, &cluster.listed_leader()?).await;
-    }
-    // An empty membership means that this node has received a leader's heartbeat, but no entry.
-    if is_voter || !(is_replacing || members.is_empty()) {
-        return Ok(());
-    }
-    if let Ok(leader) = cluster.listed_leader() {
-        return cluster
-            .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: cluster.as_member() })
-            .await;
-    }
-    // The entry that added this node may be lost, and then the next leader never calls it.
-    let responses = query_seeds(cluster, PEER_REQUEST_TIME_MAX).join_all().await.into_iter();
-    let present: Vec<_> = responses.filter_map(|(seed, info)| Some((seed, info.ok()?))).collect();
-    rejoin(cluster, &present).await
-}
-
-/// One round of the discovery. Fails with the reason why this node has no cluster yet.
-async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
-    let has_founding_file = look_for_founding_file(cluster).await?;
-    let seeds = &cluster.0.config.seeds;
-    let mut responses = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
-    let mut present = Vec::new();
-    let mut absent = Vec::new();
-    while let Some(response) = responses.join_next().await {
-        match response.map_err(ClusterError::failed)? {
-            (seed, Ok(info)) => present.push((seed, info)),
-            (seed, Err(error)) => absent.push((seed, error)),
-        }
-    }
-    if cluster.is_initialized() {
-        return Ok(());
-    }
-    if let Some(with_log) =
-        present.iter().filter(|(_, info)| info.initialized).map(|(seed, _)| &seed.name).min()
-    {
-        return match rejoin(cluster, &present).await {
-            Err(ClusterError::KnownUnderOtherId(_)) if cluster.restores() => {
-                Err(ClusterError::NotRestored(with_log.clone()))
-            }
-            rejoined => rejoined,
+    /// Checks whether this node was removed. Members do not call a removed node, so no message says so.
+    async fn check_removed(&self) {
+        let hears_leader =
+            self.contact().since_last_contact().is_some_and(|elapsed| elapsed < self.quorum_timeout());
+        let is_removed = if hears_leader || self.is_elected() {
+            false
+        } else {
+            // Without a leader the membership does not change.
+            let Some(is_member) = self.is_member().await else { return };
+            !is_member
         };
-    }
-    if cluster.0.applied_state.repairs.status().has_files_set_aside {
-        return Err(ClusterError::FilesSetAside(cluster.0.log_store.dir().damaged().display().to_string()));
-    }
-    let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
-    if let Some(survivor) = called_by.chain(cluster.0.survivor.get().cloned()).min()
-        && !cluster.restores()
-    {
-        return Err(ClusterError::Survivor(survivor));
-    }
-    // The responses arrive in any order. Picking the first name keeps the logged reason for waiting stable.
-    if let Some((seed, error)) = absent.iter().min_by_key(|(seed, _)| &seed.name) {
-        let (name, address, error) = (seed.name.clone(), seed.address.clone(), error.clone());
-        return Err(ClusterError::SeedAbsent { name, address, error });
-    }
-    if seeds.is_empty() {
-        let Member { name, addr: address, .. } = cluster.as_member();
-        return Err(ClusterError::NoSeeds { name, address });
-    }
-    if !cluster.is_seed() {
-        return Err(ClusterError::NoLeader);
-    }
-    for (seed, info) in &present {
-        check_seed(cluster, seed, info)?;
-    }
-    let is_wanted = has_founding_file
-        || cluster.restores()
-        || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
-        || has_fault!(cluster.0.leadership_state, FoundingFileIgnored);
-    if !is_wanted && let Some(file) = &cluster.0.config.founding_file {
-        return Err(ClusterError::NoFoundingFile(file.display().to_string()));
-    }
-    let first = seeds.iter().map(|seed| &seed.name).min();
-    if first != Some(&cluster.0.config.name) {
-        return Err(ClusterError::NotFirstSeed);
-    }
-    if let Some((seed, _)) = present.iter().find(|(_, info)| info.restores && !cluster.restores()) {
-        return Err(ClusterError::OnlyOtherRestores(seed.name.clone()));
-    }
-    if let Some((seed, _)) =
-        present.iter().find(|(_, info)| info.restores_chosen && !cluster.restores_chosen())
-    {
-        return Err(ClusterError::OnlyOtherChooses(seed.name.clone()));
-    }
-    initialize_cluster(cluster, &present).await
-}
-
-/// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
-fn check_seed(cluster: &Cluster, seed: &Seed, info: &NodeInfo) -> Result<(), ClusterError> {
-    cluster.check_identity(&seed.name, &seed.address, info)?;
-    let own: Vec<_> = cluster.0.config.seeds.iter().map(|seed| (&seed.name, &seed.address)).collect();
-    let theirs: Vec<_> = info.seeds.iter().map(|(name, address)| (name, address)).collect();
-    if own != theirs {
-        let (theirs, own) = (format!("{theirs:?}"), format!("{own:?}"));
-        return Err(ClusterError::OtherSeeds { name: seed.name.clone(), theirs, own });
-    }
-    Ok(())
-}
-
-async fn initialize_cluster(cluster: &Cluster, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
-    let own = Member { founding_level: Some(cluster.supported_level().get()), ..cluster.as_member() };
-    let mut members = BTreeMap::from([(cluster.id(), own)]);
-    for (seed, info) in others {
-        members.insert(
-            info.node,
-            Member { founding_level: Some(info.level), ..Member::new(&seed.name, &seed.address) },
-        );
-    }
-    if members.len() != others.len() + 1 {
-        return Err(ClusterError::SameId);
-    }
-    let state = origin::ask(cluster.0.origin.as_ref()).await;
-    let log_store = cluster.0.log_store.clone();
-    let adopted = host::blocking(move || {
-        let id = ClusterId::generate().map_err(ClusterError::failed)?;
-        log_store.adopt_cluster_id(id).map_err(ClusterError::failed)
-    });
-    let id = adopted.await.map_err(ClusterError::failed)??;
-    let formed = origin::form(&cluster.0.raft, &cluster.0.applied_state, members, state).await;
-    if let Err(error) = formed {
-        tracing::error!(%error, "cannot bootstrap the cluster; will retry");
-        sleep(FORM_RETRY_INTERVAL).await;
-        return Err(ClusterError::failed(error));
-    }
-    tracing::info!(cluster = %id, nodes = others.len() + 1, "cluster bootstrapped");
-    Ok(())
-}
-
-/// Asks the leader to add this node under its new id, if it was a member that has lost its disk.
-async fn rejoin(cluster: &Cluster, present: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
-    let name = &cluster.0.config.name;
-    let known = present.iter().map(|(_, info)| info).filter(|info| !info.members.is_empty());
-    let own = cluster.id();
-    let mut is_listed = false;
-    for info in known {
-        if info.members.iter().any(|listed| listed.node == own) {
-            return Err(ClusterError::WaitingForLog);
+        if !self.leadership_state.set_removed(is_removed) {
+            return;
         }
-        let namesakes = info.members.iter().filter(|listed| listed.member.name == *name);
-        let namesake = namesakes.max_by_key(|listed| listed.member.addr == cluster.0.config.address);
-        is_listed |= namesake.is_some();
-        // A node that was meant as a further one must not take the vote of a member that is down.
-        if let Some(other) = namesake.filter(|other| other.member.addr != cluster.0.config.address)
-            && cluster.0.config.joins
+        if is_removed {
+            tracing::warn!(
+                "this node was removed from its cluster: stop it, or add it again with `vaylixctl member add {} {}`",
+                self.config.name,
+                self.config.address
+            );
+        } else {
+            tracing::info!("this node is a cluster member again");
+        }
+    }
+
+    /// Whether the current leader lists this node as a member; `None` if no leader is found.
+    async fn is_member(&self) -> Option<bool> {
+        let own = self.id();
+        let query = async |peer: Peer| self.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
+        for known in self.members().into_iter().filter(|listed| listed.node != own) {
+            let Some(found) = query(known.peer()).await else { continue };
+            let Some(leader) = found.leader else { continue };
+            let Some(listed) = found.members.iter().find(|listed| listed.node == leader) else { continue };
+            // Only the leader itself is sure to have the newest membership.
+            let Some(leader) = query(listed.peer()).await else { continue };
+            if leader.leader == Some(leader.node) {
+                return Some(leader.members.iter().any(|listed| listed.node == own));
+            }
+        }
+        None
+    }
+
+    /// Reconciles the membership. A leader that is the only member updates its own name and address, and any
+    /// leader finishes an interrupted change and removes replaced ids.
+    /// A node that has lost its disk and is not a voter yet asks again to
+    /// replace its old id, because an earlier leader may have left the replacement unfinished.
+    async fn reconcile_membership(self: &Arc<Self>) -> Result<(), ClusterError> {
+        if self.leadership_state.may_write().is_some() {
+            self.update_own_address().await?;
+            self.finish_change().await?;
+            return self.remove_replaced_id().await;
+        }
+        let members = self.members();
+        let own = self.id();
+        let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
+        let is_replacing = members
+            .iter()
+            .any(|listed| listed.node != own && listed.voter && listed.member.name == self.config.name);
+        if self.config.joins && !is_voter && !is_replacing && self.member(own).is_some() {
+            // The leader that has added this node may have failed before giving it a vote.
+            return self.ask_to_join(&self.listed_leader()?).await;
+        }
+        // An empty membership means that this node has received a leader's heartbeat, but no entry.
+        if is_voter || !(is_replacing || members.is_empty()) {
+            return Ok(());
+        }
+        if let Ok(leader) = self.listed_leader() {
+            return self
+                .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: self.as_member() })
+                .await;
+        }
+        // The entry that added this node may be lost, and then the next leader never calls it.
+        let responses = self.query_seeds(PEER_REQUEST_TIME_MAX).join_all().await.into_iter();
+        let present: Vec<_> = responses.filter_map(|(seed, info)| Some((seed, info.ok()?))).collect();
+        self.rejoin(&present).await
+    }
+
+    /// One round of the discovery. Fails with the reason why this node has no cluster yet.
+    async fn discover(self: &Arc<Self>) -> Result<(), ClusterError> {
+        let has_founding_file = self.look_for_founding_file().await?;
+        let seeds = &self.config.seeds;
+        let mut responses = self.query_seeds(PEER_REQUEST_TIME_MAX);
+        let mut present = Vec::new();
+        let mut absent = Vec::new();
+        while let Some(response) = responses.join_next().await {
+            match response.map_err(ClusterError::failed)? {
+                (seed, Ok(info)) => present.push((seed, info)),
+                (seed, Err(error)) => absent.push((seed, error)),
+            }
+        }
+        if self.is_initialized() {
+            return Ok(());
+        }
+        if let Some(with_log) =
+            present.iter().filter(|(_, info)| info.initialized).map(|(seed, _)| &seed.name).min()
         {
-            return Err(ClusterError::NameTaken { name: name.clone(), address: other.member.addr.clone() });
+            return match self.rejoin(&present).await {
+                Err(ClusterError::KnownUnderOtherId(_)) if self.restores() => {
+                    Err(ClusterError::NotRestored(with_log.clone()))
+                }
+                rejoined => rejoined,
+            };
         }
-        let Some(leader) = info.leader else { continue };
-        let Some(leader) = info.members.iter().find(|listed| listed.node == leader) else { continue };
-        if !is_listed && cluster.0.config.joins {
-            return ask_to_join(cluster, leader).await;
+        if self.applied_state.repairs.status().has_files_set_aside {
+            return Err(ClusterError::FilesSetAside(self.log_store.dir().damaged().display().to_string()));
         }
-        if !is_listed {
-            continue;
+        let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
+        if let Some(survivor) = called_by.chain(self.survivor.get().cloned()).min()
+            && !self.restores()
+        {
+            return Err(ClusterError::Survivor(survivor));
         }
-        let request = ClusterRequest::Rejoin { node: own, member: cluster.as_member() };
-        let rejoined = cluster.delegate(leader, &request).await;
-        return rejoined.map_err(|reason| ClusterError::NotRejoined {
-            leader: leader.member.name.clone(),
-            reason: Box::new(reason),
+        // The responses arrive in any order. Picking the first name keeps the logged reason for waiting stable.
+        if let Some((seed, error)) = absent.iter().min_by_key(|(seed, _)| &seed.name) {
+            let (name, address, error) = (seed.name.clone(), seed.address.clone(), error.clone());
+            return Err(ClusterError::SeedAbsent { name, address, error });
+        }
+        if seeds.is_empty() {
+            let Member { name, addr: address, .. } = self.as_member();
+            return Err(ClusterError::NoSeeds { name, address });
+        }
+        if !self.is_seed() {
+            return Err(ClusterError::NoLeader);
+        }
+        for (seed, info) in &present {
+            self.check_seed(seed, info)?;
+        }
+        let is_wanted = has_founding_file
+            || self.restores()
+            || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
+            || has_fault!(self.leadership_state, FoundingFileIgnored);
+        if !is_wanted && let Some(file) = &self.config.founding_file {
+            return Err(ClusterError::NoFoundingFile(file.display().to_string()));
+        }
+        let first = seeds.iter().map(|seed| &seed.name).min();
+        if first != Some(&self.config.name) {
+            return Err(ClusterError::NotFirstSeed);
+        }
+        if let Some((seed, _)) = present.iter().find(|(_, info)| info.restores && !self.restores()) {
+            return Err(ClusterError::OnlyOtherRestores(seed.name.clone()));
+        }
+        if let Some((seed, _)) =
+            present.iter().find(|(_, info)| info.restores_chosen && !self.restores_chosen())
+        {
+            return Err(ClusterError::OnlyOtherChooses(seed.name.clone()));
+        }
+        self.initialize_cluster(&present).await
+    }
+
+    /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
+    fn check_seed(&self, seed: &Seed, info: &NodeInfo) -> Result<(), ClusterError> {
+        self.check_identity(&seed.name, &seed.address, info)?;
+        let own: Vec<_> = self.config.seeds.iter().map(|seed| (&seed.name, &seed.address)).collect();
+        let theirs: Vec<_> = info.seeds.iter().map(|(name, address)| (name, address)).collect();
+        if own != theirs {
+            let (theirs, own) = (format!("{theirs:?}"), format!("{own:?}"));
+            return Err(ClusterError::OtherSeeds { name: seed.name.clone(), theirs, own });
+        }
+        Ok(())
+    }
+
+    async fn initialize_cluster(&self, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
+        let own = Member { founding_level: Some(self.supported_level().get()), ..self.as_member() };
+        let mut members = BTreeMap::from([(self.id(), own)]);
+        for (seed, info) in others {
+            members.insert(
+                info.node,
+                Member { founding_level: Some(info.level), ..Member::new(&seed.name, &seed.address) },
+            );
+        }
+        if members.len() != others.len() + 1 {
+            return Err(ClusterError::SameId);
+        }
+        let state = origin::ask(self.origin.as_ref()).await;
+        let log_store = self.log_store.clone();
+        let adopted = host::blocking(move || {
+            let id = ClusterId::generate().map_err(ClusterError::failed)?;
+            log_store.adopt_cluster_id(id).map_err(ClusterError::failed)
         });
-    }
-    let Member { name, addr: address, .. } = cluster.as_member();
-    Err(if is_listed {
-        ClusterError::KnownUnderOtherId(name)
-    } else if cluster.0.config.joins {
-        ClusterError::NoLeader
-    } else {
-        ClusterError::NotAdded { name, address }
-    })
-}
-
-async fn ask_to_join(cluster: &Cluster, leader: &MemberEntry) -> Result<(), ClusterError> {
-    let request = ClusterRequest::Join { node: cluster.id(), member: cluster.as_member() };
-    cluster.delegate(leader, &request).await.map_err(|reason| {
-        let Member { name, addr: address, .. } = cluster.as_member();
-        ClusterError::NotJoined {
-            leader: leader.member.name.clone(),
-            reason: Box::new(reason),
-            name,
-            address,
+        let id = adopted.await.map_err(ClusterError::failed)??;
+        let formed = origin::form(&self.raft, &self.applied_state, members, state).await;
+        if let Err(error) = formed {
+            tracing::error!(%error, "cannot bootstrap the cluster; will retry");
+            sleep(FORM_RETRY_INTERVAL).await;
+            return Err(ClusterError::failed(error));
         }
-    })
+        tracing::info!(cluster = %id, nodes = others.len() + 1, "cluster bootstrapped");
+        Ok(())
+    }
+
+    /// Asks the leader to add this node under its new id, if it was a member that has lost its disk.
+    async fn rejoin(&self, present: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
+        let name = &self.config.name;
+        let known = present.iter().map(|(_, info)| info).filter(|info| !info.members.is_empty());
+        let own = self.id();
+        let mut is_listed = false;
+        for info in known {
+            if info.members.iter().any(|listed| listed.node == own) {
+                return Err(ClusterError::WaitingForLog);
+            }
+            let namesakes = info.members.iter().filter(|listed| listed.member.name == *name);
+            let namesake = namesakes.max_by_key(|listed| listed.member.addr == self.config.address);
+            is_listed |= namesake.is_some();
+            // A node that was meant as a further one must not take the vote of a member that is down.
+            if let Some(other) = namesake.filter(|other| other.member.addr != self.config.address)
+                && self.config.joins
+            {
+                return Err(ClusterError::NameTaken {
+                    name: name.clone(),
+                    address: other.member.addr.clone(),
+                });
+            }
+            let Some(leader) = info.leader else { continue };
+            let Some(leader) = info.members.iter().find(|listed| listed.node == leader) else { continue };
+            if !is_listed && self.config.joins {
+                return self.ask_to_join(leader).await;
+            }
+            if !is_listed {
+                continue;
+            }
+            let request = ClusterRequest::Rejoin { node: own, member: self.as_member() };
+            let rejoined = self.delegate(leader, &request).await;
+            return rejoined.map_err(|reason| ClusterError::NotRejoined {
+                leader: leader.member.name.clone(),
+                reason: Box::new(reason),
+            });
+        }
+        let Member { name, addr: address, .. } = self.as_member();
+        Err(if is_listed {
+            ClusterError::KnownUnderOtherId(name)
+        } else if self.config.joins {
+            ClusterError::NoLeader
+        } else {
+            ClusterError::NotAdded { name, address }
+        })
+    }
+
+    async fn ask_to_join(&self, leader: &MemberEntry) -> Result<(), ClusterError> {
+        let request = ClusterRequest::Join { node: self.id(), member: self.as_member() };
+        self.delegate(leader, &request).await.map_err(|reason| {
+            let Member { name, addr: address, .. } = self.as_member();
+            ClusterError::NotJoined {
+                leader: leader.member.name.clone(),
+                reason: Box::new(reason),
+                name,
+                address,
+            }
+        })
+    }
+
+    /// Asks the node at `address` for its identity.
+    pub(super) async fn query_node_info(&self, address: &str) -> Result<NodeInfo, ClusterError> {
+        let peer = Peer { node: None, address: address.to_owned() };
+        let pause_end = Instant::now() + CONNECT_PAUSE_MAX;
+        let mut answer = self.query(&peer, PEER_REQUEST_TIME_MAX).await;
+        // The transport may have repeated a cached connection error, and the node may have started since.
+        if answer.is_err() && Instant::now() < pause_end {
+            sleep_until(pause_end).await;
+            answer = self.query(&peer, PEER_REQUEST_TIME_MAX).await;
+        }
+        answer.map_err(|error| ClusterError::NoAnswer { address: peer.address, error })
+    }
 }
 
-/// Asks the node at `address` for its identity.
-pub(super) async fn query_node_info(cluster: &Cluster, address: &str) -> Result<NodeInfo, ClusterError> {
-    let peer = Peer { node: None, address: address.to_owned() };
-    let pause_end = Instant::now() + CONNECT_PAUSE_MAX;
-    let mut answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
-    // The transport may have repeated a cached connection error, and the node may have started since.
-    if answer.is_err() && Instant::now() < pause_end {
-        sleep_until(pause_end).await;
-        answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
-    }
-    answer.map_err(|error| ClusterError::NoAnswer { address: peer.address, error })
+/// A file that cannot be deleted, as in a Kubernetes ConfigMap, is disabled by `FILE.done` next to it. Blocks.
+fn allows_bootstrap(founding_file: &Path) -> bool {
+    founding_file.is_file() && !founding_file.with_added_extension("done").exists()
 }

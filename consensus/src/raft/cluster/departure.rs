@@ -5,6 +5,7 @@
 //! later of the two finds the earlier one leaving or gone. If both see each other, both retry after a random time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -55,7 +56,7 @@ impl Cluster {
     }
 
     /// Returns when this node may shut down, with the reason.
-    pub(crate) async fn wait_until_dispensable(&self) -> &'static str {
+    pub(crate) async fn wait_until_dispensable(self: &Arc<Self>) -> &'static str {
         let mut stop_at: Option<Instant> = None;
         let mut logged: Option<(String, Instant)> = None;
         self.set_departure(Departure::Waiting);
@@ -91,22 +92,22 @@ impl Cluster {
     /// Whether a member, which may be this node, is known to have been asked to shut down.
     pub(super) fn is_stopping(&self, node: u64) -> bool {
         if node == self.id() {
-            return self.0.departure.lock().is_some();
+            return self.departure.lock().is_some();
         }
-        self.0.voter_reports.lock().get(&node).is_some_and(|info| info.departure.is_some())
+        self.voter_reports.lock().get(&node).is_some_and(|info| info.departure.is_some())
     }
 
     fn set_departure(&self, departure: Departure) {
-        *self.0.departure.lock() = Some(departure);
+        *self.departure.lock() = Some(departure);
     }
 
-    async fn query_verdict(&self) -> Verdict {
+    async fn query_verdict(self: &Arc<Self>) -> Verdict {
         // A removed node still has the membership from before its removal.
-        let members = if self.0.leadership_state.is_removed() { Vec::new() } else { self.members() };
+        let members = if self.leadership_state.is_removed() { Vec::new() } else { self.members() };
         let mut queries = JoinSet::new();
         for node in members.iter().map(|listed| listed.node) {
-            let cluster = self.clone();
-            queries.spawn(async move { cluster.query_member(node).await });
+            let this = self.clone();
+            queries.spawn(async move { this.query_member(node).await });
         }
         let reports = queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect();
         decide(self.id(), &members, &reports, |nodes| self.is_quorum(nodes))

@@ -10,6 +10,7 @@
 //! again to learn that the disks are still slow. The timeout for missing heartbeats never grows, because
 //! heartbeats do not wait for a sync.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -97,60 +98,60 @@ impl DiskSpeed {
     }
 }
 
-/// Measures the writes of the log. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    tokio::join!(update_factor(&cluster), warn_of_slow_syncs(&cluster));
-}
+impl Cluster {
+    /// Measures the writes of the log. Runs until the node stops.
+    pub(super) async fn measure_disk(self: Arc<Self>) {
+        tokio::join!(self.update_factor(), self.warn_of_slow_syncs());
+    }
 
-async fn update_factor(cluster: &Cluster) {
-    let inner = &*cluster.0;
-    let wal = inner.log_store.wal();
-    let mut ticks = clock::ticks(inner.timing.heartbeat);
-    let mut measured = 0;
-    let mut measured_at = Instant::now();
-    loop {
-        ticks.tick().await;
-        let appends = wal.stats().append_batches;
-        if std::mem::replace(&mut measured, appends) != appends {
-            inner.disk_speed.record_sync(wal.last_write_time());
-            measured_at = Instant::now();
-        } else if measured_at.elapsed() >= MEASUREMENT_AGE_MAX {
-            inner.disk_speed.record_sync(Duration::ZERO);
-            measured_at = Instant::now();
+    async fn update_factor(&self) {
+        let wal = self.log_store.wal();
+        let mut ticks = clock::ticks(self.timing.heartbeat);
+        let mut measured = 0;
+        let mut measured_at = Instant::now();
+        loop {
+            ticks.tick().await;
+            let appends = wal.stats().append_batches;
+            if std::mem::replace(&mut measured, appends) != appends {
+                self.disk_speed.record_sync(wal.last_write_time());
+                measured_at = Instant::now();
+            } else if measured_at.elapsed() >= MEASUREMENT_AGE_MAX {
+                self.disk_speed.record_sync(Duration::ZERO);
+                measured_at = Instant::now();
+            }
         }
     }
-}
 
-async fn warn_of_slow_syncs(cluster: &Cluster) {
-    let inner = &*cluster.0;
-    let mut ticks = clock::ticks(CHECK_INTERVAL);
-    let mut warned_at = None::<Instant>;
-    let mut before = inner.log_store.sync_times();
-    loop {
-        ticks.tick().await;
-        let now = inner.log_store.sync_times();
-        let syncs = now.len() - before.len();
-        if syncs < SYNCS_MIN {
-            continue;
-        }
-        let average = Duration::from_micros((now.sum() - before.sum()) / syncs);
-        before = now;
-        let slow_disk = find_slow_disk(average, inner.timing.election_min);
-        *inner.disk_speed.slow_disk.lock() = slow_disk;
-        match slow_disk {
-            Some(SlowDisk { sync_time, election_timeout_min }) => {
-                if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                    warned_at = Some(Instant::now());
-                    tracing::warn!(
-                        sync_ms = clock::millis(sync_time),
-                        "disk syncs are nearly too slow to elect a leader: set \
-                         --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice \
-                         that value",
-                        election_timeout_min.as_millis()
-                    );
-                }
+    async fn warn_of_slow_syncs(&self) {
+        let mut ticks = clock::ticks(CHECK_INTERVAL);
+        let mut warned_at = None::<Instant>;
+        let mut before = self.log_store.sync_times();
+        loop {
+            ticks.tick().await;
+            let now = self.log_store.sync_times();
+            let syncs = now.len() - before.len();
+            if syncs < SYNCS_MIN {
+                continue;
             }
-            None => warned_at = None,
+            let average = Duration::from_micros((now.sum() - before.sum()) / syncs);
+            before = now;
+            let slow_disk = find_slow_disk(average, self.timing.election_min);
+            *self.disk_speed.slow_disk.lock() = slow_disk;
+            match slow_disk {
+                Some(SlowDisk { sync_time, election_timeout_min }) => {
+                    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                        warned_at = Some(Instant::now());
+                        tracing::warn!(
+                            sync_ms = clock::millis(sync_time),
+                            "disk syncs are nearly too slow to elect a leader: set \
+                             --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice \
+                             that value",
+                            election_timeout_min.as_millis()
+                        );
+                    }
+                }
+                None => warned_at = None,
+            }
         }
     }
 }

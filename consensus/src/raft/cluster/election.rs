@@ -10,18 +10,19 @@
 //! another node can lead. A node with a diverged state becomes a candidate after a still longer time. Its log
 //! is correct, and it replicates the end of that log before it steps down again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::super::membership::is_quorum;
+use super::heartbeat::leads;
 use super::rpc::{MemberEntry, VoteRpc};
-use super::vote_round::run_election;
-use super::{Cluster, heartbeat, peer};
+use super::{Cluster, peer};
 use crate::config::Timing;
 use crate::host;
+use crate::raft::membership::is_quorum;
 use crate::transport::PeerCall;
 
 /// A drained node becomes a candidate after this many maximum election timeouts without a leader.
@@ -31,149 +32,151 @@ const DRAINED_CANDIDATE_AFTER: u32 = 5;
 /// leader.
 const DIVERGED_CANDIDATE_AFTER: u32 = 2 * DRAINED_CANDIDATE_AFTER;
 
-/// Starts an election whenever one is due. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let inner = &*cluster.0;
-    let mut last_attempt = Instant::now();
-    // When this node was last leader, or started.
-    let mut last_led = last_attempt;
-    let mut lacked_entries = false;
-    loop {
-        let election_timeout = random_election_timeout(inner.timing);
-        let mut loss = cluster.contact().loss.subscribe();
+impl Cluster {
+    /// Starts an election whenever one is due. Runs until the node stops.
+    pub(super) async fn run_election_timer(self: Arc<Self>) {
+        let mut last_attempt = Instant::now();
+        // When this node was last leader, or started.
+        let mut last_led = last_attempt;
+        let mut lacked_entries = false;
         loop {
-            let due = next_election(&cluster, last_attempt, election_timeout);
-            if due <= Instant::now() {
-                break;
-            }
-            tokio::select! {
-                () = sleep_until(due) => {}
-                _ = loss.changed() => {}
-            }
-        }
-        last_attempt = Instant::now();
-        let (state, leads, is_voter) = {
-            let metrics = inner.raft.server_metrics();
-            let metrics = metrics.borrow();
-            let own = cluster.id();
-            let leads = heartbeat::leads(metrics.state, &metrics.vote);
-            (metrics.state, leads, metrics.membership_config.membership().voter_ids().any(|id| id == own))
-        };
-        match state {
-            ServerState::Leader if leads => {
-                last_led = last_attempt;
-                continue;
-            }
-            ServerState::Shutdown => return,
-            _ if !is_voter || inner.log_store.dir().is_gone() => continue,
-            ServerState::Leader | ServerState::Follower | ServerState::Candidate | ServerState::Learner => {}
-        }
-        let without_leader = cluster.contact().last().max(last_led).elapsed();
-        let should_not_lead = cluster.is_drained() || inner.leadership_state.readiness.is_stalled();
-        let candidate_after = match (cluster.is_quarantined(), should_not_lead) {
-            (true, _) => DIVERGED_CANDIDATE_AFTER,
-            (false, true) => DRAINED_CANDIDATE_AFTER,
-            (false, false) => 0,
-        };
-        let is_too_early = without_leader < inner.timing.election_max * candidate_after;
-        let lacks_entries = cluster.lacks_committed_entries(cluster.last_log());
-        if lacks_entries && !lacked_entries {
-            tracing::warn!(
-                "no leader, and this node cannot be elected because committed entries are missing here: \
-                 waiting for a node that has them"
-            );
-        }
-        lacked_entries = lacks_entries;
-        let must_wait = inner.leadership_state.are_writes_paused() || is_too_early || lacks_entries;
-        if !inner.leadership_state.is_serving() || must_wait {
-            sleep(inner.timing.heartbeat).await;
-            continue;
-        }
-        let voted_before = inner.leadership_state.last_vote();
-        // Another candidate may get this node's vote during the pre-vote, or a slow disk may only then finish
-        // storing that vote. An election in the next term would depose that candidate, and the two nodes
-        // would keep deposing each other.
-        let is_still_due = || {
-            inner.leadership_state.last_vote() == voted_before
-                && cluster.contact().election_timeout_began() <= last_attempt
-        };
-        if run_pre_vote(&cluster).await && is_still_due() {
-            tracing::info!("no leader, and this node won the pre-vote: starting an election");
-            if run_election(&cluster).await.is_err() {
-                return;
-            }
-            if candidate_after > 0 {
-                // A drained or diverged node may win and step down before the next check. Restart its delay,
-                // so that the other nodes try first.
-                last_led = Instant::now();
-            }
-        }
-        last_attempt = Instant::now();
-    }
-}
-
-/// When this node may become a candidate.
-fn next_election(cluster: &Cluster, last_attempt: Instant, election_timeout: Duration) -> Instant {
-    let inner = &*cluster.0;
-    let began = cluster.contact().election_timeout_began();
-    let mut due = began.max(last_attempt) + election_timeout;
-    if began > cluster.contact().last() {
-        // The candidate that this node has voted for syncs its first entry before its first heartbeat.
-        due = due.max(began + election_timeout * inner.disk_speed.common_factor());
-    }
-    match cluster.contact().lost_at().filter(|lost_at| began < *lost_at) {
-        Some(lost_at) => {
-            let own = cluster.id();
-            let leader = cluster.current_leader();
-            let is_before =
-                |listed: &MemberEntry| listed.voter && Some(listed.node) != leader && listed.node < own;
-            let nodes_before = cluster.members().iter().filter(|listed| is_before(listed)).count();
-            let turn = inner.timing.heartbeat / 2;
-            let delay = turn * u32::try_from(nodes_before).unwrap_or(u32::MAX);
-            due.min((lost_at + delay).max(last_attempt + turn))
-        }
-        None => due,
-    }
-}
-
-/// Runs a pre-vote: whether a majority would vote for this node.
-async fn run_pre_vote(cluster: &Cluster) -> bool {
-    let inner = &*cluster.0;
-    let own = cluster.id();
-    let membership =
-        inner.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
-    // openraft does not respond while it waits for the disk, and such a node should not lead.
-    let Ok(Ok(membership)) = timeout(cluster.disk_timeout(), membership).await else { return false };
-    let last_log = cluster.last_log();
-    let leader_contact = cluster.contact().last();
-    let mut responses = JoinSet::new();
-    let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
-    for (node, member) in membership.nodes().filter(|(node, _)| **node != own && voters.contains(node)) {
-        let (cluster, peer, node) = (cluster.clone(), peer(*node, member), *node);
-        responses.spawn(async move {
-            let request = VoteRpc::PreVote { node: own, last_log };
-            let wait = cluster.0.timing.election_min;
-            (node, cluster.call::<bool>(&peer, PeerCall::Vote, &request, wait).await)
-        });
-    }
-    let mut granted = std::collections::BTreeSet::from([own]);
-    loop {
-        if is_quorum(&membership, &granted) {
-            return true;
-        }
-        match responses.join_next().await {
-            Some(Ok((node, Ok(is_granted)))) => {
-                inner.voter_contacts.record(leader_contact, node, true);
-                if is_granted {
-                    granted.insert(node);
+            let election_timeout = random_election_timeout(self.timing);
+            let mut loss = self.contact().loss.subscribe();
+            loop {
+                let due = self.next_election(last_attempt, election_timeout);
+                if due <= Instant::now() {
+                    break;
+                }
+                tokio::select! {
+                    () = sleep_until(due) => {}
+                    _ = loss.changed() => {}
                 }
             }
-            Some(Ok((node, Err(error)))) => {
-                inner.voter_contacts.record(leader_contact, node, false);
-                tracing::debug!(node, %error, "pre-vote request failed");
+            last_attempt = Instant::now();
+            let (state, leads, is_voter) = {
+                let metrics = self.raft.server_metrics();
+                let metrics = metrics.borrow();
+                let own = self.id();
+                let leads = leads(metrics.state, &metrics.vote);
+                (metrics.state, leads, metrics.membership_config.membership().voter_ids().any(|id| id == own))
+            };
+            match state {
+                ServerState::Leader if leads => {
+                    last_led = last_attempt;
+                    continue;
+                }
+                ServerState::Shutdown => return,
+                _ if !is_voter || self.log_store.dir().is_gone() => continue,
+                ServerState::Leader
+                | ServerState::Follower
+                | ServerState::Candidate
+                | ServerState::Learner => {}
             }
-            Some(Err(_)) => {}
-            None => return false,
+            let without_leader = self.contact().last().max(last_led).elapsed();
+            let should_not_lead = self.is_drained() || self.leadership_state.readiness.is_stalled();
+            let candidate_after = match (self.is_quarantined(), should_not_lead) {
+                (true, _) => DIVERGED_CANDIDATE_AFTER,
+                (false, true) => DRAINED_CANDIDATE_AFTER,
+                (false, false) => 0,
+            };
+            let is_too_early = without_leader < self.timing.election_max * candidate_after;
+            let lacks_entries = self.lacks_committed_entries(self.last_log());
+            if lacks_entries && !lacked_entries {
+                tracing::warn!(
+                    "no leader, and this node cannot be elected because committed entries are missing here: \
+                     waiting for a node that has them"
+                );
+            }
+            lacked_entries = lacks_entries;
+            let must_wait = self.leadership_state.are_writes_paused() || is_too_early || lacks_entries;
+            if !self.leadership_state.is_serving() || must_wait {
+                sleep(self.timing.heartbeat).await;
+                continue;
+            }
+            let voted_before = self.leadership_state.last_vote();
+            // Another candidate may get this node's vote during the pre-vote, or a slow disk may only then finish
+            // storing that vote. An election in the next term would depose that candidate, and the two nodes
+            // would keep deposing each other.
+            let is_still_due = || {
+                self.leadership_state.last_vote() == voted_before
+                    && self.contact().election_timeout_began() <= last_attempt
+            };
+            if self.run_pre_vote().await && is_still_due() {
+                tracing::info!("no leader, and this node won the pre-vote: starting an election");
+                if self.run_election().await.is_err() {
+                    return;
+                }
+                if candidate_after > 0 {
+                    // A drained or diverged node may win and step down before the next check. Restart its delay,
+                    // so that the other nodes try first.
+                    last_led = Instant::now();
+                }
+            }
+            last_attempt = Instant::now();
+        }
+    }
+
+    /// When this node may become a candidate.
+    fn next_election(&self, last_attempt: Instant, election_timeout: Duration) -> Instant {
+        let began = self.contact().election_timeout_began();
+        let mut due = began.max(last_attempt) + election_timeout;
+        if began > self.contact().last() {
+            // The candidate that this node has voted for syncs its first entry before its first heartbeat.
+            due = due.max(began + election_timeout * self.disk_speed.common_factor());
+        }
+        match self.contact().lost_at().filter(|lost_at| began < *lost_at) {
+            Some(lost_at) => {
+                let own = self.id();
+                let leader = self.current_leader();
+                let is_before =
+                    |listed: &MemberEntry| listed.voter && Some(listed.node) != leader && listed.node < own;
+                let nodes_before = self.members().iter().filter(|listed| is_before(listed)).count();
+                let turn = self.timing.heartbeat / 2;
+                let delay = turn * u32::try_from(nodes_before).unwrap_or(u32::MAX);
+                due.min((lost_at + delay).max(last_attempt + turn))
+            }
+            None => due,
+        }
+    }
+
+    /// Runs a pre-vote: whether a majority would vote for this node.
+    async fn run_pre_vote(self: &Arc<Self>) -> bool {
+        let own = self.id();
+        let membership =
+            self.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
+        // openraft does not respond while it waits for the disk, and such a node should not lead.
+        let Ok(Ok(membership)) = timeout(self.disk_timeout(), membership).await else { return false };
+        let last_log = self.last_log();
+        let leader_contact = self.contact().last();
+        let mut responses = JoinSet::new();
+        let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
+        for (node, member) in membership.nodes().filter(|(node, _)| **node != own && voters.contains(node)) {
+            let (this, peer, node) = (self.clone(), peer(*node, member), *node);
+            responses.spawn(async move {
+                let request = VoteRpc::PreVote { node: own, last_log };
+                let wait = this.timing.election_min;
+                (node, this.call::<bool>(&peer, PeerCall::Vote, &request, wait).await)
+            });
+        }
+        let mut granted = std::collections::BTreeSet::from([own]);
+        loop {
+            if is_quorum(&membership, &granted) {
+                return true;
+            }
+            match responses.join_next().await {
+                Some(Ok((node, Ok(is_granted)))) => {
+                    self.voter_contacts.record(leader_contact, node, true);
+                    if is_granted {
+                        granted.insert(node);
+                    }
+                }
+                Some(Ok((node, Err(error)))) => {
+                    self.voter_contacts.record(leader_contact, node, false);
+                    tracing::debug!(node, %error, "pre-vote request failed");
+                }
+                Some(Err(_)) => {}
+                None => return false,
+            }
         }
     }
 }

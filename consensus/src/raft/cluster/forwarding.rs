@@ -1,8 +1,8 @@
 //! How a follower queries the leader for its clients, and forwards their requests to it.
 
 use std::convert::Infallible;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use vaylix_proto::{Code, ErrorReply};
 
-use super::super::codec;
 use super::Cluster;
 use super::rpc::NodeInfo;
 use crate::identity::NodeId;
+use crate::raft::codec;
 use crate::status::LeaderReport;
 use crate::transport::{ForwardHandler, ForwardTarget, Peer, PeerCall, Unreachable};
 
@@ -55,14 +55,14 @@ impl Cluster {
 
     /// Returns when this node follows another leader or leads itself.
     pub(super) async fn wait_until_replaced(&self, leader: u64) {
-        let mut metrics = self.0.raft.server_metrics();
+        let mut metrics = self.raft.server_metrics();
         // A node that has stopped follows no leader.
         drop(metrics.wait_for(|now| now.current_leader.is_some_and(|current| current != leader)).await);
     }
 
     /// Whether this node follows `leader`, and has had one of its last heartbeats.
     fn hears(&self, leader: u64) -> bool {
-        let is_recent = |silence| silence < self.0.timing.heartbeat * HEARTBEATS_MISSED_MAX;
+        let is_recent = |silence| silence < self.timing.heartbeat * HEARTBEATS_MISSED_MAX;
         self.current_leader() == Some(leader) && self.contact().since_last_contact().is_some_and(is_recent)
     }
 
@@ -71,9 +71,9 @@ impl Cluster {
     /// outcome.
     pub(crate) async fn forward_target(&self) -> Option<ForwardTarget> {
         let leader = self.leader()?;
-        let current_term = || self.0.raft.server_metrics().borrow().vote.leader_id.term;
+        let current_term = || self.raft.server_metrics().borrow().vote.leader_id.term;
         let term = current_term();
-        let known = self.0.forwarding.target.lock().clone();
+        let known = self.forwarding.target.lock().clone();
         if let Some((known_term, target)) = known
             && self.hears(leader)
             && (known_term, target.peer.node) == (term, NodeId::new(leader))
@@ -87,24 +87,24 @@ impl Cluster {
         }
         let peer = self.member(info.node).filter(|_| info.forwards)?.peer();
         let target = ForwardTarget { peer, takes_commands: info.forwards_commands };
-        *self.0.forwarding.target.lock() = Some((current_term(), target.clone()));
+        *self.forwarding.target.lock() = Some((current_term(), target.clone()));
         Some(target)
     }
 
     /// A node that has just been elected refuses writes until it has applied its first entry.
     async fn wait_until_taken_over(&self) {
-        let leadership_state = &self.0.leadership_state;
+        let leadership_state = &self.leadership_state;
         if leadership_state.is_taking_over() {
             let mut leadership = leadership_state.watch_leadership();
             // After this time the client gets the refusal.
-            drop(timeout(self.0.timing.election_min, leadership.wait_for(Option::is_some)).await);
+            drop(timeout(self.timing.election_min, leadership.wait_for(Option::is_some)).await);
         }
     }
 
     /// Drops the cached forward target if it is `node`. That node may have stopped, and may come back as
     /// another release.
     pub(super) fn forget_forward_target(&self, node: NodeId) {
-        self.0.forwarding.target.lock().take_if(|(_, target)| target.peer.node == Some(node));
+        self.forwarding.target.lock().take_if(|(_, target)| target.peer.node == Some(node));
     }
 
     /// Sends a request to the leader for execution, and returns the response.
@@ -116,7 +116,7 @@ impl Cluster {
     ) -> Result<Bytes, Unreachable> {
         let response = tokio::select! {
             biased;
-            response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
+            response = self.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
             never = self.probe(&leader.peer) => match never {},
             () = self.wait_until_gone(leader) => Err(Unreachable::new("the leader has changed")),
         };
@@ -137,7 +137,7 @@ impl Cluster {
             self.member(node.get()).ok_or_else(|| Unreachable::new("the node is not a member"))?.peer();
         tokio::select! {
             biased;
-            response = self.0.peers.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
+            response = self.peers.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
             never = self.probe(&peer) => match never {},
         }
     }
@@ -148,12 +148,12 @@ impl Cluster {
     async fn wait_until_gone(&self, leader: &ForwardTarget) {
         if let Some(node) = leader.peer.node {
             while self.hears(node.get()) {
-                sleep(self.0.timing.heartbeat).await;
+                sleep(self.timing.heartbeat).await;
             }
             // Missing heartbeats prove nothing: with five voters or slow disks, a transfer takes as long as an
             // election. The query runs meanwhile, so that it does not delay a failover.
             let replaced = async {
-                sleep(self.0.timing.election_min / 2).await;
+                sleep(self.timing.election_min / 2).await;
                 self.wait_until_replaced(node.get()).await;
             };
             tokio::select! {
@@ -169,7 +169,7 @@ impl Cluster {
     /// a peer when a query gets no answer, and a follower sends no other query.
     async fn probe(&self, peer: &Peer) -> Infallible {
         loop {
-            sleep(self.0.timing.election_min).await;
+            sleep(self.timing.election_min).await;
             if let Err(error) = self.query(peer, self.quorum_timeout()).await {
                 tracing::debug!(%error, "the peer stopped responding during a forwarded request");
             }
@@ -178,18 +178,18 @@ impl Cluster {
 
     /// Sends the commit index to the followers now instead of with the next entry, because a follower waits
     /// for it.
-    pub(crate) fn announce_commit(&self) {
-        let index = self.0.applied_state.applied_record_index();
+    pub(crate) fn announce_commit(self: &Arc<Self>) {
+        let index = self.applied_state.applied_record_index();
         // Many callers share one entry, so announce each index only once.
-        if self.0.forwarding.announced_index.fetch_max(index, Ordering::Relaxed) >= index {
+        if self.forwarding.announced_index.fetch_max(index, Ordering::Relaxed) >= index {
             return;
         }
-        let cluster = self.clone();
+        let this = self.clone();
         tokio::spawn(async move {
             // Heartbeats take the commit index from openraft's metrics, which follow the state with a delay.
-            let mut metrics = cluster.0.raft.metrics();
+            let mut metrics = this.raft.metrics();
             if metrics.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index).await.is_ok()
-                && let Err(error) = cluster.confirm_by_heartbeats().await
+                && let Err(error) = this.confirm_by_heartbeats().await
             {
                 tracing::debug!(%error, "commit index was not announced");
             }
@@ -198,17 +198,17 @@ impl Cluster {
 
     /// Sets the handler that executes forwarded requests. Only the first call has an effect.
     pub(crate) fn set_forward_handler(&self, handler: ForwardHandler) {
-        if self.0.forwarding.handler.set(handler).is_err() {
+        if self.forwarding.handler.set(handler).is_err() {
             tracing::error!("forward handler already set");
         }
     }
 
     pub(super) fn executes_forwarded(&self) -> bool {
-        self.0.forwarding.handler.get().is_some()
+        self.forwarding.handler.get().is_some()
     }
 
     pub(super) async fn execute_forwarded(&self, request: Bytes) -> Result<Bytes, ErrorReply> {
-        match self.0.forwarding.handler.get() {
+        match self.forwarding.handler.get() {
             Some(handler) => Ok(handler(request).await),
             None => Err(ErrorReply::new(Code::UnsupportedRemoteCommand, "unsupported remote command")),
         }

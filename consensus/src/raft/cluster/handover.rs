@@ -14,16 +14,16 @@
 //! from the successor, so they cannot be elected afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::task::JoinSet;
 
+use super::Cluster;
 use super::departure::Departure;
 use super::rpc::NodeInfo;
-use super::{Cluster, leadership_transfer};
-use crate::clock;
-use crate::host;
 use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::{clock, host};
 
 /// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
 /// space.
@@ -36,7 +36,7 @@ impl Cluster {
     /// The voters that cannot connect to this leader, if they can elect another one among themselves.
     pub(super) fn disconnected_quorum(&self) -> Option<BTreeSet<u64>> {
         let own = self.node_info();
-        let reports = self.0.voter_reports.lock().clone();
+        let reports = self.voter_reports.lock().clone();
         let cannot_connect = |info: &NodeInfo| info.is_leader_unreachable && info.leader == Some(own.node);
         let mut voters = electors(&own, &reports);
         voters.retain(|node| reports.get(node).is_some_and(cannot_connect));
@@ -46,38 +46,111 @@ impl Cluster {
     /// The number of cluster secrets that `node` is known to accept. `node` may be this node.
     pub(super) fn secret_count(&self, node: u64) -> Option<usize> {
         if node == self.id() {
-            return self.0.peers.transport.secret_count();
+            return self.peers.transport.secret_count();
         }
-        self.0.voter_reports.lock().get(&node)?.secret_count
+        self.voter_reports.lock().get(&node)?.secret_count
     }
-}
 
-/// Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let mut ticks = clock::ticks(cluster.0.timing.election_min);
-    loop {
-        ticks.tick().await;
-        cluster.0.is_short_of_space.store(is_short_of_space(&cluster).await, Ordering::Release);
-        let reports = query_voters(&cluster).await;
-        cluster.0.disk_speed.record_peers(reports.values());
-        *cluster.0.voter_reports.lock() = reports;
-        resign_if_useless(&cluster);
-        if !has_fault!(cluster.0.leadership_state, UnreadyLeaderStays) {
-            hand_over(&cluster).await;
+    /// Runs until the node stops.
+    pub(super) async fn run_handover(self: Arc<Self>) {
+        let mut ticks = clock::ticks(self.timing.election_min);
+        loop {
+            ticks.tick().await;
+            self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
+            let reports = self.query_voters().await;
+            self.disk_speed.record_peers(reports.values());
+            *self.voter_reports.lock() = reports;
+            self.resign_if_useless();
+            if !has_fault!(self.leadership_state, UnreadyLeaderStays) {
+                self.hand_over().await;
+            }
         }
     }
-}
 
-/// A file system that does not tell its space counts as having enough.
-async fn is_short_of_space(cluster: &Cluster) -> bool {
-    if has_fault!(cluster.0.leadership_state, FindingBlocksFailover)
-        && cluster.0.applied_state.repairs.status().history_findings > 0
-    {
-        return true;
+    /// A file system that does not tell its space counts as having enough.
+    async fn measure_space(&self) -> bool {
+        if has_fault!(self.leadership_state, FindingBlocksFailover)
+            && self.applied_state.repairs.status().history_findings > 0
+        {
+            return true;
+        }
+        let dir = self.log_store.dir().clone();
+        let space = host::blocking(move || dir.space()).await;
+        matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
     }
-    let dir = cluster.0.log_store.dir().clone();
-    let space = host::blocking(move || dir.space()).await;
-    matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
+
+    /// Queries the voters that answer this node's heartbeats. Empty on a follower, which sends no heartbeats.
+    async fn query_voters(self: &Arc<Self>) -> BTreeMap<u64, NodeInfo> {
+        let mut queries = JoinSet::new();
+        for voter in self.voters() {
+            if !self.is_unresponsive(voter.node, self.quorum_timeout()) {
+                let this = self.clone();
+                queries.spawn(async move { this.query_member(voter.node).await });
+            }
+        }
+        queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
+    }
+
+    /// Resigns if this leader cannot serve its clients, and the other voters could.
+    fn resign_if_useless(&self) {
+        let state = &self.leadership_state;
+        let Some(leadership) = state.last_vote() else { return };
+        if !state.is_taking_over() {
+            return;
+        }
+        let own = self.node_info();
+        let reports = self.voter_reports.lock().clone();
+        let mut others = electors(&own, &reports);
+        others.remove(&own.node);
+        // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
+        let current_index = state.applied_index().max(state.commit_index().saturating_sub(LAG_ENTRIES_MAX));
+        // A costly entry takes long on every node, so only a node that is past it is better.
+        let current_index = current_index + u64::from(self.applied_state.is_applying_costly_entry());
+        let is_better = |info: &NodeInfo| {
+            info.can_serve() && info.applied_index.is_some_and(|index| index >= current_index)
+        };
+        let reason = if self.disconnected_quorum().is_some() && !has_fault!(state, UnreachableLeaderStays) {
+            "a quorum cannot connect to this leader"
+        } else if state.readiness.is_stalled()
+            && others.iter().filter_map(|node| reports.get(node)).any(is_better)
+            && self.is_quorum(&others)
+        {
+            "this leader is stalled"
+        } else {
+            return;
+        };
+        tracing::warn!(term = leadership.term, "{reason}: resigning");
+        state.resign(leadership);
+    }
+
+    async fn hand_over(&self) {
+        let state = &self.leadership_state;
+        for target in self.transfer_targets().into_iter().filter(|node| self.is_reported_ready(*node)) {
+            // Writes are paused while another transfer is in progress.
+            if !state.holds_leadership() || state.are_writes_paused() {
+                return;
+            }
+            let own = self.node_info();
+            let target_stays =
+                self.voter_reports.lock().get(&target).is_some_and(|info| info.departure.is_none());
+            let reason = match self.reason_not_to_lead() {
+                Some(reason) => reason,
+                // This is no reason not to lead: a node that waits can still take over from one that is not ready.
+                None if own.departure == Some(Departure::Waiting) && target_stays => "shutting_down",
+                None => continue,
+            };
+            let electors = electors(&own, &self.voter_reports.lock());
+            if !electors.contains(&target) || !self.is_quorum(&electors) {
+                continue;
+            }
+            match self.transfer_to(target).await {
+                Ok(()) => {
+                    return tracing::warn!(reason, "this node is not ready and has transferred leadership");
+                }
+                Err(error) => tracing::debug!(reason, %error, "leadership transfer failed; will retry"),
+            }
+        }
+    }
 }
 
 /// The voters that can store entries, with enough margin for a leader to risk an election.
@@ -88,78 +161,6 @@ fn electors(own: &NodeInfo, reports: &BTreeMap<u64, NodeInfo>) -> BTreeSet<u64> 
         known.can_store_entries() && !known.is_short_of_space
     };
     reports.values().chain([own]).filter(has_space).map(|info| info.node).collect()
-}
-
-/// Queries the voters that answer this node's heartbeats. Empty on a follower, which sends no heartbeats.
-async fn query_voters(cluster: &Cluster) -> BTreeMap<u64, NodeInfo> {
-    let mut queries = JoinSet::new();
-    for voter in cluster.voters() {
-        if !cluster.is_unresponsive(voter.node, cluster.quorum_timeout()) {
-            let cluster = cluster.clone();
-            queries.spawn(async move { cluster.query_member(voter.node).await });
-        }
-    }
-    queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
-}
-
-/// Resigns if this leader cannot serve its clients, and the other voters could.
-fn resign_if_useless(cluster: &Cluster) {
-    let state = &cluster.0.leadership_state;
-    let Some(leadership) = state.last_vote() else { return };
-    if !state.is_taking_over() {
-        return;
-    }
-    let own = cluster.node_info();
-    let reports = cluster.0.voter_reports.lock().clone();
-    let mut others = electors(&own, &reports);
-    others.remove(&own.node);
-    // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
-    let current_index = state.applied_index().max(state.commit_index().saturating_sub(LAG_ENTRIES_MAX));
-    // A costly entry takes long on every node, so only a node that is past it is better.
-    let current_index = current_index + u64::from(cluster.0.applied_state.is_applying_costly_entry());
-    let is_better =
-        |info: &NodeInfo| info.can_serve() && info.applied_index.is_some_and(|index| index >= current_index);
-    let reason = if cluster.disconnected_quorum().is_some() && !has_fault!(state, UnreachableLeaderStays) {
-        "a quorum cannot connect to this leader"
-    } else if state.readiness.is_stalled()
-        && others.iter().filter_map(|node| reports.get(node)).any(is_better)
-        && cluster.is_quorum(&others)
-    {
-        "this leader is stalled"
-    } else {
-        return;
-    };
-    tracing::warn!(term = leadership.term, "{reason}: resigning");
-    state.resign(leadership);
-}
-
-async fn hand_over(cluster: &Cluster) {
-    let state = &cluster.0.leadership_state;
-    for target in cluster.transfer_targets().into_iter().filter(|node| cluster.is_reported_ready(*node)) {
-        // Writes are paused while another transfer is in progress.
-        if !state.holds_leadership() || state.are_writes_paused() {
-            return;
-        }
-        let own = cluster.node_info();
-        let target_stays =
-            cluster.0.voter_reports.lock().get(&target).is_some_and(|info| info.departure.is_none());
-        let reason = match cluster.reason_not_to_lead() {
-            Some(reason) => reason,
-            // This is no reason not to lead: a node that waits can still take over from one that is not ready.
-            None if own.departure == Some(Departure::Waiting) && target_stays => "shutting_down",
-            None => continue,
-        };
-        let electors = electors(&own, &cluster.0.voter_reports.lock());
-        if !electors.contains(&target) || !cluster.is_quorum(&electors) {
-            continue;
-        }
-        match leadership_transfer::transfer_leadership_to(cluster, target).await {
-            Ok(()) => {
-                return tracing::warn!(reason, "this node is not ready and has transferred leadership");
-            }
-            Err(error) => tracing::debug!(reason, %error, "leadership transfer failed; will retry"),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -22,13 +23,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::super::raft_status;
-use super::super::{TypeConfig, codec};
 use super::{Cluster, peer};
 use crate::clock;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
+use crate::raft::{TypeConfig, codec, raft_status};
 use crate::transport::{Peer, PeerCall};
 
 /// A leader may go without a quorum for 3/2 of the maximum election timeout.
@@ -188,17 +188,16 @@ impl Cluster {
     /// Returns the read index, when a majority has confirmed after the call that this node leads. Before the call, no
     /// node has applied an entry after that index.
     pub(super) async fn confirm_by_heartbeats(&self) -> Result<u64, ReadError> {
-        let inner = &*self.0;
         let Some(leadership) = self.wait_for_leadership().await else { return Err(self.not_leader()) };
-        let state = &inner.leadership_state;
+        let state = &self.leadership_state;
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         if state.are_reads_open() || has_fault!(state, ReadsUnconfirmed) {
             return Ok(index);
         }
-        let mut confirmed = inner.heartbeats.confirmed.subscribe();
+        let mut confirmed = self.heartbeats.confirmed.subscribe();
         let mut read_id = 0;
-        inner.heartbeats.newest_read_id.send_modify(|newest_read_id| {
+        self.heartbeats.newest_read_id.send_modify(|newest_read_id| {
             *newest_read_id += 1;
             read_id = *newest_read_id;
         });
@@ -211,17 +210,16 @@ impl Cluster {
                     return Err(ReadError::Unconfirmed);
                 }
             }
-            () = inner.leadership_state.wait_until_lost(leadership) => {}
+            () = self.leadership_state.wait_until_lost(leadership) => {}
         }
         if state.may_write() == Some(leadership) { Ok(index) } else { Err(self.not_leader()) }
     }
 
     /// The leadership of this node. A new leader first waits until it has applied an entry of its own term.
     async fn wait_for_leadership(&self) -> Option<LeaderId> {
-        let inner = &*self.0;
-        if inner.leadership_state.may_write().is_none() && inner.leadership_state.is_taking_over() {
-            let mut leadership = inner.leadership_state.watch_leadership();
-            let mut metrics = inner.raft.server_metrics();
+        if self.leadership_state.may_write().is_none() && self.leadership_state.is_taking_over() {
+            let mut leadership = self.leadership_state.watch_leadership();
+            let mut metrics = self.raft.server_metrics();
             let known = async {
                 tokio::select! {
                     _ = leadership.wait_for(Option::is_some) => {}
@@ -231,16 +229,16 @@ impl Cluster {
             // `may_write` has the result, whether or not the wait timed out.
             _ = timeout(self.quorum_timeout(), known).await;
         }
-        inner.leadership_state.may_write()
+        self.leadership_state.may_write()
     }
 
     /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without
     /// one.
     pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
-        let state = self.0.heartbeats.state.lock();
+        let state = self.heartbeats.state.lock();
         let own = state.leadership?.node;
         let round_trip = |node| match state.peers.get(&node) {
-            Some(peer) if self.0.peers.takes_window(node) => peer.round_trip.get(),
+            Some(peer) if self.peers.takes_window(node) => peer.round_trip.get(),
             _ => (node == own).then_some(Duration::ZERO),
         };
         state.quorum_of(|node| round_trip(node).map(Reverse)).map(|Reverse(time)| time)
@@ -248,12 +246,12 @@ impl Cluster {
 
     /// Whether a majority has answered one of the last two heartbeats.
     pub(crate) fn has_recent_quorum(&self) -> bool {
-        self.0.heartbeats.has_quorum(2 * self.0.timing.heartbeat)
+        self.heartbeats.has_quorum(2 * self.timing.heartbeat)
     }
 
     /// How long a leader may go without responses of a majority.
-    pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.0.timing.election_max * QUORUM_TIMEOUT_NUMERATOR / QUORUM_TIMEOUT_DENOMINATOR
+    pub(super) fn quorum_timeout(&self) -> Duration {
+        self.timing.election_max * QUORUM_TIMEOUT_NUMERATOR / QUORUM_TIMEOUT_DENOMINATOR
     }
 
     pub(crate) fn not_leader(&self) -> ReadError {
@@ -262,115 +260,198 @@ impl Cluster {
 
     /// Whether this leader may keep its followers from electing another one.
     fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
-        self.0.heartbeats.is_disk_live(leadership, self.disk_timeout())
-            && !self.0.leadership_state.has_resigned(leadership)
+        self.heartbeats.is_disk_live(leadership, self.disk_timeout())
+            && !self.leadership_state.has_resigned(leadership)
     }
 
     /// Gives up leadership without openraft, which would have to store a vote first. The followers elect
     /// another leader when the heartbeats have ended.
     fn abandon_leadership(&self, leadership: LeaderId) {
         tracing::warn!(term = leadership.term, "the data directory is gone: stepping down");
-        self.0.leadership_state.record_vote(LeaderId { term: leadership.term + 1, node: 0 });
-        self.0.raft.runtime_config().heartbeat(false);
-        self.0.heartbeats.update(None, Vec::new(), &BTreeSet::new());
+        self.leadership_state.record_vote(LeaderId { term: leadership.term + 1, node: 0 });
+        self.raft.runtime_config().heartbeat(false);
+        self.heartbeats.update(None, Vec::new(), &BTreeSet::new());
     }
 
     /// Gives up leadership without a transfer target: this node votes for no node in the next term. openraft
     /// refuses that vote while its lease lasts, so this retries until it succeeds or is cancelled.
-    pub(super) async fn step_down(&self, leadership: LeaderId, why: &'static str) {
+    pub(crate) async fn step_down(&self, leadership: LeaderId, why: &'static str) {
         tracing::warn!(term = leadership.term, "{why}: stepping down");
         // openraft may wait for a hanging disk, and clients must not wait with it.
-        self.0.leadership_state.resign(leadership);
+        self.leadership_state.resign(leadership);
         let vote = Vote::new(leadership.term + 1, 0);
         // Greater than any log id, so that openraft cannot refuse the vote because its own log is newer.
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX));
         loop {
-            match self.0.raft.vote(VoteRequest::new(vote, last_log_id)).await {
+            match self.raft.vote(VoteRequest::new(vote, last_log_id)).await {
                 Ok(response) if response.vote >= vote => return,
                 Ok(response) => tracing::debug!(vote = %response.vote, "step-down not complete yet"),
                 Err(error) => tracing::debug!(%error, "step-down not complete yet"),
             }
-            sleep(self.0.timing.heartbeat).await;
+            sleep(self.timing.heartbeat).await;
         }
     }
-}
 
-/// Keeps one heartbeat task per peer while this node leads. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let inner = &*cluster.0;
-    let own = cluster.id();
-    let mut metrics = inner.raft.server_metrics();
-    let mut tasks = BTreeMap::new();
-    let mut logged = None;
-    // Since when this node has been leader with a diverged state.
-    let mut quarantined_since = None;
-    let mut stepping_down = None;
-    let mut ticks = clock::ticks(inner.timing.heartbeat);
-    loop {
-        let current = metrics.borrow_and_update().clone();
-        let leadership =
-            leads(current.state, &current.vote).then_some(LeaderId::from(current.vote.leader_id));
-        if logged != Some((current.current_leader, current.vote.leader_id.term)) {
-            logged = Some((current.current_leader, current.vote.leader_id.term));
-            log_leader_change(&cluster, current.current_leader, current.vote.leader_id.term);
-        }
-        let membership = current.membership_config.membership();
-        let others = || membership.nodes().filter(|(node, _)| leadership.is_some() && **node != own);
-        let peers = others().map(|(node, _)| *node).collect();
-        inner.heartbeats.update(leadership, membership.get_joint_config().clone(), &peers);
-        // Abort the tasks that belong to an earlier leadership or an outdated address.
-        let wanted = || others().filter_map(|(node, member)| Some((leadership?, *node, peer(*node, member))));
-        tasks.retain(|key, _| wanted().any(|wanted| wanted == *key));
-        for key in wanted() {
-            tasks.entry(key).or_insert_with_key(|(leadership, node, peer)| {
-                AbortOnDrop(tokio::spawn(heartbeat_loop(cluster.clone(), *leadership, *node, peer.clone())))
-            });
-        }
-        if leadership.is_none() {
-            quarantined_since = None;
-        }
-        // A leader that has begun to step down has resigned, so it must finish even if the members change.
-        stepping_down.take_if(|(ending, _): &mut (LeaderId, AbortOnDrop)| Some(*ending) != leadership);
-        let mut takeover_request = None;
+    /// Keeps one heartbeat task per peer while this node leads. Runs until the node stops.
+    pub(super) async fn lead(self: Arc<Self>) {
+        let own = self.id();
+        let mut metrics = self.raft.server_metrics();
+        let mut tasks = BTreeMap::new();
+        let mut logged = None;
+        // Since when this node has been leader with a diverged state.
+        let mut quarantined_since = None;
+        let mut stepping_down = None;
+        let mut ticks = clock::ticks(self.timing.heartbeat);
         loop {
-            tokio::select! {
-                changed = metrics.changed() => match changed {
-                    Ok(()) => break,
-                    Err(_gone) => return,
-                },
-                _ = ticks.tick() => {
-                    let Some(leadership) = leadership else { continue };
-                    // The only member goes on answering reads, as a standalone node does.
-                    if inner.log_store.dir().is_gone() && !tasks.is_empty() {
-                        return cluster.abandon_leadership(leadership);
-                    }
-                    if inner.leadership_state.may_write().is_some() {
-                        inner.snapshot_receiver.abandon();
-                        // A serving leader has applied everything acknowledged before its term.
-                        inner.leadership_state.record_commit_index(inner.leadership_state.applied_index());
-                    }
-                    check_disk_liveness(&cluster, leadership);
-                    if cluster.may_send_heartbeats(leadership) {
-                        takeover_request = None;
-                    } else if takeover_request.is_none() {
-                        let cluster = cluster.clone();
-                        let request = async move { cluster.request_other_leader(leadership).await };
-                        takeover_request = Some(AbortOnDrop(tokio::spawn(request)));
-                    }
-                    let why = if cluster.is_quarantined() {
-                        let since = *quarantined_since.get_or_insert_with(Instant::now);
-                        cluster.can_step_down(since).then_some("the state of this node diverged")
-                    } else if inner.heartbeats.has_quorum(cluster.quorum_timeout()) {
-                        None
-                    } else {
-                        Some("no quorum")
-                    };
-                    if let Some(why) = why.filter(|_| stepping_down.is_none()) {
-                        let cluster = cluster.clone();
-                        let step_down = async move { cluster.step_down(leadership, why).await };
-                        stepping_down = Some((leadership, AbortOnDrop(tokio::spawn(step_down))));
+            let current = metrics.borrow_and_update().clone();
+            let leadership =
+                leads(current.state, &current.vote).then_some(LeaderId::from(current.vote.leader_id));
+            if logged != Some((current.current_leader, current.vote.leader_id.term)) {
+                logged = Some((current.current_leader, current.vote.leader_id.term));
+                self.log_leader_change(current.current_leader, current.vote.leader_id.term);
+            }
+            let membership = current.membership_config.membership();
+            let others = || membership.nodes().filter(|(node, _)| leadership.is_some() && **node != own);
+            let peers = others().map(|(node, _)| *node).collect();
+            self.heartbeats.update(leadership, membership.get_joint_config().clone(), &peers);
+            // Abort the tasks that belong to an earlier leadership or an outdated address.
+            let wanted =
+                || others().filter_map(|(node, member)| Some((leadership?, *node, peer(*node, member))));
+            tasks.retain(|key, _| wanted().any(|wanted| wanted == *key));
+            for key in wanted() {
+                tasks.entry(key).or_insert_with_key(|(leadership, node, peer)| {
+                    AbortOnDrop(tokio::spawn(self.clone().heartbeat_loop(*leadership, *node, peer.clone())))
+                });
+            }
+            if leadership.is_none() {
+                quarantined_since = None;
+            }
+            // A leader that has begun to step down has resigned, so it must finish even if the members change.
+            stepping_down.take_if(|(ending, _): &mut (LeaderId, AbortOnDrop)| Some(*ending) != leadership);
+            let mut takeover_request = None;
+            loop {
+                tokio::select! {
+                    changed = metrics.changed() => match changed {
+                        Ok(()) => break,
+                        Err(_gone) => return,
+                    },
+                    _ = ticks.tick() => {
+                        let Some(leadership) = leadership else { continue };
+                        // The only member goes on answering reads, as a standalone node does.
+                        if self.log_store.dir().is_gone() && !tasks.is_empty() {
+                            return self.abandon_leadership(leadership);
+                        }
+                        if self.leadership_state.may_write().is_some() {
+                            self.snapshot_receiver.abandon();
+                            // A serving leader has applied everything acknowledged before its term.
+                            self.leadership_state.record_commit_index(self.leadership_state.applied_index());
+                        }
+                        self.check_disk_liveness(leadership);
+                        if self.may_send_heartbeats(leadership) {
+                            takeover_request = None;
+                        } else if takeover_request.is_none() {
+                            let this = self.clone();
+                            let request = async move { this.request_other_leader(leadership).await };
+                            takeover_request = Some(AbortOnDrop(tokio::spawn(request)));
+                        }
+                        let why = if self.is_quarantined() {
+                            let since = *quarantined_since.get_or_insert_with(Instant::now);
+                            self.can_step_down(since).then_some("the state of this node diverged")
+                        } else if self.heartbeats.has_quorum(self.quorum_timeout()) {
+                            None
+                        } else {
+                            Some("no quorum")
+                        };
+                        if let Some(why) = why.filter(|_| stepping_down.is_none()) {
+                            let this = self.clone();
+                            let step_down = async move { this.step_down(leadership, why).await };
+                            stepping_down = Some((leadership, AbortOnDrop(tokio::spawn(step_down))));
+                        }
                     }
                 }
+            }
+        }
+    }
+
+    fn log_leader_change(&self, leader: Option<u64>, term: u64) {
+        // A restored state comes with a vote for the node 0, which does not exist.
+        let leader = leader.filter(|leader| *leader != 0);
+        let member = leader.and_then(|id| self.member(id));
+        match (leader, member) {
+            (Some(leader), _) if leader == self.id() => tracing::info!(term, "became leader"),
+            (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
+            // The membership that lists the leader has not arrived yet.
+            (Some(leader), None) => tracing::info!(term, leader, "following leader"),
+            (None, _) => tracing::info!(term, "no leader"),
+        }
+    }
+
+    /// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
+    /// openraft does not respond while a large entry is written, but the log makes progress then.
+    fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
+        self.heartbeats.record_disk_liveness(leadership, self.log_store.last_progress().into());
+        let this = self.clone();
+        self.raft.external_request(move |state| {
+            if leads(state.server_state, state.vote_ref())
+                && state.vote_ref().leader_id.term == leadership.term
+            {
+                this.heartbeats.record_disk_liveness(leadership, Instant::now());
+            }
+        });
+    }
+
+    /// Sends heartbeats to one peer until the task is aborted.
+    async fn heartbeat_loop(self: Arc<Self>, leadership: LeaderId, node: u64, peer: Peer) {
+        use std::sync::atomic::Ordering::Relaxed;
+        let mut newest_read_id = self.heartbeats.newest_read_id.subscribe();
+        let peer_commit = self.peers.commit_notifier.of(node);
+        loop {
+            let read_id = *newest_read_id.borrow_and_update();
+            let sent = Instant::now();
+            if self.may_send_heartbeats(leadership) {
+                self.heartbeats.record_sent(sent);
+                let (matched, committed) = {
+                    let metrics = self.raft.metrics();
+                    let metrics = metrics.borrow();
+                    let is_current =
+                        metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
+                    let matched = raft_status::matched(&metrics, node).filter(|_| is_current);
+                    // A restarted follower assumes that this commit index covers all earlier acknowledged writes.
+                    // That holds only once the leader has applied an entry of its own term. Until then, the
+                    // leader may have applied no more than its last snapshot.
+                    let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
+                    let is_faulty = has_fault!(self.leadership_state, UncommittedAnnounced);
+                    (matched, if is_faulty { matched } else { metrics.last_applied }.filter(is_own))
+                };
+                peer_commit.mark_sent(codec::record_index(committed));
+                let request = AppendEntriesRequest::<TypeConfig> {
+                    vote: leadership.vote(),
+                    prev_log_id: matched,
+                    entries: Vec::new(),
+                    leader_commit: committed,
+                };
+                match self.call_raft(&peer, PeerCall::Heartbeat, &request, self.timing.election_max).await {
+                    Ok(AppendEntriesResponse::<u64>::HigherVote(_)) => {
+                        // openraft must learn of the higher vote too. Its own heartbeat will get the same
+                        // response.
+                        if self.raft.trigger().heartbeat().await.is_err() {
+                            return;
+                        }
+                    }
+                    Ok(_) => self.heartbeats.record_ack(leadership, leadership.node, node, read_id, sent),
+                    Err(error) => {
+                        tracing::debug!(node, %error, "heartbeat failed");
+                        self.heartbeats.failed.fetch_add(1, Relaxed);
+                        // A read that waits must not make this task spin.
+                        sleep_until(sent + self.timing.heartbeat).await;
+                        continue;
+                    }
+                }
+            }
+            tokio::select! {
+                () = sleep_until(sent + self.timing.heartbeat) => {}
+                changed = newest_read_id.changed() => if changed.is_err() { return },
+                () = peer_commit.wait_until_due() => {}
             }
         }
     }
@@ -390,88 +471,6 @@ impl Drop for AbortOnDrop {
 /// has elected it in that term.
 pub(super) fn leads(state: ServerState, vote: &Vote<u64>) -> bool {
     state == ServerState::Leader && vote.committed
-}
-
-fn log_leader_change(cluster: &Cluster, leader: Option<u64>, term: u64) {
-    // A restored state comes with a vote for the node 0, which does not exist.
-    let leader = leader.filter(|leader| *leader != 0);
-    let member = leader.and_then(|id| cluster.member(id));
-    match (leader, member) {
-        (Some(leader), _) if leader == cluster.id() => tracing::info!(term, "became leader"),
-        (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
-        // The membership that lists the leader has not arrived yet.
-        (Some(leader), None) => tracing::info!(term, leader, "following leader"),
-        (None, _) => tracing::info!(term, "no leader"),
-    }
-}
-
-/// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
-/// openraft does not respond while a large entry is written, but the log makes progress then.
-fn check_disk_liveness(cluster: &Cluster, leadership: LeaderId) {
-    cluster.0.heartbeats.record_disk_liveness(leadership, cluster.0.log_store.last_progress().into());
-    let handle = cluster.clone();
-    cluster.0.raft.external_request(move |state| {
-        if leads(state.server_state, state.vote_ref()) && state.vote_ref().leader_id.term == leadership.term {
-            handle.0.heartbeats.record_disk_liveness(leadership, Instant::now());
-        }
-    });
-}
-
-/// Sends heartbeats to one peer until the task is aborted.
-async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, peer: Peer) {
-    use std::sync::atomic::Ordering::Relaxed;
-    let inner = &*cluster.0;
-    let mut newest_read_id = inner.heartbeats.newest_read_id.subscribe();
-    let peer_commit = inner.peers.commit_notifier.of(node);
-    loop {
-        let read_id = *newest_read_id.borrow_and_update();
-        let sent = Instant::now();
-        if cluster.may_send_heartbeats(leadership) {
-            inner.heartbeats.record_sent(sent);
-            let (matched, committed) = {
-                let metrics = inner.raft.metrics();
-                let metrics = metrics.borrow();
-                let is_current =
-                    metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
-                let matched = raft_status::matched(&metrics, node).filter(|_| is_current);
-                // A restarted follower assumes that this commit index covers all earlier acknowledged writes.
-                // That holds only once the leader has applied an entry of its own term. Until then, the
-                // leader may have applied no more than its last snapshot.
-                let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
-                let is_faulty = has_fault!(inner.leadership_state, UncommittedAnnounced);
-                (matched, if is_faulty { matched } else { metrics.last_applied }.filter(is_own))
-            };
-            peer_commit.mark_sent(codec::record_index(committed));
-            let request = AppendEntriesRequest::<TypeConfig> {
-                vote: leadership.vote(),
-                prev_log_id: matched,
-                entries: Vec::new(),
-                leader_commit: committed,
-            };
-            match cluster.call_raft(&peer, PeerCall::Heartbeat, &request, inner.timing.election_max).await {
-                Ok(AppendEntriesResponse::<u64>::HigherVote(_)) => {
-                    // openraft must learn of the higher vote too. Its own heartbeat will get the same
-                    // response.
-                    if inner.raft.trigger().heartbeat().await.is_err() {
-                        return;
-                    }
-                }
-                Ok(_) => inner.heartbeats.record_ack(leadership, leadership.node, node, read_id, sent),
-                Err(error) => {
-                    tracing::debug!(node, %error, "heartbeat failed");
-                    inner.heartbeats.failed.fetch_add(1, Relaxed);
-                    // A read that waits must not make this task spin.
-                    sleep_until(sent + inner.timing.heartbeat).await;
-                    continue;
-                }
-            }
-        }
-        tokio::select! {
-            () = sleep_until(sent + inner.timing.heartbeat) => {}
-            changed = newest_read_id.changed() => if changed.is_err() { return },
-            () = peer_commit.wait_until_due() => {}
-        }
-    }
 }
 
 #[cfg(test)]

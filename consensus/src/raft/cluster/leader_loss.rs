@@ -9,6 +9,8 @@
 //! hear from the leader and refuse the pre-vote. A leader that hangs, or whose machine is gone, keeps or loses its
 //! connections silently; then the election timeout decides.
 
+use std::sync::Arc;
+
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Cluster;
@@ -25,7 +27,7 @@ impl Cluster {
     /// Starts a check of the leader if the closed connection came from it.
     pub(super) fn peer_disconnected(&self, node: u64) {
         if self.current_leader() == Some(node) {
-            self.0.leader_disconnected.notify_one();
+            self.leader_disconnected.notify_one();
         }
     }
 
@@ -34,62 +36,61 @@ impl Cluster {
         let mut loss = self.contact().loss.subscribe();
         let checked = loss.wait_for(|loss| *loss != Loss::Suspected);
         // After the timeout the result is "not lost".
-        drop(timeout(self.0.timing.heartbeat * 2, checked).await);
+        drop(timeout(self.timing.heartbeat * 2, checked).await);
         self.contact().lost_at().is_some()
     }
-}
 
-/// Checks the leader whenever a connection from it has ended. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let loss = &cluster.contact().loss;
-    loop {
-        cluster.0.leader_disconnected.notified().await;
-        let leader = cluster.current_leader();
+    /// Checks the leader whenever a connection from it has ended. Runs until the node stops.
+    pub(super) async fn detect_leader_loss(self: Arc<Self>) {
+        let loss = &self.contact().loss;
         loop {
-            loss.send_replace(Loss::Suspected);
-            if !check(&cluster).await {
-                loss.send_replace(Loss::None);
-                break;
-            }
-            let lost_at = Instant::now();
-            loss.send_replace(Loss::Confirmed(lost_at));
-            // On a busy machine, the leader's last messages may arrive even now. Check again if one does.
-            while cluster.current_leader() == leader && cluster.contact().last() < lost_at {
-                sleep(cluster.0.timing.heartbeat).await;
-            }
-            if cluster.current_leader() != leader {
-                break;
+            self.leader_disconnected.notified().await;
+            let leader = self.current_leader();
+            loop {
+                loss.send_replace(Loss::Suspected);
+                if !self.has_leader_exited().await {
+                    loss.send_replace(Loss::None);
+                    break;
+                }
+                let lost_at = Instant::now();
+                loss.send_replace(Loss::Confirmed(lost_at));
+                // On a busy machine, the leader's last messages may arrive even now. Check again if one does.
+                while self.current_leader() == leader && self.contact().last() < lost_at {
+                    sleep(self.timing.heartbeat).await;
+                }
+                if self.current_leader() != leader {
+                    break;
+                }
             }
         }
     }
-}
 
-async fn check(cluster: &Cluster) -> bool {
-    let inner = &*cluster.0;
-    let leader = cluster.current_leader().filter(|leader| *leader != cluster.id());
-    let Some(listed) = leader.and_then(|leader| cluster.member(leader)) else {
-        return false;
-    };
-    let peer = listed.peer();
-    let mut connects = 0;
-    for _ in 0..REFUSALS_MAX {
-        while !inner.peers.transport.is_refused(&peer).await {
-            connects += 1;
-            if connects == CONNECTS_MAX {
+    async fn has_leader_exited(&self) -> bool {
+        let leader = self.current_leader().filter(|leader| *leader != self.id());
+        let Some(listed) = leader.and_then(|leader| self.member(leader)) else {
+            return false;
+        };
+        let peer = listed.peer();
+        let mut connects = 0;
+        for _ in 0..REFUSALS_MAX {
+            while !self.peers.transport.is_refused(&peer).await {
+                connects += 1;
+                if connects == CONNECTS_MAX {
+                    return false;
+                }
+                sleep(self.timing.heartbeat / 10).await;
+            }
+            // Messages that the leader sent before it ended may have arrived up to this time.
+            let refused_at = Instant::now();
+            sleep_until(refused_at + self.timing.heartbeat).await;
+            if self.current_leader() != leader {
                 return false;
             }
-            sleep(inner.timing.heartbeat / 10).await;
+            if self.contact().last() < refused_at {
+                tracing::info!(leader = %listed.member.name, "the leader's process has exited");
+                return true;
+            }
         }
-        // Messages that the leader sent before it ended may have arrived up to this time.
-        let refused_at = Instant::now();
-        sleep_until(refused_at + inner.timing.heartbeat).await;
-        if cluster.current_leader() != leader {
-            return false;
-        }
-        if cluster.contact().last() < refused_at {
-            tracing::info!(leader = %listed.member.name, "the leader's process has exited");
-            return true;
-        }
+        false
     }
-    false
 }

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::super::raft_status::matched;
+use super::error::ClusterError;
 use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
-use super::{Cluster, ClusterError, RpcError};
+use super::{Cluster, RpcError};
 use crate::leadership::LeaderId;
 use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::raft::raft_status::matched;
 use crate::readiness::Obstacle;
 use crate::transport::PeerCall;
 
@@ -49,7 +50,7 @@ impl Cluster {
             if !self.is_elected() {
                 break;
             }
-            match transfer_leadership_to(self, target).await {
+            match self.transfer_to(target).await {
                 Ok(()) => return Ok(name(target)),
                 Err(error) => why = error,
             }
@@ -67,31 +68,31 @@ impl Cluster {
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.reason_not_to_lead().is_none()
             && !self.is_reported_ready(target)
-            && !self.is_unresponsive(target, self.0.timing.election_min)
+            && !self.is_unresponsive(target, self.timing.election_min)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
             // A new voter learns a moment later than the leader that its promotion is committed.
             && reason != Obstacle::NoVote.name()
         {
             return Err(ClusterError::TransferRefused { to, reason: format!("it is not ready ({reason})") });
         }
-        transfer_leadership_to(self, target).await
+        self.transfer_to(target).await
     }
 
     /// Sets whether this node is drained: a drained node leaves leadership to the others.
     pub(crate) fn set_drained(&self, drained: bool) {
-        self.0.drained.store(drained, Ordering::Release);
+        self.drained.store(drained, Ordering::Release);
     }
 
     pub(super) fn is_drained(&self) -> bool {
-        self.0.drained.load(Ordering::Acquire)
+        self.drained.load(Ordering::Acquire)
     }
 
     /// The other voters as transfer targets, best first: those that respond now, are ready, and have the longest log.
     pub(super) fn transfer_targets(&self) -> Vec<u64> {
-        let metrics = self.0.raft.metrics();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let own = self.id();
-        let response_timeout = self.0.timing.heartbeat * HEARTBEATS_MISSED;
+        let response_timeout = self.timing.heartbeat * HEARTBEATS_MISSED;
         let voters = metrics.membership_config.membership().voter_ids().filter(|node| *node != own);
         let mut targets: Vec<_> = voters.collect();
         targets.sort_by_key(|node| {
@@ -107,14 +108,14 @@ impl Cluster {
     /// Whether this leader, quarantined since `since`, can step down: a responsive voter has its whole log,
     /// or the time of [`STEP_DOWN_AFTER`] is over.
     pub(super) fn can_step_down(&self, since: Instant) -> bool {
-        let response_timeout = self.0.timing.heartbeat * HEARTBEATS_MISSED;
+        let response_timeout = self.timing.heartbeat * HEARTBEATS_MISSED;
         let mut targets = self
             .transfer_targets()
             .into_iter()
             .filter(|target| !self.is_unresponsive(*target, response_timeout));
-        since.elapsed() >= self.0.timing.election_max * STEP_DOWN_AFTER
+        since.elapsed() >= self.timing.election_max * STEP_DOWN_AFTER
             || targets.any(|target| {
-                let positions = log_positions(self, target);
+                let positions = self.log_positions(target);
                 positions.matched == positions.last
             })
     }
@@ -122,22 +123,22 @@ impl Cluster {
     /// Asks another node to take over from a leader that has stopped its heartbeats, because it waits for its disk or
     /// has resigned. The others would notice by themselves, but later. Runs until it is dropped.
     pub(super) async fn request_other_leader(&self, leadership: LeaderId) {
-        if !self.0.leadership_state.has_resigned(leadership) {
+        if !self.leadership_state.has_resigned(leadership) {
             tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
         }
         // Read before the wait: the voters withdraw these reports once the heartbeats have stopped.
         let disconnected = self.disconnected_quorum();
         // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
         // the heartbeat.
-        let lease = self.0.timing.lease() + self.0.timing.heartbeat / 4;
-        let due = || self.0.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
+        let lease = self.timing.lease() + self.timing.heartbeat / 4;
+        let due = || self.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
         while let Some(due) = due().filter(|due| *due > Instant::now()) {
             sleep_until(due).await;
         }
         let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
         let mut targets = self.transfer_targets();
         if let Some(quorum) = disconnected
-            && !has_fault!(self.0.leadership_state, UnreachableSuccessor)
+            && !has_fault!(self.leadership_state, UnreachableSuccessor)
         {
             targets.retain(|node| quorum.contains(node));
         }
@@ -146,118 +147,127 @@ impl Cluster {
         for target in targets.iter().cycle() {
             let answer = self.delegate(target, &request).await;
             tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
-            sleep(self.0.timing.election_min * self.0.disk_speed.peer_factor()).await;
+            sleep(self.timing.election_min * self.disk_speed.peer_factor()).await;
         }
     }
 
     pub(super) fn is_unresponsive(&self, node: u64, response_timeout: Duration) -> bool {
-        self.0.heartbeats.since_last_response(node).is_none_or(|elapsed| elapsed > response_timeout)
+        self.heartbeats.since_last_response(node).is_none_or(|elapsed| elapsed > response_timeout)
     }
-}
 
-pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Result<(), ClusterError> {
-    let inner = &*cluster.0;
-    let own = cluster.id();
-    let leadership = cluster.leadership()?;
-    let listed = cluster.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
-    if target == own {
-        return Ok(());
-    }
-    if cluster.is_unresponsive(target, inner.timing.election_min) {
-        return Err(ClusterError::Unresponsive(listed.member.name));
-    }
-    if timeout(TRANSFER_TIME_MAX, wait_until_nearly_caught_up(cluster, target)).await.is_err() {
-        return Err(ClusterError::TooFarBehind(listed.member.name));
-    }
-    // The transfer target needs the vote of this node. openraft refuses it while the leadership is younger than the
-    // lease, because it counts the election as contact with a leader.
-    if let Some(age) = inner.heartbeats.leadership_age() {
-        sleep(inner.timing.raft_lease().saturating_sub(age)).await;
-    }
-    // This also keeps this node from becoming a candidate against the transfer target.
-    let _write_pause = inner.leadership_state.pause_writes();
-    if timeout(FINAL_CATCH_UP_TIME_MAX, wait_until_caught_up(cluster, target)).await.is_err() {
-        return Err(ClusterError::FallingBehind(listed.member.name));
-    }
-    let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
-    let at = listed.peer();
-    let begun = Instant::now();
-    let mut metrics = inner.raft.server_metrics();
-    // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
-    let election_time = inner.timing.lease() + cluster.vote_timeout();
-    let mut may_have_arrived = false;
-    while begun.elapsed() < TRANSFER_TIME_MAX || !cluster.is_elected() && begun.elapsed() < election_time {
-        let to = listed.member.name.clone();
-        // Writes are paused, so this request has a shorter timeout than others.
-        let response = cluster.call(&at, PeerCall::Ask, &request, inner.timing.election_max).await;
-        may_have_arrived |= !matches!(&response, Err(RpcError::Unreachable(error)) if error.is_unsent);
-        let failure = match response {
-            Ok(ClusterResponse::Done) => None,
-            Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
-            Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
-            // The connection may date from before a restart of the target. Asking twice does no harm.
-            Err(_) if begun.elapsed() < inner.timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
-                sleep(RETRY_INTERVAL).await;
-                continue;
+    pub(super) async fn transfer_to(&self, target: u64) -> Result<(), ClusterError> {
+        let own = self.id();
+        let leadership = self.leadership()?;
+        let listed = self.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
+        if target == own {
+            return Ok(());
+        }
+        if self.is_unresponsive(target, self.timing.election_min) {
+            return Err(ClusterError::Unresponsive(listed.member.name));
+        }
+        if timeout(TRANSFER_TIME_MAX, self.wait_until_nearly_caught_up(target)).await.is_err() {
+            return Err(ClusterError::TooFarBehind(listed.member.name));
+        }
+        // The transfer target needs the vote of this node. openraft refuses it while the leadership is younger than the
+        // lease, because it counts the election as contact with a leader.
+        if let Some(age) = self.heartbeats.leadership_age() {
+            sleep(self.timing.raft_lease().saturating_sub(age)).await;
+        }
+        // This also keeps this node from becoming a candidate against the transfer target.
+        let _write_pause = self.leadership_state.pause_writes();
+        if timeout(FINAL_CATCH_UP_TIME_MAX, self.wait_for_whole_log(target)).await.is_err() {
+            return Err(ClusterError::FallingBehind(listed.member.name));
+        }
+        let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
+        let at = listed.peer();
+        let begun = Instant::now();
+        let mut metrics = self.raft.server_metrics();
+        // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
+        let election_time = self.timing.lease() + self.vote_timeout();
+        let mut may_have_arrived = false;
+        while begun.elapsed() < TRANSFER_TIME_MAX || !self.is_elected() && begun.elapsed() < election_time {
+            let to = listed.member.name.clone();
+            // Writes are paused, so this request has a shorter timeout than others.
+            let response = self.call(&at, PeerCall::Ask, &request, self.timing.election_max).await;
+            may_have_arrived |= !matches!(&response, Err(RpcError::Unreachable(error)) if error.is_unsent);
+            let failure = match response {
+                Ok(ClusterResponse::Done) => None,
+                Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
+                Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
+                // The connection may date from before a restart of the target. Asking twice does no harm.
+                Err(_) if begun.elapsed() < self.timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                Err(error) if may_have_arrived => Some(ClusterError::TransferUnanswered { to, error }),
+                Err(error) => Some(ClusterError::TransferCall { to, error }),
+            };
+            // A target that an earlier request has made leader refuses the next one. So once this node has lost its
+            // leadership, only the election decides the result.
+            if let Some(failure) = failure
+                && self.is_elected()
+            {
+                return Err(failure);
             }
-            Err(error) if may_have_arrived => Some(ClusterError::TransferUnanswered { to, error }),
-            Err(error) => Some(ClusterError::TransferCall { to, error }),
-        };
-        // A target that an earlier request has made leader refuses the next one. So once this node has lost its
-        // leadership, only the election decides the result.
-        if let Some(failure) = failure
-            && cluster.is_elected()
-        {
-            return Err(failure);
-        }
-        let new_leader =
-            metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
-        match timeout(inner.timing.election_min / 2, new_leader).await {
-            Ok(Ok(elected)) if elected.current_leader == Some(target) => {
-                tracing::info!(to = %listed.member.name, "leadership transferred");
-                return Ok(());
+            let new_leader =
+                metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
+            match timeout(self.timing.election_min / 2, new_leader).await {
+                Ok(Ok(elected)) if elected.current_leader == Some(target) => {
+                    tracing::info!(to = %listed.member.name, "leadership transferred");
+                    return Ok(());
+                }
+                Ok(Ok(_other_leader)) => break,
+                Ok(Err(_gone)) => return Err(ClusterError::Stopping),
+                // With more than three voters the target needs votes of nodes that have just heard from this leader. They
+                // refuse until their lease is over.
+                Err(_elapsed) => {}
             }
-            Ok(Ok(_other_leader)) => break,
-            Ok(Err(_gone)) => return Err(ClusterError::Stopping),
-            // With more than three voters the target needs votes of nodes that have just heard from this leader. They
-            // refuse until their lease is over.
-            Err(_elapsed) => {}
         }
+        Err(ClusterError::NotElected(listed.member.name))
     }
-    Err(ClusterError::NotElected(listed.member.name))
-}
 
-/// Returns when the transfer target has the log but for the last few entries.
-async fn wait_until_nearly_caught_up(cluster: &Cluster, target: u64) {
-    let mut catch_up = CatchUp::default();
-    loop {
-        let LogPositions { last, matched, .. } = log_positions(cluster, target);
-        if catch_up.is_near(last, matched, LAG_ENTRIES_MAX, Instant::now()) {
-            return;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Returns when the transfer target has the whole log, and all of it is applied here. Never returns
-/// on a node that stops.
-async fn wait_until_caught_up(cluster: &Cluster, target: u64) {
-    cluster.0.leadership_state.wait_for_allowed_entries().await;
-    // openraft works in order, so the metrics that it reports after this call include those entries.
-    let mut metrics = cluster.0.raft.metrics();
-    let marked = cluster.0.raft.with_raft_state(move |_| {
-        metrics.mark_unchanged();
-        metrics
-    });
-    if let Ok(mut metrics) = marked.await {
-        while metrics.changed().await.is_ok() {
-            let LogPositions { last, applied, matched } = log_positions(cluster, target);
-            if matched.is_some() && matched >= last && applied >= last {
+    /// Returns when the transfer target has the log but for the last few entries.
+    async fn wait_until_nearly_caught_up(&self, target: u64) {
+        let mut catch_up = CatchUp::default();
+        loop {
+            let LogPositions { last, matched, .. } = self.log_positions(target);
+            if catch_up.is_near(last, matched, LAG_ENTRIES_MAX, Instant::now()) {
                 return;
             }
+            sleep(POLL_INTERVAL).await;
         }
     }
-    std::future::pending().await
+
+    /// Returns when the transfer target has the whole log, and all of it is applied here. Never returns
+    /// on a node that stops.
+    async fn wait_for_whole_log(&self, target: u64) {
+        self.leadership_state.wait_for_allowed_entries().await;
+        // openraft works in order, so the metrics that it reports after this call include those entries.
+        let mut metrics = self.raft.metrics();
+        let marked = self.raft.with_raft_state(move |_| {
+            metrics.mark_unchanged();
+            metrics
+        });
+        if let Ok(mut metrics) = marked.await {
+            while metrics.changed().await.is_ok() {
+                let LogPositions { last, applied, matched } = self.log_positions(target);
+                if matched.is_some() && matched >= last && applied >= last {
+                    return;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    pub(super) fn log_positions(&self, target: u64) -> LogPositions {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        LogPositions {
+            last: metrics.last_log_index,
+            applied: metrics.last_applied.map(|id| id.index),
+            matched: matched(&metrics, target).map(|id| id.index),
+        }
+    }
 }
 
 /// Decides whether a member has nearly caught up. A distant member always lacks the entries of one round
@@ -290,16 +300,6 @@ pub(super) struct LogPositions {
     applied: Option<u64>,
     /// The last entry that the member has.
     pub(super) matched: Option<u64>,
-}
-
-pub(super) fn log_positions(cluster: &Cluster, target: u64) -> LogPositions {
-    let metrics = cluster.0.raft.metrics();
-    let metrics = metrics.borrow();
-    LogPositions {
-        last: metrics.last_log_index,
-        applied: metrics.last_applied.map(|id| id.index),
-        matched: matched(&metrics, target).map(|id| id.index),
-    }
 }
 
 #[cfg(test)]

@@ -9,53 +9,55 @@ use tokio::sync::oneshot;
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
 
-use super::super::{TypeConfig, codec};
 use super::Cluster;
 use crate::limits::FREEING_BATCH_BYTES_MAX;
+use crate::raft::{TypeConfig, codec};
 use crate::snapshots::LOG_BYTES_MIN;
 
-/// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
-/// removed any.
-pub(super) async fn trim(
-    cluster: &Cluster,
-    request: &mut AppendEntriesRequest<TypeConfig>,
-) -> Option<StorageError> {
-    let wal = cluster.0.log_store.wal();
-    let last = wal.last_id().map_or(0, |last| last.index);
-    let previous = codec::record_index(request.prev_log_id);
-    // After a gap openraft takes no entry.
-    let held = usize::try_from(last.checked_sub(previous)?).ok()?;
-    let mut shortage = None;
-    // Entries at indexes that the log already has stay in the request: a new leader needs them to find where
-    // the logs differ.
-    while let Some(new) = request.entries.get(held..).filter(|new| !new.is_empty()) {
-        let bytes = new.iter().map(|entry| single_record_bytes(codec::body_len(entry))).sum();
-        let mut lack = allocate(wal, bytes, Purpose::Write).await;
-        // A leader with a full disk sends deletes, and needs this node for them.
-        if lack.is_some()
-            && (shortage.is_none() && bytes <= FREEING_BATCH_BYTES_MAX as u64 || !can_free_space(cluster))
-        {
-            lack = allocate(wal, bytes, Purpose::Free).await;
+impl Cluster {
+    /// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
+    /// removed any.
+    pub(super) async fn trim_to_space(
+        &self,
+        request: &mut AppendEntriesRequest<TypeConfig>,
+    ) -> Option<StorageError> {
+        let wal = self.log_store.wal();
+        let last = wal.last_id().map_or(0, |last| last.index);
+        let previous = codec::record_index(request.prev_log_id);
+        // After a gap openraft takes no entry.
+        let held = usize::try_from(last.checked_sub(previous)?).ok()?;
+        let mut shortage = None;
+        // Entries at indexes that the log already has stay in the request: a new leader needs them to find where
+        // the logs differ.
+        while let Some(new) = request.entries.get(held..).filter(|new| !new.is_empty()) {
+            let bytes = new.iter().map(|entry| single_record_bytes(codec::body_len(entry))).sum();
+            let mut lack = allocate(wal, bytes, Purpose::Write).await;
+            // A leader with a full disk sends deletes, and needs this node for them.
+            if lack.is_some()
+                && (shortage.is_none() && bytes <= FREEING_BATCH_BYTES_MAX as u64 || !self.can_free_space())
+            {
+                lack = allocate(wal, bytes, Purpose::Free).await;
+            }
+            if lack.is_none() {
+                break;
+            }
+            shortage = lack;
+            request.entries.truncate(held + new.len() / 2);
         }
-        if lack.is_none() {
-            break;
-        }
-        shortage = lack;
-        request.entries.truncate(held + new.len() / 2);
+        shortage
     }
-    shortage
-}
 
-/// Whether a snapshot is about to free space. The snapshot may need the log's reserve to do so.
-fn can_free_space(cluster: &Cluster) -> bool {
-    let (wal, applied_state) = (cluster.0.log_store.wal(), &cluster.0.applied_state);
-    let (covered, taken_ms) =
-        applied_state.stored().map_or((0, 0), |stored| (stored.record_index(), stored.info.time_ms));
-    let has_failed =
-        applied_state.snapshot_counts().last_failed_ms.is_some_and(|failed_ms| failed_ms > taken_ms);
-    let committed = cluster.commit_index().min(wal.last_id().map_or(0, |last| last.index));
-    let is_purge_due = wal.purged().map_or(0, |purged| purged.index) < covered.max(committed);
-    !has_failed && is_purge_due && wal.stats().size_bytes >= LOG_BYTES_MIN
+    /// Whether a snapshot is about to free space. The snapshot may need the log's reserve to do so.
+    fn can_free_space(&self) -> bool {
+        let (wal, applied_state) = (self.log_store.wal(), &self.applied_state);
+        let (covered, taken_ms) =
+            applied_state.stored().map_or((0, 0), |stored| (stored.record_index(), stored.info.time_ms));
+        let has_failed =
+            applied_state.snapshot_counts().last_failed_ms.is_some_and(|failed_ms| failed_ms > taken_ms);
+        let committed = self.commit_index().min(wal.last_id().map_or(0, |last| last.index));
+        let is_purge_due = wal.purged().map_or(0, |purged| purged.index) < covered.max(committed);
+        !has_failed && is_purge_due && wal.stats().size_bytes >= LOG_BYTES_MIN
+    }
 }
 
 /// Allocates space in the log. Returns the error of a full disk; the log handles all others when it writes.

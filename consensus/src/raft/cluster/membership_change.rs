@@ -21,13 +21,13 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::Member;
-use super::super::raft_status::matched;
-use super::leadership_transfer::{CatchUp, LogPositions, log_positions};
-use super::rpc::ClusterRequest;
-use super::rpc::MemberEntry;
-use super::{Cluster, ClusterError, bootstrap};
+use super::Cluster;
+use super::error::ClusterError;
+use super::leadership_transfer::{CatchUp, LogPositions};
+use super::rpc::{ClusterRequest, MemberEntry};
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
+use crate::raft::Member;
+use crate::raft::raft_status::matched;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A learner at most this many entries behind counts as caught up.
@@ -46,7 +46,7 @@ impl Cluster {
     /// # Errors
     /// Why the node cannot become a member, or that no node answers there.
     pub(crate) async fn check_new_member(&self, name: &str, address: &str) -> Result<u64, ClusterError> {
-        let found = bootstrap::query_node_info(self, address).await?;
+        let found = self.query_node_info(address).await?;
         self.check_identity(name, address, &found)?;
         self.check_release(address, found.level)?;
         Ok(found.node)
@@ -62,11 +62,11 @@ impl Cluster {
         let node = self.check_new_member(name, address).await?;
         let member = Member::new(name, address);
         // Waits for a change in progress, because the node may be joining at its own request.
-        let guard = timeout(CATCH_UP_TIME_MAX, self.0.membership_lock.lock()).await;
+        let guard = timeout(CATCH_UP_TIME_MAX, self.membership_lock.lock()).await;
         let guard = guard.map_err(|_elapsed| ClusterError::ChangeInProgress)?;
         if !self.namesakes(name, node).is_empty() {
             drop(guard);
-            return replace(self, node, member).await;
+            return self.replace(node, member).await;
         }
         self.finish_joint_config().await?;
         self.promote_to_voter(node, member, &[]).await
@@ -83,10 +83,10 @@ impl Cluster {
         let listed = self.members_named(name).into_iter().max_by_key(works);
         let listed = listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))?;
         for namesake in self.namesakes(name, listed.node) {
-            remove_node(self, namesake).await?;
+            self.remove_node(namesake).await?;
         }
         if listed.node != self.id() {
-            return remove_node(self, listed.node).await;
+            return self.remove_node(listed.node).await;
         }
         let guard = self.lock_membership().await?;
         self.ensure_quorum_without(&[listed.node]).await?;
@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
-    pub(crate) async fn update_own_address(&self) -> Result<(), ClusterError> {
+    pub(super) async fn update_own_address(&self) -> Result<(), ClusterError> {
         let own = self.id();
         let listed = self.members();
         let wanted = self.as_member();
@@ -143,7 +143,7 @@ impl Cluster {
     /// needs two majorities, and so tolerates fewer failures.
     pub(super) async fn finish_change(&self) -> Result<(), ClusterError> {
         // A change in progress on this node finishes by itself.
-        let Ok(_guard) = self.0.membership_lock.try_lock() else { return Ok(()) };
+        let Ok(_guard) = self.membership_lock.try_lock() else { return Ok(()) };
         self.finish_joint_config().await
     }
 
@@ -154,10 +154,10 @@ impl Cluster {
             let replaced = self.namesakes(name, voter.node).into_iter().find(|node| self.is_silent(*node));
             // A new leader counts every member as responsive at first, so the voter has to answer a query.
             if let Some(replaced) = replaced
-                && !has_fault!(self.0.leadership_state, NamesakeKept)
+                && !has_fault!(self.leadership_state, NamesakeKept)
                 && self.query_member(voter.node).await.is_some()
             {
-                remove_node(self, replaced).await?;
+                self.remove_node(replaced).await?;
                 tracing::info!(%name, former = replaced, "removed an earlier id of a member");
                 break;
             }
@@ -172,11 +172,11 @@ impl Cluster {
 
     /// Whether this leader has had no response from another member for a while.
     fn is_silent(&self, node: u64) -> bool {
-        self.0.heartbeats.since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
+        self.heartbeats.since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
     }
 
     /// Checks that none of these ids of the member `name` still responds.
-    pub(super) fn ensure_silent(&self, name: &str, ids: &[u64]) -> Result<(), ClusterError> {
+    pub(crate) fn ensure_silent(&self, name: &str, ids: &[u64]) -> Result<(), ClusterError> {
         if ids.iter().all(|node| self.is_silent(*node)) {
             return Ok(());
         }
@@ -185,7 +185,7 @@ impl Cluster {
 
     async fn finish_joint_config(&self) -> Result<(), ClusterError> {
         let configs =
-            self.0.raft.server_metrics().borrow().membership_config.membership().get_joint_config().clone();
+            self.raft.server_metrics().borrow().membership_config.membership().get_joint_config().clone();
         let [_, .., wanted] = &configs[..] else { return Ok(()) };
         if !wanted.contains(&self.id()) {
             self.transfer_leadership().await?;
@@ -196,8 +196,8 @@ impl Cluster {
     }
 
     /// Locks the membership for one change, after finishing an interrupted one.
-    pub(super) async fn lock_membership(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
-        let guard = self.0.membership_lock.try_lock();
+    pub(crate) async fn lock_membership(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
+        let guard = self.membership_lock.try_lock();
         let guard = guard.map_err(|_| ClusterError::ChangeInProgress)?;
         self.finish_joint_config().await?;
         Ok(guard)
@@ -240,7 +240,7 @@ impl Cluster {
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
         let mut catch_up = CatchUp::default();
         loop {
-            let LogPositions { last, matched, .. } = log_positions(self, node);
+            let LogPositions { last, matched, .. } = self.log_positions(node);
             if catch_up.is_near(last, matched, CAUGHT_UP_ENTRIES, Instant::now()) {
                 return Ok(());
             }
@@ -264,9 +264,9 @@ impl Cluster {
     ) -> Result<(), ClusterError> {
         let leadership = self.leadership()?;
         let written = tokio::select! {
-            written = self.0.raft.change_membership(change, retain) => written,
+            written = self.raft.change_membership(change, retain) => written,
             // After a loss of leadership openraft may never report the outcome.
-            () = self.0.leadership_state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
+            () = self.leadership_state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
         };
         match written {
             Ok(_) => Ok(()),
@@ -282,7 +282,7 @@ impl Cluster {
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
         }
-        let mut metrics = self.0.raft.metrics();
+        let mut metrics = self.raft.metrics();
         let before = metrics.borrow().last_log_index;
         let written_count = |metrics: &RaftMetrics<u64, Member>| {
             remaining.iter().filter(|voter| matched(metrics, **voter).map(|id| id.index) > before).count()
@@ -297,83 +297,83 @@ impl Cluster {
             Ok(written) => written.map(drop),
             Err(_elapsed) => Err(ClusterError::NoQuorumLeft {
                 remaining: remaining.len(),
-                writing: written_count(&self.0.raft.metrics().borrow()),
+                writing: written_count(&self.raft.metrics().borrow()),
             }),
         }
     }
-}
 
-/// Removes a member. Only the leader can do that, and not to itself.
-pub(super) async fn remove_node(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
-    if node == cluster.id() {
-        return Err(ClusterError::RemovesItself);
+    /// Removes a member. Only the leader can do that, and not to itself.
+    pub(super) async fn remove_node(&self, node: u64) -> Result<(), ClusterError> {
+        if node == self.id() {
+            return Err(ClusterError::RemovesItself);
+        }
+        self.leadership()?;
+        let _guard = self.lock_membership().await?;
+        let Some(listed) = self.member(node) else {
+            return Ok(());
+        };
+        let change = if listed.voter {
+            self.ensure_quorum_without(&[node]).await?;
+            ChangeMembers::ReplaceAllVoters(self.voters_without(&[node]))
+        } else {
+            ChangeMembers::RemoveNodes(BTreeSet::from([node]))
+        };
+        self.commit_membership(change, false).await
     }
-    cluster.leadership()?;
-    let _guard = cluster.lock_membership().await?;
-    let Some(listed) = cluster.member(node) else {
-        return Ok(());
-    };
-    let change = if listed.voter {
-        cluster.ensure_quorum_without(&[node]).await?;
-        ChangeMembers::ReplaceAllVoters(cluster.voters_without(&[node]))
-    } else {
-        ChangeMembers::RemoveNodes(BTreeSet::from([node]))
-    };
-    cluster.commit_membership(change, false).await
-}
 
-/// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
-pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
-    cluster.leadership()?;
-    let _guard = cluster.lock_membership().await?;
-    let found = bootstrap::query_node_info(cluster, &member.addr).await?;
-    cluster.check_identity(&member.name, &member.addr, &found)?;
-    cluster.check_release(&member.addr, found.level)?;
-    if found.node != node || !cluster.namesakes(&member.name, node).is_empty() {
-        return Err(ClusterError::OtherId { address: member.addr, name: found.name });
+    /// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
+    pub(super) async fn admit(&self, node: u64, member: Member) -> Result<(), ClusterError> {
+        self.leadership()?;
+        let _guard = self.lock_membership().await?;
+        let found = self.query_node_info(&member.addr).await?;
+        self.check_identity(&member.name, &member.addr, &found)?;
+        self.check_release(&member.addr, found.level)?;
+        if found.node != node || !self.namesakes(&member.name, node).is_empty() {
+            return Err(ClusterError::OtherId { address: member.addr, name: found.name });
+        }
+        if found.initialized && self.member(node).is_none() {
+            return Err(ClusterError::NotEmpty(member.name));
+        }
+        // A host that has lost its disk and returns under another name would count as two voters, one of them
+        // down for good.
+        let is_down = |other: &MemberEntry| {
+            other.node != self.id() && (other.member.addr == member.addr || self.is_silent(other.node))
+        };
+        if self.member(node).is_none()
+            && let Some(down) = self.members().into_iter().filter(|other| other.voter).find(is_down)
+        {
+            return Err(ClusterError::MemberDown(down.member.name));
+        }
+        tracing::info!(name = %member.name, address = %member.addr, "adding a node that requested to join");
+        self.promote_to_voter(node, member, &[]).await
     }
-    if found.initialized && cluster.member(node).is_none() {
-        return Err(ClusterError::NotEmpty(member.name));
-    }
-    // A host that has lost its disk and returns under another name would count as two voters, one of them
-    // down for good.
-    let is_down = |other: &MemberEntry| {
-        other.node != cluster.id() && (other.member.addr == member.addr || cluster.is_silent(other.node))
-    };
-    if cluster.member(node).is_none()
-        && let Some(down) = cluster.members().into_iter().filter(|other| other.voter).find(is_down)
-    {
-        return Err(ClusterError::MemberDown(down.member.name));
-    }
-    tracing::info!(name = %member.name, address = %member.addr, "adding a node that requested to join");
-    cluster.promote_to_voter(node, member, &[]).await
-}
 
-/// Replaces all other members of the same name, whose disks are lost, with `node`.
-pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
-    cluster.leadership()?;
-    let _guard = cluster.lock_membership().await?;
-    let mut former = cluster.namesakes(&member.name, node);
-    if former.is_empty() {
-        let is_done = |listed: MemberEntry| listed.voter && listed.member.has_same_name_and_address(&member);
-        let is_done = cluster.member(node).is_some_and(is_done);
-        return if is_done { Ok(()) } else { Err(ClusterError::UnknownMember(member.name)) };
+    /// Replaces all other members of the same name, whose disks are lost, with `node`.
+    pub(crate) async fn replace(&self, node: u64, member: Member) -> Result<(), ClusterError> {
+        self.leadership()?;
+        let _guard = self.lock_membership().await?;
+        let mut former = self.namesakes(&member.name, node);
+        if former.is_empty() {
+            let is_done =
+                |listed: MemberEntry| listed.voter && listed.member.has_same_name_and_address(&member);
+            let is_done = self.member(node).is_some_and(is_done);
+            return if is_done { Ok(()) } else { Err(ClusterError::UnknownMember(member.name)) };
+        }
+        if has_fault!(self.leadership_state, NamesakeKept) {
+            former.truncate(1);
+        }
+        self.ensure_silent(&member.name, &former)?;
+        // Only a node that can be reached at its address becomes a member.
+        let found = self.query_node_info(&member.addr).await?;
+        if found.node != node || found.name != member.name {
+            return Err(ClusterError::OtherId { address: member.addr, name: found.name });
+        }
+        self.check_release(&member.addr, found.level)
+            .inspect_err(|reason| tracing::warn!(name = %member.name, %reason, "a member cannot rejoin"))?;
+        tracing::info!(
+            name = %member.name, ?former, new = node,
+            "member is rejoining without data: adding it under a new id"
+        );
+        self.promote_to_voter(node, member, &former).await
     }
-    if has_fault!(cluster.0.leadership_state, NamesakeKept) {
-        former.truncate(1);
-    }
-    cluster.ensure_silent(&member.name, &former)?;
-    // Only a node that can be reached at its address becomes a member.
-    let found = bootstrap::query_node_info(cluster, &member.addr).await?;
-    if found.node != node || found.name != member.name {
-        return Err(ClusterError::OtherId { address: member.addr, name: found.name });
-    }
-    cluster
-        .check_release(&member.addr, found.level)
-        .inspect_err(|reason| tracing::warn!(name = %member.name, %reason, "a member cannot rejoin"))?;
-    tracing::info!(
-        name = %member.name, ?former, new = node,
-        "member is rejoining without data: adding it under a new id"
-    );
-    cluster.promote_to_voter(node, member, &former).await
 }

@@ -80,11 +80,11 @@
 mod append_queue;
 mod applied_everywhere;
 mod bootstrap;
-mod commit_notifier;
+pub(crate) mod commit_notifier;
 mod departure;
 mod disk_speed;
 mod election;
-mod error;
+pub(crate) mod error;
 mod forwarding;
 mod handover;
 mod heartbeat;
@@ -92,23 +92,21 @@ mod leader_loss;
 mod leadership_transfer;
 mod log_space;
 mod membership_change;
-pub(in crate::raft) mod old_copy;
+pub(crate) mod old_copy;
 mod preconnect;
 mod reachability;
 mod read_index;
 mod read_round;
-pub(in crate::raft) mod rejoin;
-mod rpc;
+pub(crate) mod rejoin;
+pub(crate) mod rpc;
 mod rpc_handler;
-mod snapshot_transfer;
+pub(crate) mod snapshot_transfer;
 mod stall;
 mod state_check;
 mod state_repair;
-#[cfg(test)]
-mod tests;
-pub(in crate::raft) mod time_sync;
+pub(crate) mod time_sync;
 mod upgrade;
-mod vote_round;
+pub(crate) mod vote_round;
 mod voter_contact;
 mod voter_health;
 
@@ -121,30 +119,25 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::{AbortHandle, JoinSet};
 
-pub use append_queue::AppendQueue;
-pub(crate) use commit_notifier::{CommitNotifier, PeerCommitIndex};
-pub(crate) use error::ClusterError;
-pub(crate) use rpc::{RaftResponse, VoteRpc, encode};
-pub use rpc_handler::RpcHandler;
-pub(crate) use snapshot_transfer::send as send_snapshot;
-pub(crate) use vote_round::VoteResponses;
-
+pub use self::append_queue::AppendQueue;
+use self::departure::Departure;
 use self::disk_speed::DiskSpeed;
-use self::heartbeat::Heartbeats;
+use self::error::ClusterError;
+use self::forwarding::Forwarding;
+use self::heartbeat::{Heartbeats, leads};
 use self::reachability::{Link, Reachability};
 use self::read_round::ReadRounds;
-use self::rpc::{MemberEntry, NodeInfo};
+use self::rpc::{
+    ClusterRequest, ClusterResponse, MemberContact, MemberEntry, NodeInfo, RaftFailed, RaftResponse, decode,
+    encode,
+};
+pub use self::rpc_handler::RpcHandler;
+use self::rpc_handler::{Heartbeat, PENDING_MAX};
+use self::snapshot_transfer::SnapshotReceiver;
 use self::voter_contact::VoterContacts;
-use super::applied_state::AppliedState;
-use super::log_store::LogStore;
-use super::network::PeerReplicators;
-use super::raft_status::{MemberProgress, RaftStatus};
-use super::{Member, Raft, codec};
-use crate::clock;
 use crate::config::{ClusterConfig, Origin, Timing};
 use crate::error::LeaderHint;
 use crate::fatal::no_panic_in_task;
-use crate::host;
 use crate::identity::NodeId;
 use crate::leader_contact::LeaderContact;
 use crate::leadership::{LeaderId, LeadershipState, RaftView};
@@ -152,17 +145,21 @@ use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::log_time::LogTime;
 use crate::parts::Parts;
 use crate::queue::Queue;
+use crate::raft::applied_state::AppliedState;
+use crate::raft::log_store::LogStore;
+use crate::raft::membership::is_quorum;
+use crate::raft::network::PeerReplicators;
+use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
+use crate::raft::{Member, Raft, codec};
 use crate::status::{ClusterStatus, Fill, ListedMember, MemberStatus, PeerCounts, Phase, Role};
 use crate::transport::{NodeIdentity, Peer, PeerCall, Unreachable};
+use crate::{clock, host};
 
 /// A follower that is more than this many entries behind is reported as catching up.
 const PHASE_LAG_ENTRIES: u64 = 1_000;
 
-/// This node as a cluster member. Clones share it.
-#[derive(Clone)]
-pub(crate) struct Cluster(Arc<Inner>);
-
-pub(crate) struct Inner {
+/// This node as a cluster member.
+pub(crate) struct Cluster {
     pub(crate) config: ClusterConfig,
     pub(crate) timing: Timing,
     origin: Option<Origin>,
@@ -184,15 +181,15 @@ pub(crate) struct Inner {
     /// The read rounds of this node as leader. `catch_ups` has its rounds as follower.
     confirmations: ReadRounds,
     catch_ups: ReadRounds,
-    snapshot_receiver: snapshot_transfer::SnapshotReceiver,
+    snapshot_receiver: SnapshotReceiver,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
     queue: Arc<Queue>,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     /// See [`NodeInfo::departure`].
-    departure: parking_lot::Mutex<Option<departure::Departure>>,
-    forwarding: forwarding::Forwarding,
+    departure: parking_lot::Mutex<Option<Departure>>,
+    forwarding: Forwarding,
     /// See [`NodeInfo::called_by`].
     survivor: OnceLock<String>,
     /// See [`NodeInfo::has_founding_file`].
@@ -205,7 +202,7 @@ pub(crate) struct Inner {
     archive: OnceLock<String>,
     /// Allows one membership change at a time.
     membership_lock: tokio::sync::Mutex<()>,
-    acked_heartbeats: tokio::sync::mpsc::Sender<rpc_handler::Heartbeat>,
+    acked_heartbeats: tokio::sync::mpsc::Sender<Heartbeat>,
     /// Permits for messages of leaders that wait for openraft, which waits for the disk.
     pending_permits: tokio::sync::Semaphore,
 }
@@ -218,7 +215,7 @@ pub(crate) enum RpcError {
     #[error("unexpected response type")]
     UnexpectedResponse,
     #[error(transparent)]
-    RaftFailed(#[from] rpc::RaftFailed),
+    RaftFailed(#[from] RaftFailed),
 }
 
 impl RpcError {
@@ -234,9 +231,9 @@ impl Cluster {
         config: ClusterConfig,
         timing: Timing,
         origin: Option<Origin>,
-    ) -> (Self, Vec<AbortHandle>) {
+    ) -> (Arc<Self>, Vec<AbortHandle>) {
         let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
-        let cluster = Self(Arc::new(Inner {
+        let cluster = Arc::new(Self {
             config,
             timing,
             origin,
@@ -260,49 +257,45 @@ impl Cluster {
             heartbeats: Heartbeats::default(),
             confirmations: ReadRounds::default(),
             catch_ups: ReadRounds::default(),
-            snapshot_receiver: snapshot_transfer::SnapshotReceiver::default(),
+            snapshot_receiver: SnapshotReceiver::default(),
             repair_lock: Arc::default(),
             drained: AtomicBool::new(false),
             departure: parking_lot::Mutex::default(),
-            forwarding: forwarding::Forwarding::default(),
+            forwarding: Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
             acked_heartbeats,
-            pending_permits: tokio::sync::Semaphore::new(rpc_handler::PENDING_MAX),
-        }));
-        cluster.0.leadership_state.set_raft_view(cluster.raft_view());
-        cluster.0.peers.transport.set_handler(cluster.rpc_handler());
+            pending_permits: tokio::sync::Semaphore::new(PENDING_MAX),
+        });
+        cluster.leadership_state.set_raft_view(cluster.raft_view());
+        cluster.peers.transport.set_handler(cluster.rpc_handler());
         let spawn = |name: &'static str, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>| {
             tokio::spawn(no_panic_in_task(name, task)).abort_handle()
         };
         let tasks = vec![
-            spawn("heartbeat task", Box::pin(heartbeat::run(cluster.clone()))),
-            spawn("connection task", Box::pin(preconnect::run(cluster.clone()))),
+            spawn("heartbeat task", Box::pin(cluster.clone().lead())),
+            spawn("connection task", Box::pin(cluster.clone().keep_connections_open())),
             spawn("catch-up task", Box::pin(cluster.clone().catch_up_after_step_down())),
-            spawn("election task", Box::pin(election::run(cluster.clone()))),
-            spawn("handover task", Box::pin(handover::run(cluster.clone()))),
-            spawn("stall task", Box::pin(stall::run(cluster.clone()))),
-            spawn("reachability task", Box::pin(reachability::run(cluster.clone()))),
-            spawn("leader loss task", Box::pin(leader_loss::run(cluster.clone()))),
-            spawn("disk speed task", Box::pin(disk_speed::run(cluster.clone()))),
-            spawn("time task", Box::pin(time_sync::run(cluster.clone()))),
-            spawn("bootstrap task", Box::pin(bootstrap::run(cluster.clone()))),
-            spawn("state check task", Box::pin(state_check::run(cluster.clone()))),
-            spawn("state repair task", Box::pin(state_repair::run(cluster.clone()))),
-            spawn(
-                "received-heartbeat task",
-                Box::pin(rpc_handler::forward_heartbeats(cluster.clone(), acked_receiver)),
-            ),
+            spawn("election task", Box::pin(cluster.clone().run_election_timer())),
+            spawn("handover task", Box::pin(cluster.clone().run_handover())),
+            spawn("stall task", Box::pin(cluster.clone().detect_stalls())),
+            spawn("reachability task", Box::pin(cluster.clone().poll_link())),
+            spawn("leader loss task", Box::pin(cluster.clone().detect_leader_loss())),
+            spawn("disk speed task", Box::pin(cluster.clone().measure_disk())),
+            spawn("time task", Box::pin(cluster.clone().sync_time())),
+            spawn("bootstrap task", Box::pin(cluster.clone().maintain())),
+            spawn("state check task", Box::pin(cluster.clone().check_states())),
+            spawn("state repair task", Box::pin(cluster.clone().repair_state())),
+            spawn("received-heartbeat task", Box::pin(cluster.clone().forward_heartbeats(acked_receiver))),
         ];
         (cluster, tasks)
     }
 
-    pub(crate) fn rpc_handler(&self) -> RpcHandler {
+    pub(crate) fn rpc_handler(self: &Arc<Self>) -> RpcHandler {
         RpcHandler(self.clone())
     }
 
     pub(crate) fn status(&self, status: &RaftStatus) -> ClusterStatus {
-        let inner = &*self.0;
-        let is_leader = inner.leadership_state.holds_leadership() || status.role == Role::Leader;
+        let is_leader = self.leadership_state.holds_leadership() || status.role == Role::Leader;
         let since_leader_contact = self.contact().since_last_contact().filter(|_| !is_leader);
         let is_stale = status.leader.is_none()
             || since_leader_contact.is_some_and(|elapsed| elapsed > self.quorum_timeout());
@@ -313,15 +306,15 @@ impl Cluster {
             Phase::Streaming
         } else if is_stale {
             Phase::Stale
-        } else if !inner.leadership_state.is_caught_up()
-            || known > inner.applied_state.applied_record_index() + PHASE_LAG_ENTRIES
+        } else if !self.leadership_state.is_caught_up()
+            || known > self.applied_state.applied_record_index() + PHASE_LAG_ENTRIES
         {
             Phase::CatchingUp
         } else {
             Phase::Streaming
         };
         let member = |listed: &MemberProgress| MemberStatus {
-            node: NodeId::new(listed.node).unwrap_or(inner.log_store.identity().node),
+            node: NodeId::new(listed.node).unwrap_or(self.log_store.identity().node),
             name: listed.member.name_or_id(listed.node),
             address: listed.member.addr.clone(),
             voter: listed.voter,
@@ -329,49 +322,49 @@ impl Cluster {
             has_bad_disk: self.has_bad_disk(listed.node),
             is_stopping: self.is_stopping(listed.node),
             secret_count: self.secret_count(listed.node),
-            snapshot_transfer: inner.applied_state.sent_snapshots.progress(listed.node),
+            snapshot_transfer: self.applied_state.sent_snapshots.progress(listed.node),
             since_last_contact: match self.leader() {
-                Some(_) => inner.heartbeats.since_last_response(listed.node),
-                None => inner.voter_contacts.elapsed(self.contact().last(), listed.node),
+                Some(_) => self.heartbeats.since_last_response(listed.node),
+                None => self.voter_contacts.elapsed(self.contact().last(), listed.node),
             },
         };
         ClusterStatus {
             members: status.members.iter().map(member).collect(),
             phase,
-            is_caught_up: inner.leadership_state.is_caught_up(),
-            has_quorum: inner.leadership_state.holds_leadership()
-                && inner.heartbeats.has_quorum(self.quorum_timeout()),
+            is_caught_up: self.leadership_state.is_caught_up(),
+            has_quorum: self.leadership_state.holds_leadership()
+                && self.heartbeats.has_quorum(self.quorum_timeout()),
             since_leader_contact,
             is_leader_silent: self.current_leader().is_some() && self.leader().is_none(),
             calls: PeerCounts {
-                heartbeats_failed: inner.heartbeats.failed.load(Ordering::Relaxed),
-                appends_failed: inner.peers.appends.failed.load(Ordering::Relaxed),
-                append_times: inner.peers.appends.answered.get(),
-                connections: inner.peers.transport.connections(),
+                heartbeats_failed: self.heartbeats.failed.load(Ordering::Relaxed),
+                appends_failed: self.peers.appends.failed.load(Ordering::Relaxed),
+                append_times: self.peers.appends.answered.get(),
+                connections: self.peers.transport.connections(),
             },
-            incoming_bytes: inner.snapshot_receiver.bytes(),
-            is_stalled: inner.leadership_state.readiness.is_stalled(),
+            incoming_bytes: self.snapshot_receiver.bytes(),
+            is_stalled: self.leadership_state.readiness.is_stalled(),
             is_quarantined: self.is_quarantined(),
-            is_removed: inner.leadership_state.is_removed(),
-            slow_disk: inner.disk_speed.slow_disk(),
-            is_paused: inner.applied_state.apply_pause.is_active(),
-            agreement: inner.applied_state.quarantine.counts(),
+            is_removed: self.leadership_state.is_removed(),
+            slow_disk: self.disk_speed.slow_disk(),
+            is_paused: self.applied_state.apply_pause.is_active(),
+            agreement: self.applied_state.quarantine.counts(),
         }
     }
 
     /// Refuses incoming snapshots until the result is dropped, so that this node can store its own snapshot
     /// at shutdown.
     pub(crate) async fn refuse_snapshots(&self) -> impl Send {
-        self.0.snapshot_receiver.close().await
+        self.snapshot_receiver.close().await
     }
 
     fn id(&self) -> u64 {
-        self.0.log_store.identity().node.get()
+        self.log_store.identity().node.get()
     }
 
-    fn identity(&self) -> NodeIdentity {
+    pub(crate) fn identity(&self) -> NodeIdentity {
         #[cfg_attr(not(test), expect(unused_mut, reason = "tests change it"))]
-        let mut identity = NodeIdentity::new(&self.0.config.name, self.0.log_store.identity());
+        let mut identity = NodeIdentity::new(&self.config.name, self.log_store.identity());
         #[cfg(test)]
         if self.supported_level() < vaylix_engine::FeatureLevel::LATEST {
             identity.takes_window = false;
@@ -381,11 +374,11 @@ impl Cluster {
 
     /// The entry that the membership should have for this node.
     fn as_member(&self) -> Member {
-        Member::new(&self.0.config.name, &self.0.config.address)
+        Member::new(&self.config.name, &self.config.address)
     }
 
     pub(crate) fn set_fill(&self, fill: Fill) {
-        *self.0.fill.lock() = Some(fill);
+        *self.fill.lock() = Some(fill);
     }
 
     /// The members, once they differ from the `known` ones; `None` when the node has ended.
@@ -398,7 +391,7 @@ impl Cluster {
                 voter,
             })
         };
-        let mut changes = self.0.raft.server_metrics();
+        let mut changes = self.raft.server_metrics();
         loop {
             let members: Vec<_> = self.members().into_iter().filter_map(listed).collect();
             if known != Some(&members) {
@@ -410,7 +403,7 @@ impl Cluster {
 
     /// The members in the newest membership that this node has.
     fn members(&self) -> Vec<MemberEntry> {
-        let metrics = self.0.raft.server_metrics();
+        let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -443,44 +436,44 @@ impl Cluster {
 
     /// Whether these nodes are a quorum in the newest membership that this node has.
     fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
-        let metrics = self.0.raft.server_metrics();
+        let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow();
-        super::membership::is_quorum(metrics.membership_config.membership(), nodes)
+        is_quorum(metrics.membership_config.membership(), nodes)
     }
 
     /// How long this node waits for its own disk before it leaves leadership to another node.
     fn disk_timeout(&self) -> Duration {
-        self.0.timing.election_min * self.0.disk_speed.common_factor()
+        self.timing.election_min * self.disk_speed.common_factor()
     }
 
     /// How long a candidate waits for votes, which it and the voters have to store.
     fn vote_timeout(&self) -> Duration {
-        self.0.timing.election_max * self.0.disk_speed.highest_factor()
+        self.timing.election_max * self.disk_speed.highest_factor()
     }
 
     /// The leader that this node follows, even if it may be gone.
     fn current_leader(&self) -> Option<u64> {
-        self.0.raft.server_metrics().borrow().current_leader
+        self.raft.server_metrics().borrow().current_leader
     }
 
     /// See [`LeadershipState::who_leads`].
-    fn leader(&self) -> Option<u64> {
-        self.0.leadership_state.who_leads()
+    pub(crate) fn leader(&self) -> Option<u64> {
+        self.leadership_state.who_leads()
     }
 
     fn contact(&self) -> &LeaderContact {
-        &self.0.leadership_state.contact
+        &self.leadership_state.contact
     }
 
     fn raft_view(&self) -> RaftView {
-        let (followed, state) = (self.0.raft.server_metrics(), self.0.raft.server_metrics());
-        let dir = self.0.log_store.dir().clone();
+        let (followed, state) = (self.raft.server_metrics(), self.raft.server_metrics());
+        let dir = self.log_store.dir().clone();
         RaftView {
             // Without its directory, openraft cannot store that another node leads.
             followed_leader: Box::new(move || followed.borrow().current_leader.filter(|_| !dir.is_gone())),
             is_elected: Box::new(move || {
                 let metrics = state.borrow();
-                heartbeat::leads(metrics.state, &metrics.vote)
+                leads(metrics.state, &metrics.vote)
             }),
             quorum_timeout: self.quorum_timeout(),
         }
@@ -494,39 +487,39 @@ impl Cluster {
     /// The leader's id, name and address, for redirecting clients.
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let leader = self.leader()?;
-        super::raft_status::leader_hint_of(&self.0.raft).filter(|hint| hint.node.get() == leader)
+        raft_status::leader_hint_of(&self.raft).filter(|hint| hint.node.get() == leader)
     }
 
     /// Whether a majority has elected this node. It may still lack what was acknowledged before, see
     /// [`LeadershipState::may_write`].
     pub(crate) fn is_elected(&self) -> bool {
-        self.0.leadership_state.is_elected()
+        self.leadership_state.is_elected()
     }
 
     /// The leadership under which this node may write.
     fn leadership(&self) -> Result<LeaderId, ClusterError> {
-        self.0.leadership_state.may_write().ok_or(ClusterError::NotLeader)
+        self.leadership_state.may_write().ok_or(ClusterError::NotLeader)
     }
 
-    fn is_quarantined(&self) -> bool {
-        self.0.leadership_state.is_quarantined()
+    pub(crate) fn is_quarantined(&self) -> bool {
+        self.leadership_state.is_quarantined()
     }
 
     /// Returns when this former leader has caught up with its successor, or one minimum election timeout
     /// after it stepped down.
     pub(crate) async fn wait_until_caught_up_after_step_down(&self) {
-        let mut stale_since = self.0.leadership_state.watch_stale_since();
+        let mut stale_since = self.leadership_state.watch_stale_since();
         let since = *stale_since.borrow();
         if let Some(since) = since {
             let known = stale_since.wait_for(Option::is_none);
-            drop(tokio::time::timeout_at(since + self.0.timing.election_min, known).await);
+            drop(tokio::time::timeout_at(since + self.timing.election_min, known).await);
         }
     }
 
     /// After every loss of leadership, catches up with the next leader, so that this node may answer reads again.
-    async fn catch_up_after_step_down(self) {
-        let mut stale_since = self.0.leadership_state.watch_stale_since();
-        let mut metrics = self.0.raft.server_metrics();
+    async fn catch_up_after_step_down(self: Arc<Self>) {
+        let mut stale_since = self.leadership_state.watch_stale_since();
+        let mut metrics = self.raft.server_metrics();
         loop {
             let since = match stale_since.wait_for(Option::is_some).await {
                 Ok(since) => since.expect("that was waited for"),
@@ -535,14 +528,14 @@ impl Cluster {
             metrics.mark_unchanged();
             let Ok(index) = self.ask_read_index().await else {
                 // There may be no leader yet.
-                let changed = tokio::time::timeout(self.0.timing.heartbeat, metrics.changed()).await;
+                let changed = tokio::time::timeout(self.timing.heartbeat, metrics.changed()).await;
                 if matches!(changed, Ok(Err(_gone))) {
                     return;
                 }
                 continue;
             };
             tokio::select! {
-                () = self.0.leadership_state.wait_until_applied(index) => self.0.leadership_state.record_catch_up(since),
+                () = self.leadership_state.wait_until_applied(index) => self.leadership_state.record_catch_up(since),
                 _ = stale_since.wait_for(|now| *now != Some(since)) => {}
             }
         }
@@ -551,22 +544,22 @@ impl Cluster {
     /// Records a commit index that a leader reported.
     fn update_commit_index(&self, committed: Option<openraft::LogId<u64>>) {
         if let Some(committed) = committed {
-            self.0.leadership_state.record_commit_index(codec::sequence(committed.index).get());
+            self.leadership_state.record_commit_index(codec::sequence(committed.index).get());
             self.advance_commit_index(committed);
         }
     }
 
     fn advance_commit_index(&self, committed: openraft::LogId<u64>) {
-        self.0.leadership_state.advance_commit_index(codec::sequence(committed.index).get());
+        self.leadership_state.advance_commit_index(codec::sequence(committed.index).get());
     }
 
     fn last_log(&self) -> Option<openraft::LogId<u64>> {
-        self.0.raft.data_metrics().borrow().last_log
+        self.raft.data_metrics().borrow().last_log
     }
 
     /// See [`LeadershipState::commit_index`].
     pub(crate) fn commit_index(&self) -> u64 {
-        self.0.leadership_state.commit_index()
+        self.leadership_state.commit_index()
     }
 
     /// Whether a log that ends here lacks an entry that this node knows to be committed.
@@ -579,15 +572,15 @@ impl Cluster {
     }
 
     /// The progress and last contact of all members; empty unless this node leads.
-    fn member_contacts(&self) -> Vec<rpc::MemberContact> {
-        let status = super::raft_status::current_status(&self.0.raft);
+    fn member_contacts(&self) -> Vec<MemberContact> {
+        let status = raft_status::current_status(&self.raft);
         if status.role != Role::Leader {
             return Vec::new();
         }
         let contact = |member: &MemberProgress| {
             let is_self = member.node == self.id();
-            let since_last_contact = self.0.heartbeats.since_last_response(member.node).filter(|_| !is_self);
-            rpc::MemberContact {
+            let since_last_contact = self.heartbeats.since_last_response(member.node).filter(|_| !is_self);
+            MemberContact {
                 node: member.node,
                 matched: if is_self { Some(status.last_index) } else { member.matched_index },
                 since_last_contact_ms: since_last_contact.map(clock::millis),
@@ -601,7 +594,7 @@ impl Cluster {
 
     /// Whether this node has a log or has ever voted.
     pub(crate) fn is_initialized(&self) -> bool {
-        let metrics = self.0.raft.metrics();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
     }
@@ -611,25 +604,25 @@ impl Cluster {
     }
 
     fn restores_chosen(&self) -> bool {
-        self.0.origin.as_ref().is_some_and(|origin| origin.is_chosen)
+        self.origin.as_ref().is_some_and(|origin| origin.is_chosen)
     }
 
     fn restores(&self) -> bool {
-        self.0.origin.as_ref().is_some_and(|origin| origin.restores)
+        self.origin.as_ref().is_some_and(|origin| origin.restores)
     }
 
     fn node_info(&self) -> NodeInfo {
-        let identity = self.0.log_store.identity();
-        let log_time = &self.0.leadership_state.log_time;
+        let identity = self.log_store.identity();
+        let log_time = &self.leadership_state.log_time;
         NodeInfo {
-            name: self.0.config.name.clone(),
+            name: self.config.name.clone(),
             node: identity.node.get(),
             cluster: identity.cluster.to_bytes(),
             initialized: self.is_initialized(),
-            seeds: self.0.config.seeds.iter().map(|seed| (seed.name.clone(), seed.address.clone())).collect(),
+            seeds: self.config.seeds.iter().map(|seed| (seed.name.clone(), seed.address.clone())).collect(),
             leader: self.leader(),
             members: self.members(),
-            admin: self.0.config.admin_address.clone(),
+            admin: self.config.admin_address.clone(),
             heard: self.member_contacts(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(host::wall_ms()),
@@ -638,18 +631,18 @@ impl Cluster {
             restores: self.restores(),
             restores_chosen: self.restores_chosen(),
             called_by: self.survivor(),
-            has_founding_file: self.0.has_founding_file.load(Ordering::Acquire),
+            has_founding_file: self.has_founding_file.load(Ordering::Acquire),
             reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),
             is_leader_unreachable: self.link() == Link::LeaderUnreachable,
-            timeout_factor: Some(self.0.disk_speed.own_factor()),
+            timeout_factor: Some(self.disk_speed.own_factor()),
             secret_count: self.secret_count(identity.node.get()),
-            is_short_of_space: self.0.is_short_of_space.load(Ordering::Acquire),
-            fill: *self.0.fill.lock(),
-            applied_index: Some(self.0.applied_state.applied_record_index()),
-            is_catching_up: !self.0.leadership_state.is_caught_up(),
-            departure: *self.0.departure.lock(),
-            archive: self.0.archive.get().cloned(),
+            is_short_of_space: self.is_short_of_space.load(Ordering::Acquire),
+            fill: *self.fill.lock(),
+            applied_index: Some(self.applied_state.applied_record_index()),
+            is_catching_up: !self.leadership_state.is_caught_up(),
+            departure: *self.departure.lock(),
+            archive: self.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }
@@ -663,8 +656,8 @@ impl Cluster {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        let answer = self.0.peers.transport.call(peer, call, encode(request), timeout).await;
-        rpc::decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
+        let answer = self.peers.transport.call(peer, call, encode(request), timeout).await;
+        decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 
     /// Sends a request that the peer's openraft answers, and turns a failure of openraft into an error.
@@ -680,10 +673,10 @@ impl Cluster {
     }
 
     /// Asks another member to execute a request, and waits for the result.
-    async fn delegate(&self, to: &MemberEntry, request: &rpc::ClusterRequest) -> Result<(), ClusterError> {
+    async fn delegate(&self, to: &MemberEntry, request: &ClusterRequest) -> Result<(), ClusterError> {
         match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
-            rpc::ClusterResponse::Done => Ok(()),
-            rpc::ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),
+            ClusterResponse::Done => Ok(()),
+            ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),
             _ => Err(RpcError::UnexpectedResponse.into()),
         }
     }
@@ -695,8 +688,8 @@ impl Cluster {
 
     /// Asks a node for its identity and what it knows of the cluster.
     async fn query(&self, peer: &Peer, timeout: Duration) -> Result<NodeInfo, RpcError> {
-        match self.call(peer, PeerCall::Ask, &rpc::ClusterRequest::NodeInfo, timeout).await? {
-            rpc::ClusterResponse::NodeInfo(info) if peer.node.is_none_or(|node| node.get() == info.node) => {
+        match self.call(peer, PeerCall::Ask, &ClusterRequest::NodeInfo, timeout).await? {
+            ClusterResponse::NodeInfo(info) if peer.node.is_none_or(|node| node.get() == info.node) => {
                 Ok(*info)
             }
             _ => Err(RpcError::UnexpectedResponse),
@@ -713,14 +706,14 @@ impl Cluster {
     }
 
     pub(crate) fn announce_archive(&self, location: &str) {
-        self.0.archive.get_or_init(|| location.to_owned());
+        self.archive.get_or_init(|| location.to_owned());
     }
 
-    pub(crate) async fn is_archive_announced(&self, location: &str) -> bool {
+    pub(crate) async fn is_archive_announced(self: &Arc<Self>, location: &str) -> bool {
         let mut queries = JoinSet::new();
         for member in self.members() {
-            let cluster = self.clone();
-            queries.spawn(async move { cluster.query_member(member.node).await?.archive });
+            let this = self.clone();
+            queries.spawn(async move { this.query_member(member.node).await?.archive });
         }
         queries.join_all().await.iter().flatten().any(|announced| announced == location)
     }
@@ -729,3 +722,6 @@ impl Cluster {
 fn peer(node: u64, member: &Member) -> Peer {
     Peer { node: NodeId::new(node), address: member.addr.clone() }
 }
+
+#[cfg(test)]
+mod tests;

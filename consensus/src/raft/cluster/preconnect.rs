@@ -5,35 +5,37 @@
 //! that drops only new connections to the leader does not keep the followers from forwarding requests to it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::Cluster;
 use super::heartbeat::AbortOnDrop;
 use crate::clock;
 
-/// Opens missing connections. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let inner = &*cluster.0;
-    let mut ticks = clock::ticks(inner.timing.election_min);
-    let mut opening = BTreeMap::new();
-    loop {
-        ticks.tick().await;
-        let (own, others): (Vec<_>, Vec<_>) =
-            cluster.voters().into_iter().partition(|listed| listed.node == cluster.id());
-        // A node without a vote needs no connections of its own: the leader connects to it.
-        if own.is_empty() {
-            continue;
-        }
-        // One task per peer: a peer that does not answer delays no other.
-        opening.retain(|_, task: &mut AbortOnDrop| !task.0.is_finished());
-        for listed in others {
-            // Every release that takes several appends at a time also has a channel for forwarded requests.
-            let may_forward = inner.peers.takes_window(listed.node);
-            opening.entry(listed.peer()).or_insert_with_key(|peer| {
-                let (cluster, peer) = (cluster.clone(), peer.clone());
-                AbortOnDrop(tokio::spawn(async move {
-                    cluster.0.peers.transport.preconnect(&peer, may_forward).await
-                }))
-            });
+impl Cluster {
+    /// Opens missing connections. Runs until the node stops.
+    pub(super) async fn keep_connections_open(self: Arc<Self>) {
+        let mut ticks = clock::ticks(self.timing.election_min);
+        let mut opening = BTreeMap::new();
+        loop {
+            ticks.tick().await;
+            let (own, others): (Vec<_>, Vec<_>) =
+                self.voters().into_iter().partition(|listed| listed.node == self.id());
+            // A node without a vote needs no connections of its own: the leader connects to it.
+            if own.is_empty() {
+                continue;
+            }
+            // One task per peer: a peer that does not answer delays no other.
+            opening.retain(|_, task: &mut AbortOnDrop| !task.0.is_finished());
+            for listed in others {
+                // Every release that takes several appends at a time also has a channel for forwarded requests.
+                let may_forward = self.peers.takes_window(listed.node);
+                opening.entry(listed.peer()).or_insert_with_key(|peer| {
+                    let (this, peer) = (self.clone(), peer.clone());
+                    AbortOnDrop(tokio::spawn(async move {
+                        this.peers.transport.preconnect(&peer, may_forward).await
+                    }))
+                });
+            }
         }
     }
 }

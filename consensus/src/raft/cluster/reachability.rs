@@ -5,6 +5,7 @@
 //! is known, the node polls all voters to find out which side has the problem.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -40,86 +41,89 @@ pub(super) struct Reachability(Mutex<(Option<u64>, Link)>);
 
 impl Cluster {
     pub(super) fn link(&self) -> Link {
-        let (polled_leader, link) = *self.0.reachability.0.lock();
+        let (polled_leader, link) = *self.reachability.0.lock();
         match self.leader() {
             leader if leader == polled_leader => link,
             Some(_) => Link::Works,
             None => Link::Unknown,
         }
     }
-}
 
-/// Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let mut ticks = clock::ticks(cluster.0.timing.election_min);
-    loop {
-        ticks.tick().await;
-        let leader = cluster.leader();
-        let link = match leader {
-            Some(leader) if leader == cluster.id() => Link::Works,
-            Some(leader) => check_leader(&cluster, leader).await,
-            None => look_for_leader(&cluster).await,
-        };
-        *cluster.0.reachability.0.lock() = (leader, link);
+    /// Runs until the node stops.
+    pub(super) async fn poll_link(self: Arc<Self>) {
+        let mut ticks = clock::ticks(self.timing.election_min);
+        loop {
+            ticks.tick().await;
+            let leader = self.leader();
+            let link = match leader {
+                Some(leader) if leader == self.id() => Link::Works,
+                Some(leader) => self.check_leader(leader).await,
+                None => self.look_for_leader().await,
+            };
+            *self.reachability.0.lock() = (leader, link);
+        }
     }
-}
 
-async fn check_leader(cluster: &Cluster, leader: u64) -> Link {
-    let timing = cluster.0.timing;
-    let begun = Instant::now();
-    // A new member hears from its leader before it knows the leader's address.
-    if cluster.member(leader).is_none() || !poll(cluster, vec![leader], timing.election_max).await.is_empty()
-    {
-        return Link::Works;
+    async fn check_leader(self: &Arc<Self>, leader: u64) -> Link {
+        let timing = self.timing;
+        let begun = Instant::now();
+        // A new member hears from its leader before it knows the leader's address.
+        if self.member(leader).is_none() || !self.poll(vec![leader], timing.election_max).await.is_empty() {
+            return Link::Works;
+        }
+        // One failure proves nothing: this process may have been frozen, or the leader may have just restarted.
+        sleep_until(begun + timing.election_max).await;
+        let repeated = Instant::now();
+        let reports = self.poll(self.other_voters(), timing.election_min).await;
+        sleep_until(repeated + timing.heartbeat * 2).await;
+        // The election timeout deals with a leader that sends nothing either.
+        if reports.contains_key(&leader) || self.contact().last() < repeated + timing.heartbeat / 2 {
+            return Link::Works;
+        }
+        let reached = reports.into_keys().chain([self.id()]).collect();
+        if self.is_quorum(&reached) { Link::LeaderUnreachable } else { Link::CutOff }
     }
-    // One failure proves nothing: this process may have been frozen, or the leader may have just restarted.
-    sleep_until(begun + timing.election_max).await;
-    let repeated = Instant::now();
-    let reports = poll(cluster, other_voters(cluster), timing.election_min).await;
-    sleep_until(repeated + timing.heartbeat * 2).await;
-    // The election timeout deals with a leader that sends nothing either.
-    if reports.contains_key(&leader) || cluster.contact().last() < repeated + timing.heartbeat / 2 {
-        return Link::Works;
-    }
-    let reached = reports.into_keys().chain([cluster.id()]).collect();
-    if cluster.is_quorum(&reached) { Link::LeaderUnreachable } else { Link::CutOff }
-}
 
-async fn look_for_leader(cluster: &Cluster) -> Link {
-    if cluster.0.leadership_state.is_removed() {
-        return Link::NoLeader;
+    async fn look_for_leader(self: &Arc<Self>) -> Link {
+        if self.leadership_state.is_removed() {
+            return Link::NoLeader;
+        }
+        let reports = self.poll(self.other_voters(), self.timing.election_min).await;
+        // A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
+        // leader only until their quorum timeout, which is shorter than the limit for a stall.
+        if reports.values().any(|info| info.leader.is_some()) {
+            Link::LeaderElsewhere
+        } else {
+            Link::NoLeader
+        }
     }
-    let reports = poll(cluster, other_voters(cluster), cluster.0.timing.election_min).await;
-    // A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
-    // leader only until their quorum timeout, which is shorter than the limit for a stall.
-    if reports.values().any(|info| info.leader.is_some()) { Link::LeaderElsewhere } else { Link::NoLeader }
-}
 
-fn other_voters(cluster: &Cluster) -> Vec<u64> {
-    cluster.voters().into_iter().map(|voter| voter.node).filter(|node| *node != cluster.id()).collect()
-}
+    fn other_voters(&self) -> Vec<u64> {
+        self.voters().into_iter().map(|voter| voter.node).filter(|node| *node != self.id()).collect()
+    }
 
-/// The reports of those nodes that respond within this time.
-async fn poll(cluster: &Cluster, nodes: Vec<u64>, within: Duration) -> BTreeMap<u64, NodeInfo> {
-    let deadline = Instant::now() + within;
-    let (sender, mut responses) = mpsc::channel(nodes.len().max(1));
-    for node in nodes {
-        let cluster = cluster.clone();
-        let sender = sender.clone();
-        // The query outlives this poll. When it times out, the transport ends all other calls to that node,
-        // so it must not have a shorter timeout than they do.
-        tokio::spawn(async move {
-            if let Some(info) = cluster.query_member(node).await {
-                // Without a receiver the response is too late.
-                drop(sender.try_send(info));
-            }
-        });
+    /// The reports of those nodes that respond within this time.
+    async fn poll(self: &Arc<Self>, nodes: Vec<u64>, within: Duration) -> BTreeMap<u64, NodeInfo> {
+        let deadline = Instant::now() + within;
+        let (sender, mut responses) = mpsc::channel(nodes.len().max(1));
+        for node in nodes {
+            let this = self.clone();
+            let sender = sender.clone();
+            // The query outlives this poll. When it times out, the transport ends all other calls to that node,
+            // so it must not have a shorter timeout than they do.
+            tokio::spawn(async move {
+                if let Some(info) = this.query_member(node).await {
+                    // Without a receiver the response is too late.
+                    drop(sender.try_send(info));
+                }
+            });
+        }
+        drop(sender);
+        let mut reports = BTreeMap::new();
+        while let Ok(Some(info)) = timeout_at(deadline, responses.recv()).await {
+            reports.insert(info.node, info);
+        }
+        self.disk_speed.record_peers(reports.values());
+        reports
     }
-    drop(sender);
-    let mut reports = BTreeMap::new();
-    while let Ok(Some(info)) = timeout_at(deadline, responses.recv()).await {
-        reports.insert(info.node, info);
-    }
-    cluster.0.disk_speed.record_peers(reports.values());
-    reports
 }

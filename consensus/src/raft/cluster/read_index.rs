@@ -9,6 +9,7 @@
 //! cluster of three, the leader responds without heartbeats. Releases up to 0.14 neither send nor read the vote.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use openraft::Vote;
 use serde::Deserialize as _;
@@ -23,27 +24,27 @@ use crate::transport::PeerCall;
 
 impl Cluster {
     /// The read index of this leader, for a read that begins now.
-    pub(super) async fn own_read_index(&self) -> Result<u64, ReadError> {
+    pub(super) async fn own_read_index(self: &Arc<Self>) -> Result<u64, ReadError> {
         let round = || {
-            let cluster = self.clone();
-            async move { cluster.confirm_by_heartbeats().await }
+            let this = self.clone();
+            async move { this.confirm_by_heartbeats().await }
         };
-        self.0.confirmations.join(round).await
+        self.confirmations.join(round).await
     }
 
     /// The read index of this leader, if the `request` of the node `caller` confirms the leadership by itself.
-    pub(super) fn confirm_by_request(&self, caller: Option<NodeId>, request: &[u8]) -> Option<u64> {
+    pub(crate) fn confirm_by_request(&self, caller: Option<NodeId>, request: &[u8]) -> Option<u64> {
         let mut parts = rmp_serde::Deserializer::from_read_ref(request);
         ClusterRequest::deserialize(&mut parts).ok()?;
         let vote = Vote::<u64>::deserialize(&mut parts).ok()?;
         let caller = caller?.get();
-        let state = &self.0.leadership_state;
+        let state = &self.leadership_state;
         let is_confirmed = state.may_write() == Some(LeaderId::from(vote.leader_id))
             && self.is_quorum(&BTreeSet::from([self.id(), caller]));
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         // Otherwise the follower needs a heartbeat anyway, to apply that index without delay.
-        let is_announced = self.0.peers.commit_notifier.of(caller).is_sent(index);
+        let is_announced = self.peers.commit_notifier.of(caller).is_sent(index);
         (is_confirmed && is_announced).then_some(index)
     }
 
@@ -53,11 +54,11 @@ impl Cluster {
         let leader = leader.and_then(|id| self.member(id));
         let Some(leader) = leader else { return Err(self.not_leader()) };
         let at = leader.peer();
-        let vote = self.0.leadership_state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
+        let vote = self.leadership_state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
         let request = [encode(&ClusterRequest::ReadIndex), vote].concat().into();
         let answer = tokio::select! {
             biased;
-            answer = self.0.peers.transport.call(&at, PeerCall::Ask, request, self.quorum_timeout()) => answer,
+            answer = self.peers.transport.call(&at, PeerCall::Ask, request, self.quorum_timeout()) => answer,
             // A frozen leader never answers, and later reads wait for this round.
             () = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
         };
@@ -68,14 +69,14 @@ impl Cluster {
     }
 
     /// Returns when this leader has applied everything that any node had applied before the call.
-    pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ReadError> {
+    pub(crate) async fn catch_up_as_leader(self: &Arc<Self>) -> Result<(), ReadError> {
         let index = self.own_read_index().await?;
-        let state = &self.0.leadership_state;
+        let state = &self.leadership_state;
         if state.applied_index() < index {
             let leadership = state.may_write().ok_or_else(|| self.not_leader())?;
             let stalled = async {
                 while !state.readiness.is_stalled() {
-                    sleep(self.0.timing.heartbeat).await;
+                    sleep(self.timing.heartbeat).await;
                 }
             };
             // Without a timeout: the entries are in the log of this node.
@@ -89,28 +90,28 @@ impl Cluster {
     }
 
     /// Returns when this follower has applied everything that any node had applied before the call.
-    pub(crate) async fn catch_up_with_leader(&self) -> Result<(), ReadError> {
+    pub(crate) async fn catch_up_with_leader(self: &Arc<Self>) -> Result<(), ReadError> {
         let round = || {
-            let cluster = self.clone();
+            let this = self.clone();
             async move {
-                let index = cluster.ask_read_index().await?;
-                cluster.wait_until_applied(index).await.map(|()| index)
+                let index = this.ask_read_index().await?;
+                this.wait_until_applied(index).await.map(|()| index)
             }
         };
-        self.0.catch_ups.join(round).await.map(drop)
+        self.catch_ups.join(round).await.map(drop)
     }
 
     /// Returns when the entry with this index is applied here. It waits for a limited time.
     pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
-        let state = &self.0.leadership_state;
-        if self.0.applied_state.apply_pause.is_active() && state.applied_index() < index {
+        let state = &self.leadership_state;
+        if self.applied_state.apply_pause.is_active() && state.applied_index() < index {
             return Err(ReadError::Paused);
         }
         if state.readiness.is_stalled() && state.applied_index() < index {
             return Err(ReadError::Stalled);
         }
         // A follower applies nothing while it syncs the next entries.
-        timeout(self.quorum_timeout() * self.0.disk_speed.common_factor(), state.wait_until_applied(index))
+        timeout(self.quorum_timeout() * self.disk_speed.common_factor(), state.wait_until_applied(index))
             .await
             .map_err(|_| ReadError::Unconfirmed)?;
         self.check_quarantine()

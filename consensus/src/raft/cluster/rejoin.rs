@@ -41,15 +41,16 @@ use vaylix_engine::kek::Kek;
 use vaylix_engine::wal::ReadOnlyLog;
 use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set_aside, snapshot};
 
-use super::super::hard_state::HardState;
-use super::super::{Member, codec};
+use super::error::ClusterError;
 use super::old_copy::can_share_log;
 use super::rpc::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
-use super::{Cluster, ClusterError, RpcError};
+use super::{Cluster, RpcError};
 use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
+use crate::raft::hard_state::HardState;
+use crate::raft::{Member, codec};
 use crate::transport::{NodeIdentity, Peer, PeerTransport};
 
 /// How long a node asks for consent before it exits. The other nodes may be starting too. A supervisor that restarts
@@ -69,7 +70,7 @@ const FIRST_LEADER_RECORD: u64 = 2;
 /// # Errors
 /// `failure`, with the reason why the node has not rejoined; no file has changed then. Or the error of the move, which the
 /// next start resumes.
-pub(in crate::raft) async fn set_files_aside(
+pub(crate) async fn set_files_aside(
     failure: StartError,
     config: &Config,
     dir: &DataDir,
@@ -230,35 +231,37 @@ impl Caller {
     }
 }
 
-/// The leader's part: agrees if the cluster does not need the files of the member, and would take it back.
-pub(super) async fn consent(cluster: &Cluster, request: RejoinRequest) -> Result<(), ClusterError> {
-    let RejoinRequest { member, level, applied } = request;
-    cluster.leadership()?;
-    let _guard = cluster.lock_membership().await?;
-    let listed = cluster.members_named(&member.name);
-    if !listed.iter().any(|listed| listed.member.addr == member.addr) {
-        return Err(ClusterError::NotListed { name: member.name, address: member.addr });
+impl Cluster {
+    /// The leader's part: agrees if the cluster does not need the files of the member, and would take it back.
+    pub(crate) async fn consent(&self, request: RejoinRequest) -> Result<(), ClusterError> {
+        let RejoinRequest { member, level, applied } = request;
+        self.leadership()?;
+        let _guard = self.lock_membership().await?;
+        let listed = self.members_named(&member.name);
+        if !listed.iter().any(|listed| listed.member.addr == member.addr) {
+            return Err(ClusterError::NotListed { name: member.name, address: member.addr });
+        }
+        self.check_release(&member.addr, level)?;
+        let ids: Vec<_> = listed.iter().map(|listed| listed.node).collect();
+        self.ensure_silent(&member.name, &ids)?;
+        if let Some(applied) = applied
+            && !self.has_entry(applied).await?
+        {
+            return Err(ClusterError::OtherHistory);
+        }
+        self.ensure_quorum_without(&ids).await?;
+        tracing::warn!(name = %member.name, "a member cannot start on its files, and may rejoin without them");
+        Ok(())
     }
-    cluster.check_release(&member.addr, level)?;
-    let ids: Vec<_> = listed.iter().map(|listed| listed.node).collect();
-    cluster.ensure_silent(&member.name, &ids)?;
-    if let Some(applied) = applied
-        && !has_entry(cluster, applied).await?
-    {
-        return Err(ClusterError::OtherHistory);
-    }
-    cluster.ensure_quorum_without(&ids).await?;
-    tracing::warn!(name = %member.name, "a member cannot start on its files, and may rejoin without them");
-    Ok(())
-}
 
-/// Whether the log of this node has the entry. If that index is purged or damaged here, only the terms can be compared.
-async fn has_entry(cluster: &Cluster, wanted: LogId<u64>) -> Result<bool, ClusterError> {
-    let Some(last) = cluster.last_log().filter(|last| last.index >= wanted.index) else { return Ok(false) };
-    let log_store = cluster.0.log_store.clone();
-    let read = host::blocking(move || log_store.entries(wanted.index, wanted.index + 1).ok()).await;
-    let found = read.map_err(ClusterError::failed)?.and_then(|entries| Some(entries.first()?.log_id));
-    let purged = cluster.0.log_store.wal().purged().as_ref().map(codec::log_id);
-    let nearest = found.or(purged.filter(|purged| purged.index >= wanted.index)).unwrap_or(last);
-    Ok(can_share_log(wanted, nearest))
+    /// Whether the log of this node has the entry. If that index is purged or damaged here, only the terms can be compared.
+    async fn has_entry(&self, wanted: LogId<u64>) -> Result<bool, ClusterError> {
+        let Some(last) = self.last_log().filter(|last| last.index >= wanted.index) else { return Ok(false) };
+        let log_store = self.log_store.clone();
+        let read = host::blocking(move || log_store.entries(wanted.index, wanted.index + 1).ok()).await;
+        let found = read.map_err(ClusterError::failed)?.and_then(|entries| Some(entries.first()?.log_id));
+        let purged = self.log_store.wal().purged().as_ref().map(codec::log_id);
+        let nearest = found.or(purged.filter(|purged| purged.index >= wanted.index)).unwrap_or(last);
+        Ok(can_share_log(wanted, nearest))
+    }
 }

@@ -9,16 +9,17 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use vaylix_proto::ErrorReply;
 
-use super::super::Member;
-use super::super::applied_state::Meta;
 use super::departure::Departure;
+use super::peer;
 use crate::identity::NodeId;
+use crate::raft::Member;
+use crate::raft::applied_state::Meta;
 use crate::status::{Fill, LeaderReport, MemberReport};
 use crate::transport::{Peer, refused};
 
 /// A request outside of the Raft protocol.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ClusterRequest {
+pub(crate) enum ClusterRequest {
     /// Asks a node for its identity and what it knows of the cluster.
     #[serde(rename = "Who")]
     NodeInfo,
@@ -49,7 +50,7 @@ pub(super) enum ClusterRequest {
 
 /// What a node that cannot start knows of itself.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RejoinRequest {
+pub(crate) struct RejoinRequest {
     pub(super) member: Member,
     /// The highest feature level that the node supports.
     pub(super) level: u8,
@@ -59,7 +60,7 @@ pub(super) struct RejoinRequest {
 
 /// The response to a [`ClusterRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ClusterResponse {
+pub(crate) enum ClusterResponse {
     /// To [`ClusterRequest::NodeInfo`].
     #[serde(rename = "Who")]
     NodeInfo(Box<NodeInfo>),
@@ -83,7 +84,7 @@ pub(super) enum ClusterResponse {
 /// The identity of a node, and what it knows of its cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Default))]
-pub(super) struct NodeInfo {
+pub(crate) struct NodeInfo {
     pub(super) name: String,
     pub(super) node: u64,
     #[serde(with = "serde_bytes")]
@@ -173,7 +174,7 @@ fn is_base(level: &u8) -> bool {
 
 /// What the leader knows of a member's progress.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct MemberContact {
+pub(crate) struct MemberContact {
     pub(super) node: u64,
     /// The last entry that the member is known to have on disk.
     pub(super) matched: Option<u64>,
@@ -229,7 +230,7 @@ pub(super) struct MemberEntry {
 
 impl MemberEntry {
     pub(super) fn peer(&self) -> Peer {
-        super::peer(self.node, &self.member)
+        peer(self.node, &self.member)
     }
 }
 
@@ -314,7 +315,7 @@ pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     Bytes::from(bytes.expect("encoding into memory succeeds"))
 }
 
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorReply> {
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorReply> {
     rmp_serde::from_slice(body).map_err(|error| refused(format!("malformed message: {error}")))
 }
 

@@ -1,5 +1,6 @@
 //! Answers requests of other nodes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,17 +12,14 @@ use tokio::time::{Instant, timeout};
 use vaylix_engine::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
-use super::super::{TypeConfig, codec};
+use super::Cluster;
+use super::error::ClusterError;
 use super::rpc::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
-use super::vote_round::run_election;
-use super::{
-    Cluster, ClusterError, log_space, membership_change, old_copy, rejoin, snapshot_transfer, state_repair,
-};
-use crate::BoxFuture;
-use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
+use crate::raft::{TypeConfig, codec};
 use crate::transport::{NodeIdentity, PeerCall, check_node_id, refused};
+use crate::{BoxFuture, host};
 
 /// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a
 /// leader repeats those that are not answered, so they would pile up while the disk hangs.
@@ -35,7 +33,7 @@ pub(super) type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>
 
 /// Answers requests of authenticated nodes. Clones share it.
 #[derive(Clone)]
-pub struct RpcHandler(pub(super) Cluster);
+pub struct RpcHandler(pub(super) Arc<Cluster>);
 
 impl RpcHandler {
     /// The identity of this node, for the other side of a connection.
@@ -64,7 +62,7 @@ impl RpcHandler {
         self.identity().check_same_cluster(callee)?;
         check_node_id(callee, wanted)?;
         if let Some(wanted) = wanted {
-            self.0.0.peers.set_takes_window(wanted.get(), callee.takes_window);
+            self.0.peers.set_takes_window(wanted.get(), callee.takes_window);
         }
         Ok(())
     }
@@ -96,7 +94,7 @@ impl RpcHandler {
                 PeerCall::Vote => Box::pin(self.vote(decode(&body)?)).await,
                 PeerCall::Heartbeat => self.heartbeat(decode(&body)?).await,
                 PeerCall::Append => Ok(encode(&Box::pin(self.append(decode(&body)?)).await?)),
-                PeerCall::Snapshot => Box::pin(snapshot_transfer::receive(&self.0, decode(&body)?)).await,
+                PeerCall::Snapshot => Box::pin(self.0.receive_snapshot(decode(&body)?)).await,
                 PeerCall::Forward => self.0.execute_forwarded(body).await,
             }
         })
@@ -104,7 +102,7 @@ impl RpcHandler {
 
     /// Checks that this node may answer such a request of the caller.
     pub(super) async fn admit(&self, caller: &NodeIdentity, call: PeerCall) -> Result<(), ErrorReply> {
-        self.0.0.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
+        self.0.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
         if call == PeerCall::Ask { Ok(()) } else { self.ensure_same_cluster(caller).await }
     }
 
@@ -119,7 +117,7 @@ impl RpcHandler {
         if own.cluster().is_some() {
             return Ok(());
         }
-        let log_store = self.0.0.log_store.clone();
+        let log_store = self.0.log_store.clone();
         let adopted = host::blocking(move || log_store.adopt_cluster_id(cluster)).await;
         match adopted {
             Ok(Ok(adopted)) if adopted == cluster => {
@@ -140,25 +138,19 @@ impl RpcHandler {
                 Ok(index) => ClusterResponse::ReadIndex(index),
                 Err(error) => ClusterResponse::Rejected(error.to_string()),
             },
-            ClusterRequest::Rejoin { node, member } => {
-                to_response(membership_change::replace(cluster, node, member).await)
-            }
-            ClusterRequest::MayRejoin(request) => to_response(rejoin::consent(cluster, request).await),
-            ClusterRequest::Join { node, member } => {
-                to_response(membership_change::admit(cluster, node, member).await)
-            }
-            ClusterRequest::Remove { node } => {
-                to_response(membership_change::remove_node(cluster, node).await)
-            }
+            ClusterRequest::Rejoin { node, member } => to_response(cluster.replace(node, member).await),
+            ClusterRequest::MayRejoin(request) => to_response(cluster.consent(request).await),
+            ClusterRequest::Join { node, member } => to_response(cluster.admit(node, member).await),
+            ClusterRequest::Remove { node } => to_response(cluster.remove_node(node).await),
             ClusterRequest::TransferLeadership { to } => to_response(cluster.transfer_on_request(to).await),
-            ClusterRequest::Mark => match cluster.0.applied_state.quarantine.mark() {
+            ClusterRequest::Mark => match cluster.applied_state.quarantine.mark() {
                 _ if cluster.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
                 Some(mark) => {
                     ClusterResponse::Mark { at: mark.at.get(), digest: mark.digest.as_bytes().to_vec() }
                 }
                 None => ClusterResponse::Rejected("no digest checkpoint applied yet".to_owned()),
             },
-            ClusterRequest::FetchState { node } => to_response(state_repair::send_state(cluster, node)),
+            ClusterRequest::FetchState { node } => to_response(cluster.send_state(node)),
             ClusterRequest::TimeoutNow { .. } if cluster.is_quarantined() => {
                 ClusterResponse::Rejected("its state diverged, so it cannot become leader".to_owned())
             }
@@ -170,7 +162,7 @@ impl RpcHandler {
             }
             ClusterRequest::TimeoutNow { vote } => {
                 let (term, leader) = {
-                    let metrics = cluster.0.raft.metrics();
+                    let metrics = cluster.raft.metrics();
                     let metrics = metrics.borrow();
                     (metrics.current_term, metrics.current_leader)
                 };
@@ -183,7 +175,7 @@ impl RpcHandler {
                     return ClusterResponse::Rejected("stale term".to_owned());
                 }
                 let cluster = cluster.clone();
-                tokio::spawn(async move { run_election(&cluster).await });
+                tokio::spawn(async move { cluster.run_election().await });
                 ClusterResponse::Done
             }
         }
@@ -195,15 +187,15 @@ impl RpcHandler {
             VoteRpc::Vote(request)
                 if self.0.lacks_committed_entries(request.last_log_id) || self.is_lease_valid().await =>
             {
-                let vote = self.0.0.raft.metrics().borrow().vote;
+                let vote = self.0.raft.metrics().borrow().vote;
                 let refusal = VoteResponse::new(vote, self.0.last_log(), false);
                 Ok(encode(&Ok::<_, RaftError<u64>>(refusal)))
             }
             VoteRpc::Vote(request) => {
                 let begun = Instant::now();
-                let response = self.0.0.raft.vote(request).await;
+                let response = self.0.raft.vote(request).await;
                 if response.as_ref().is_ok_and(|response| response.vote_granted) {
-                    self.0.0.disk_speed.record_vote(begun.elapsed());
+                    self.0.disk_speed.record_vote(begun.elapsed());
                     self.0.contact().record_vote();
                 }
                 Ok(encode(&response))
@@ -214,7 +206,7 @@ impl RpcHandler {
     /// Whether this node has heard from a leader so lately that it votes for no other node. A leader may give its vote to
     /// the target of a transfer.
     async fn is_lease_valid(&self) -> bool {
-        !self.0.is_elected() && self.has_heard_leader_within(self.0.0.timing.lease()).await
+        !self.0.is_elected() && self.has_heard_leader_within(self.0.timing.lease()).await
     }
 
     async fn has_heard_leader_within(&self, time: Duration) -> bool {
@@ -234,21 +226,22 @@ impl RpcHandler {
     /// Pre-vote: whether this node would vote for a candidate now. It would if it has not heard from a leader for a
     /// while and the candidate's log has everything that its own log has.
     async fn grants_pre_vote(&self, node: u64, last_log: Option<openraft::LogId<u64>>) -> bool {
-        let inner = &self.0.0;
         if self.0.lacks_committed_entries(last_log) {
             return false;
         }
-        if self.has_heard_leader_within(inner.timing.election_min).await
-            || (self.0.is_elected() && inner.heartbeats.has_quorum(inner.timing.election_min))
+        if self.has_heard_leader_within(self.0.timing.election_min).await
+            || (self.0.is_elected() && self.0.heartbeats.has_quorum(self.0.timing.election_min))
         {
             return false;
         }
-        let query = inner.raft.with_raft_state(move |state| {
+        let query = self.0.raft.with_raft_state(move |state| {
             let is_voter = state.membership_state.effective().membership().voter_ids().any(|id| id == node);
             (is_voter, state.server_state)
         });
         // A node whose openraft does not respond could not vote either.
-        let Ok(Ok((is_voter, state))) = timeout(inner.timing.election_min, query).await else { return false };
+        let Ok(Ok((is_voter, state))) = timeout(self.0.timing.election_min, query).await else {
+            return false;
+        };
         let own = self.0.last_log();
         // A candidate that is no longer a voter either knows so or has a shorter log. A new voter that this
         // node does not know yet has a longer log.
@@ -258,24 +251,23 @@ impl RpcHandler {
     /// Handles a heartbeat, which also asks whether the sender still leads (ReadIndex). A node whose last vote is for
     /// the sender acknowledges it at once, without waiting for the disk.
     async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
-        let inner = &self.0.0;
-        old_copy::check_history(&self.0, &heartbeat)?;
+        self.0.check_history(&heartbeat)?;
         let leader = LeaderId::from(heartbeat.vote.leader_id);
-        if inner.leadership_state.last_vote() == Some(leader) {
+        if self.0.leadership_state.last_vote() == Some(leader) {
             self.0.contact().record();
             self.0.update_commit_index(heartbeat.leader_commit);
             // If the previous heartbeat is still waiting, this one adds nothing.
-            drop(inner.acked_heartbeats.try_send(heartbeat));
+            drop(self.0.acked_heartbeats.try_send(heartbeat));
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
         }
-        if let Some(own) = inner.leadership_state.may_write().filter(|own| *own < leader) {
+        if let Some(own) = self.0.leadership_state.may_write().filter(|own| *own < leader) {
             // openraft learns of the successor only when its disk responds.
-            inner.leadership_state.resign(own);
+            self.0.leadership_state.resign(own);
         }
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;
-        let answer = inner.raft.append_entries(heartbeat).await;
-        old_copy::check_heartbeat_answer(&self.0, &answer);
+        let answer = self.0.raft.append_entries(heartbeat).await;
+        self.0.check_heartbeat_answer(&answer);
         if matches!(answer, Ok(AppendEntriesResponse::Success)) {
             self.0.contact().record();
             self.0.update_commit_index(committed);
@@ -287,9 +279,8 @@ impl RpcHandler {
         &self,
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult, ErrorReply> {
-        let inner = &self.0.0;
-        old_copy::check_history(&self.0, &request)?;
-        if request.vote.leader_id.term >= inner.raft.metrics().borrow().current_term {
+        self.0.check_history(&request)?;
+        if request.vote.leader_id.term >= self.0.raft.metrics().borrow().current_term {
             self.0.contact().record();
         }
         if let Some(committed) = request.leader_commit {
@@ -297,12 +288,12 @@ impl RpcHandler {
         }
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
-        old_copy::check_repeated_entries(&self.0, &request.entries).await;
-        let shortage = log_space::trim(&self.0, &mut request).await;
+        self.0.check_repeated_entries(&request.entries).await;
+        let shortage = self.0.trim_to_space(&mut request).await;
         let last = request.entries.last().map(|entry| entry.log_id);
         // Call openraft even if no entry is left: the request has the commit index, and the leader has to
         // learn of a conflict.
-        let answer = match (inner.raft.append_entries(request).await, shortage) {
+        let answer = match (self.0.raft.append_entries(request).await, shortage) {
             (Ok(AppendEntriesResponse::Success), Some(shortage)) => {
                 // If no entry fitted, return an error: the leader then backs off before it resends the
                 // entries.
@@ -313,15 +304,15 @@ impl RpcHandler {
             (answer, _) => answer,
         };
         if last.is_some() && matches!(answer, Ok(AppendEntriesResponse::Success)) {
-            inner.applied_state.forget_lack_of_snapshot_space();
-            inner.snapshot_receiver.abandon();
+            self.0.applied_state.forget_lack_of_snapshot_space();
+            self.0.snapshot_receiver.abandon();
         }
         Ok(answer)
     }
 
     /// A permit for a message that openraft may keep waiting.
     fn acquire_pending_permit(&self) -> Result<SemaphorePermit<'_>, ErrorReply> {
-        self.0.0.pending_permits.try_acquire().map_err(|_| {
+        self.0.pending_permits.try_acquire().map_err(|_| {
             let message = "too many earlier messages are waiting for the disk of this node";
             ErrorReply::new(Code::ReplicationAcknowledgementUnavailable, message)
         })
@@ -352,13 +343,15 @@ fn to_response(done: Result<(), ClusterError>) -> ClusterResponse {
     }
 }
 
-/// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
-pub(super) async fn forward_heartbeats(cluster: Cluster, mut heartbeats: mpsc::Receiver<Heartbeat>) {
-    while let Some(heartbeat) = heartbeats.recv().await {
-        let answer = cluster.0.raft.append_entries(heartbeat).await;
-        old_copy::check_heartbeat_answer(&cluster, &answer);
-        if let Err(error) = answer {
-            tracing::debug!(%error, "openraft rejected a heartbeat");
+impl Cluster {
+    /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
+    pub(super) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<Heartbeat>) {
+        while let Some(heartbeat) = heartbeats.recv().await {
+            let answer = self.raft.append_entries(heartbeat).await;
+            self.check_heartbeat_answer(&answer);
+            if let Err(error) = answer {
+                tracing::debug!(%error, "openraft rejected a heartbeat");
+            }
         }
     }
 }

@@ -34,19 +34,18 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::StateView;
 use vaylix_proto::ErrorReply;
 
-use super::super::applied_state::Meta;
-use super::super::sent_snapshots::SentSnapshots;
-use super::super::{Image, TypeConfig, codec};
+use super::Cluster;
 use super::rpc::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
-use super::{Cluster, old_copy, state_repair};
-use crate::BoxFuture;
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
     SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,
 };
+use crate::raft::applied_state::Meta;
+use crate::raft::sent_snapshots::SentSnapshots;
+use crate::raft::{Image, TypeConfig, codec};
 use crate::send_window::SendWindow;
-use crate::throttle;
 use crate::transport::{self, Peer, PeerCall, PeerTransport, refused};
+use crate::{BoxFuture, throttle};
 
 /// A fast level: the data is mostly text and small numbers.
 const ZSTD_LEVEL: i32 = 1;
@@ -55,7 +54,7 @@ const ZSTD_LEVEL: i32 = 1;
 const IMAGE_BUFFER_BYTES: usize = 128 << 10;
 
 /// The snapshot that is being received, if there is one.
-pub(super) struct SnapshotReceiver {
+pub(crate) struct SnapshotReceiver {
     partial: Mutex<Option<PartialSnapshot>>,
     /// The last snapshot could not be stored: the next one is refused until then.
     refused_until: parking_lot::Mutex<Option<Instant>>,
@@ -143,94 +142,138 @@ impl PartialSnapshot {
     }
 }
 
-/// Handles one message of a transfer.
-pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) -> Result<Bytes, ErrorReply> {
-    let vote = *request.vote();
-    let own: Vote<u64> = cluster.0.raft.metrics().borrow().vote;
-    // Votes that do not compare are different ones of the same term; the vote of this node was first.
-    if !matches!(vote.partial_cmp(&own), Some(std::cmp::Ordering::Greater | std::cmp::Ordering::Equal)) {
-        return Ok(encode(&InstallSnapshotResponse::HigherVote(own)));
-    }
-    cluster.contact().record();
-    let mut current = cluster.0.snapshot_receiver.partial.lock().await;
-    *cluster.0.snapshot_receiver.last_message.lock() = Instant::now();
-    let response = match request {
-        InstallSnapshotRequest::Begin { is_repair: true, .. } if !cluster.is_quarantined() => {
-            return Err(refused("this node is not quarantined".to_owned()));
+impl Cluster {
+    /// Handles one message of a transfer.
+    pub(super) async fn receive_snapshot(
+        &self,
+        request: InstallSnapshotRequest,
+    ) -> Result<Bytes, ErrorReply> {
+        let vote = *request.vote();
+        let own: Vote<u64> = self.raft.metrics().borrow().vote;
+        // Votes that do not compare are different ones of the same term; the vote of this node was first.
+        if !matches!(vote.partial_cmp(&own), Some(std::cmp::Ordering::Greater | std::cmp::Ordering::Equal)) {
+            return Ok(encode(&InstallSnapshotResponse::HigherVote(own)));
         }
-        InstallSnapshotRequest::Begin { .. } if cluster.0.snapshot_receiver.is_refusing() => {
-            return Err(refused("the last snapshot could not be stored".to_owned()));
-        }
-        InstallSnapshotRequest::Begin { id, .. }
-            if current.as_ref().is_some_and(|partial| partial.can_resume(id)) =>
-        {
-            InstallSnapshotResponse::Next(current.as_ref().map_or(0, |partial| partial.offset))
-        }
-        InstallSnapshotRequest::Begin { id, meta, is_repair, .. } => {
-            let last = meta.last_log_id.ok_or_else(|| refused("the snapshot is empty".to_owned()))?;
-            old_copy::check_snapshot(cluster, last);
-            *current = Some(begin(cluster, id, meta, is_repair));
-            InstallSnapshotResponse::Next(0)
-        }
-        InstallSnapshotRequest::Part { id, offset, bytes, .. } => {
-            match current.as_mut().filter(|partial| partial.id == id) {
-                Some(partial) => {
-                    if offset == partial.offset {
-                        let len = bytes.len() as u64;
-                        // A slow decoder delays the sender, not this node.
-                        if partial.chunks.send(Some(bytes)).await.is_err() {
-                            finish(cluster, current.take().expect("it was just found")).await?;
-                            return Ok(encode(&InstallSnapshotResponse::Restart));
-                        }
-                        partial.offset += len;
-                    }
-                    InstallSnapshotResponse::Next(partial.offset)
-                }
-                None => InstallSnapshotResponse::Restart,
+        self.contact().record();
+        let mut current = self.snapshot_receiver.partial.lock().await;
+        *self.snapshot_receiver.last_message.lock() = Instant::now();
+        let response = match request {
+            InstallSnapshotRequest::Begin { is_repair: true, .. } if !self.is_quarantined() => {
+                return Err(refused("this node is not quarantined".to_owned()));
             }
+            InstallSnapshotRequest::Begin { .. } if self.snapshot_receiver.is_refusing() => {
+                return Err(refused("the last snapshot could not be stored".to_owned()));
+            }
+            InstallSnapshotRequest::Begin { id, .. }
+                if current.as_ref().is_some_and(|partial| partial.can_resume(id)) =>
+            {
+                InstallSnapshotResponse::Next(current.as_ref().map_or(0, |partial| partial.offset))
+            }
+            InstallSnapshotRequest::Begin { id, meta, is_repair, .. } => {
+                let last = meta.last_log_id.ok_or_else(|| refused("the snapshot is empty".to_owned()))?;
+                self.check_snapshot(last);
+                *current = Some(self.begin_snapshot(id, meta, is_repair));
+                InstallSnapshotResponse::Next(0)
+            }
+            InstallSnapshotRequest::Part { id, offset, bytes, .. } => {
+                match current.as_mut().filter(|partial| partial.id == id) {
+                    Some(partial) => {
+                        if offset == partial.offset {
+                            let len = bytes.len() as u64;
+                            // A slow decoder delays the sender, not this node.
+                            if partial.chunks.send(Some(bytes)).await.is_err() {
+                                self.finish_snapshot(current.take().expect("it was just found")).await?;
+                                return Ok(encode(&InstallSnapshotResponse::Restart));
+                            }
+                            partial.offset += len;
+                        }
+                        InstallSnapshotResponse::Next(partial.offset)
+                    }
+                    None => InstallSnapshotResponse::Restart,
+                }
+            }
+            InstallSnapshotRequest::End { id, len, .. } => {
+                match current.take_if(|partial| partial.id == id) {
+                    Some(partial) if partial.offset == len => match self.finish_snapshot(partial).await? {
+                        Received::Stored(meta, snapshot) => {
+                            self.install_snapshot(Snapshot { meta, snapshot }, vote).await?
+                        }
+                        Received::State(root) => {
+                            let repaired = self.install_state(*root).await;
+                            repaired
+                                .map_err(|obstacle| refused(format!("state repair failed: {obstacle}")))?;
+                            InstallSnapshotResponse::Installed
+                        }
+                    },
+                    _ => InstallSnapshotResponse::Restart,
+                }
+            }
+        };
+        if let InstallSnapshotResponse::Next(offset) = &response {
+            self.snapshot_receiver.bytes.store(*offset, Ordering::Relaxed);
         }
-        InstallSnapshotRequest::End { id, len, .. } => match current.take_if(|partial| partial.id == id) {
-            Some(partial) if partial.offset == len => match finish(cluster, partial).await? {
-                Received::Stored(meta, snapshot) => {
-                    install(cluster, Snapshot { meta, snapshot }, vote).await?
-                }
-                Received::State(root) => {
-                    let repaired = state_repair::install_state(cluster, *root).await;
-                    repaired.map_err(|obstacle| refused(format!("state repair failed: {obstacle}")))?;
-                    InstallSnapshotResponse::Installed
-                }
-            },
-            _ => InstallSnapshotResponse::Restart,
-        },
-    };
-    if let InstallSnapshotResponse::Next(offset) = &response {
-        cluster.0.snapshot_receiver.bytes.store(*offset, Ordering::Relaxed);
+        Ok(encode(&response))
     }
-    Ok(encode(&response))
-}
 
-fn begin(cluster: &Cluster, id: u64, meta: Meta, is_repair: bool) -> PartialSnapshot {
-    let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
-    let applied_state = cluster.0.applied_state.clone();
-    let reading = throttle::run("vaylix-receive", move |_| {
-        let source = ChunkReader { chunks: received, current: Some(io::Cursor::default()) };
-        let mut source = zstd::stream::read::Decoder::new(source)?;
-        if is_repair {
-            let root = StateView::decode(&mut source).map_err(io::Error::other)?;
-            check_end(source, root.applied(), &meta)?;
-            return Ok(Received::State(Box::new(root)));
+    fn begin_snapshot(&self, id: u64, meta: Meta, is_repair: bool) -> PartialSnapshot {
+        let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
+        let applied_state = self.applied_state.clone();
+        let reading = throttle::run("vaylix-receive", move |_| {
+            let source = ChunkReader { chunks: received, current: Some(io::Cursor::default()) };
+            let mut source = zstd::stream::read::Decoder::new(source)?;
+            if is_repair {
+                let root = StateView::decode(&mut source).map_err(io::Error::other)?;
+                check_end(source, root.applied(), &meta)?;
+                return Ok(Received::State(Box::new(root)));
+            }
+            let is_empty = applied_state.applied_record_index() == 0;
+            let mut root = None;
+            let stored = applied_state.store_received(&meta, |sink| {
+                root = copy_checked(&mut source, sink, &meta, is_empty)?;
+                Ok(())
+            })?;
+            // If the snapshot on disk was as new, nothing has been read yet.
+            io::copy(&mut source, &mut io::sink())?;
+            Ok(Received::Stored(stored.meta, Box::new(Image(root))))
+        });
+        PartialSnapshot { id, is_repair, offset: 0, chunks, reading }
+    }
+
+    /// Ends the stream of a transfer, and waits for its reader.
+    async fn finish_snapshot(&self, partial: PartialSnapshot) -> Result<Received, ErrorReply> {
+        let receiver = &self.snapshot_receiver;
+        receiver.bytes.store(0, Ordering::Relaxed);
+        // A reader that has ended already says why.
+        drop(partial.chunks.send(None).await);
+        partial.reading.await.map_err(StorageError::from).flatten().map_err(|error| {
+        tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
+        self.applied_state.count_failed_snapshot();
+        // The log and the older snapshots of this node may hold the space.
+        self.applied_state.snapshot_due.notify_one();
+        *receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
+        refused(format!("cannot store the snapshot: {error}"))
+    })
+    }
+
+    /// Has openraft install the snapshot on disk.
+    async fn install_snapshot(
+        &self,
+        snapshot: Snapshot<TypeConfig>,
+        vote: Vote<u64>,
+    ) -> Result<InstallSnapshotResponse, ErrorReply> {
+        let last = codec::record_index(snapshot.meta.last_log_id);
+        if has_fault!(self.leadership_state, SnapshotNotInstalled) {
+            return Err(refused("the node has crashed".to_owned()));
         }
-        let is_empty = applied_state.applied_record_index() == 0;
-        let mut root = None;
-        let stored = applied_state.store_received(&meta, |sink| {
-            root = copy_checked(&mut source, sink, &meta, is_empty)?;
-            Ok(())
-        })?;
-        // If the snapshot on disk was as new, nothing has been read yet.
-        io::copy(&mut source, &mut io::sink())?;
-        Ok(Received::Stored(stored.meta, Box::new(Image(root))))
-    });
-    PartialSnapshot { id, is_repair, offset: 0, chunks, reading }
+        self.applied_state.apply_pause.end("the leader has sent a snapshot");
+        self.leadership_state.incoming_snapshot.expect(last);
+        tracing::info!(index = last, "installing a snapshot from the leader");
+        match self.raft.install_full_snapshot(vote, snapshot).await {
+            Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
+            Ok(_) => Ok(InstallSnapshotResponse::Installed),
+            Err(error) => Err(refused(error.to_string())),
+        }
+    }
 }
 
 /// Copies the image of a state, and fails unless it is whole and ends where `meta` says. With `keeps_state`, returns
@@ -277,42 +320,6 @@ impl Read for Tee<'_> {
         let len = self.source.read(out)?;
         self.written = self.sink.write_all(&out[..len]);
         Ok(len)
-    }
-}
-
-/// Ends the stream of a transfer, and waits for its reader.
-async fn finish(cluster: &Cluster, partial: PartialSnapshot) -> Result<Received, ErrorReply> {
-    let receiver = &cluster.0.snapshot_receiver;
-    receiver.bytes.store(0, Ordering::Relaxed);
-    // A reader that has ended already says why.
-    drop(partial.chunks.send(None).await);
-    partial.reading.await.map_err(StorageError::from).flatten().map_err(|error| {
-        tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
-        cluster.0.applied_state.count_failed_snapshot();
-        // The log and the older snapshots of this node may hold the space.
-        cluster.0.applied_state.snapshot_due.notify_one();
-        *receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
-        refused(format!("cannot store the snapshot: {error}"))
-    })
-}
-
-/// Has openraft install the snapshot on disk.
-async fn install(
-    cluster: &Cluster,
-    snapshot: Snapshot<TypeConfig>,
-    vote: Vote<u64>,
-) -> Result<InstallSnapshotResponse, ErrorReply> {
-    let last = codec::record_index(snapshot.meta.last_log_id);
-    if has_fault!(cluster.0.leadership_state, SnapshotNotInstalled) {
-        return Err(refused("the node has crashed".to_owned()));
-    }
-    cluster.0.applied_state.apply_pause.end("the leader has sent a snapshot");
-    cluster.0.leadership_state.incoming_snapshot.expect(last);
-    tracing::info!(index = last, "installing a snapshot from the leader");
-    match cluster.0.raft.install_full_snapshot(vote, snapshot).await {
-        Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
-        Ok(_) => Ok(InstallSnapshotResponse::Installed),
-        Err(error) => Err(refused(error.to_string())),
     }
 }
 
@@ -376,7 +383,7 @@ impl Write for ChunkWriter {
 type SendError = StreamingError<TypeConfig, Fatal<u64>>;
 
 /// Sends a snapshot and returns when it is installed. With `is_repair`, the peer replaces its diverged state with it.
-pub(crate) async fn send(
+pub(crate) async fn send_snapshot(
     transport: &dyn PeerTransport,
     sent_snapshots: &SentSnapshots,
     peer: &Peer,

@@ -4,12 +4,13 @@
 //! it records the digest of its state there. The leader asks the voters for these digests, and when a majority has the
 //! same one, it writes that to the log as a *check*. A node that applies the check and has recorded another digest has
 //! diverged. That can be the leader itself, or a node that was down and applies the check much later: see
-//! [`Quarantine`](super::super::quarantine::Quarantine).
+//! [`Quarantine`](crate::raft::quarantine::Quarantine).
 //!
 //! A check needs a majority, so only a minority can be found wrong, and a leader with a diverged state finds itself
 //! wrong. If the states differ and no majority agrees, no node is found wrong, and the leader logs an error.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -17,8 +18,8 @@ use tokio::time::{Instant, sleep};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{Mark, StateDigest};
 
-use super::rpc::{ClusterRequest, ClusterResponse};
-use super::{Cluster, MemberEntry};
+use super::Cluster;
+use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry};
 use crate::error::ProposeError;
 use crate::limits::{DIGEST_RESPONSE_TIME_MAX, STATE_CHECK_INTERVAL_MAX};
 use crate::proposal::Change;
@@ -30,89 +31,89 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before a node that has not applied the digest checkpoint yet is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Compares the states whenever that is due while this node leads. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let inner = &*cluster.0;
-    let mut leadership = inner.leadership_state.watch_leadership();
-    // Where the last comparison ended.
-    let mut compared_index = 0;
-    let mut compared_at = Instant::now();
-    loop {
-        if leadership.wait_for(Option::is_some).await.is_err() {
-            return;
-        }
-        let marked = inner.applied_state.quarantine.mark().map_or(0, |mark| mark.at.get());
-        let behind = inner.applied_state.applied_record_index().saturating_sub(compared_index.max(marked));
-        let is_due = behind >= inner.config.state_check_entries
-            || behind > 0 && compared_index > 0 && compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX
-            || behind > 0 && compared_index == 0;
-        if is_due && cluster.voters().len() > 1 {
-            match compare(&cluster).await {
-                Ok(()) => {}
-                Err(ProposeError::Closed) => return,
-                Err(error) => tracing::debug!(%error, "state digest comparison skipped"),
+impl Cluster {
+    /// Compares the states whenever that is due while this node leads. Runs until the node stops.
+    pub(super) async fn check_states(self: Arc<Self>) {
+        let mut leadership = self.leadership_state.watch_leadership();
+        // Where the last comparison ended.
+        let mut compared_index = 0;
+        let mut compared_at = Instant::now();
+        loop {
+            if leadership.wait_for(Option::is_some).await.is_err() {
+                return;
             }
-            compared_index = inner.applied_state.applied_record_index();
-            compared_at = Instant::now();
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn compare(cluster: &Cluster) -> Result<(), ProposeError> {
-    let inner = &*cluster.0;
-    inner.queue.commit(Change::Mark).await?;
-    let Some(mark) = inner.applied_state.quarantine.mark() else { return Ok(()) };
-    match majority_digest(cluster, mark).await {
-        Some(agreed) => inner.queue.commit(Change::Check(agreed)).await.map(drop),
-        None => Ok(()),
-    }
-}
-
-/// The digest that a majority of the voters has recorded at the entry of `own`, as soon as it is known.
-async fn majority_digest(cluster: &Cluster, own: Mark) -> Option<Mark> {
-    let voters = cluster.voters();
-    let majority = voters.len() / 2 + 1;
-    let mut responses = JoinSet::new();
-    for listed in voters.iter().filter(|listed| listed.node != cluster.id()) {
-        responses.spawn(fetch_digest(cluster.clone(), listed.clone(), own.at));
-    }
-    let mut votes = DigestVotes::default();
-    votes.add(own.digest);
-    loop {
-        if let Some(digest) = votes.digest_with(majority) {
-            return Some(Mark { at: own.at, digest });
-        }
-        match responses.join_next().await {
-            Some(Ok(Some(digest))) => votes.add(digest),
-            Some(_) => {}
-            None => break,
-        }
-    }
-    if votes.0.len() > 1 {
-        cluster.0.applied_state.quarantine.record_no_majority();
-        tracing::error!(
-            marked_index = own.at.get(),
-            answers = votes.0.len(),
-            voters = voters.len(),
-            "state digests differ and no quorum agrees: cannot determine the correct state"
-        );
-    }
-    None
-}
-
-/// The digest that a voter has recorded at an entry; `None` if it does not answer in time or does not have it.
-async fn fetch_digest(cluster: Cluster, listed: MemberEntry, at: Sequence) -> Option<StateDigest> {
-    let deadline = Instant::now() + DIGEST_RESPONSE_TIME_MAX;
-    let peer = listed.peer();
-    loop {
-        match cluster.call(&peer, PeerCall::Ask, &ClusterRequest::Mark, DIGEST_RESPONSE_TIME_MAX).await {
-            Ok(ClusterResponse::Mark { at: marked, digest }) if marked == at.get() => {
-                return StateDigest::from_bytes(&digest);
+            let marked = self.applied_state.quarantine.mark().map_or(0, |mark| mark.at.get());
+            let behind = self.applied_state.applied_record_index().saturating_sub(compared_index.max(marked));
+            let is_due = behind >= self.config.state_check_entries
+                || behind > 0 && compared_index > 0 && compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX
+                || behind > 0 && compared_index == 0;
+            if is_due && self.voters().len() > 1 {
+                match self.compare().await {
+                    Ok(()) => {}
+                    Err(ProposeError::Closed) => return,
+                    Err(error) => tracing::debug!(%error, "state digest comparison skipped"),
+                }
+                compared_index = self.applied_state.applied_record_index();
+                compared_at = Instant::now();
             }
-            Ok(ClusterResponse::Mark { at: marked, .. }) if marked > at.get() => return None,
-            _ if Instant::now() >= deadline => return None,
-            _ => sleep(RETRY_INTERVAL).await,
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn compare(self: &Arc<Self>) -> Result<(), ProposeError> {
+        self.queue.commit(Change::Mark).await?;
+        let Some(mark) = self.applied_state.quarantine.mark() else { return Ok(()) };
+        match self.majority_digest(mark).await {
+            Some(agreed) => self.queue.commit(Change::Check(agreed)).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// The digest that a majority of the voters has recorded at the entry of `own`, as soon as it is known.
+    async fn majority_digest(self: &Arc<Self>, own: Mark) -> Option<Mark> {
+        let voters = self.voters();
+        let majority = voters.len() / 2 + 1;
+        let mut responses = JoinSet::new();
+        for listed in voters.iter().filter(|listed| listed.node != self.id()) {
+            responses.spawn(self.clone().fetch_digest(listed.clone(), own.at));
+        }
+        let mut votes = DigestVotes::default();
+        votes.add(own.digest);
+        loop {
+            if let Some(digest) = votes.digest_with(majority) {
+                return Some(Mark { at: own.at, digest });
+            }
+            match responses.join_next().await {
+                Some(Ok(Some(digest))) => votes.add(digest),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        if votes.0.len() > 1 {
+            self.applied_state.quarantine.record_no_majority();
+            tracing::error!(
+                marked_index = own.at.get(),
+                answers = votes.0.len(),
+                voters = voters.len(),
+                "state digests differ and no quorum agrees: cannot determine the correct state"
+            );
+        }
+        None
+    }
+
+    /// The digest that a voter has recorded at an entry; `None` if it does not answer in time or does not have it.
+    async fn fetch_digest(self: Arc<Self>, listed: MemberEntry, at: Sequence) -> Option<StateDigest> {
+        let deadline = Instant::now() + DIGEST_RESPONSE_TIME_MAX;
+        let peer = listed.peer();
+        loop {
+            match self.call(&peer, PeerCall::Ask, &ClusterRequest::Mark, DIGEST_RESPONSE_TIME_MAX).await {
+                Ok(ClusterResponse::Mark { at: marked, digest }) if marked == at.get() => {
+                    return StateDigest::from_bytes(&digest);
+                }
+                Ok(ClusterResponse::Mark { at: marked, .. }) if marked > at.get() => return None,
+                _ if Instant::now() >= deadline => return None,
+                _ => sleep(RETRY_INTERVAL).await,
+            }
         }
     }
 }

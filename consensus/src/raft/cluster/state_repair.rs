@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::StateView;
 
+use super::Cluster;
+use super::error::ClusterError;
 use super::rpc::ClusterRequest;
-use super::{Cluster, ClusterError, snapshot_transfer};
+use super::snapshot_transfer::send_snapshot;
 use crate::host;
 use crate::limits::{PEER_REQUEST_TIME_MAX, REPAIR_IDLE_MAX};
 
@@ -25,73 +27,72 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the node checks whether the repair makes progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Repairs the state whenever this node is in quarantine. Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let mut imposed = cluster.0.applied_state.quarantine.watch();
-    loop {
-        if imposed.wait_for(Option::is_some).await.is_err() {
-            return;
-        }
-        if let Err(obstacle) = request_state(&cluster).await {
-            tracing::warn!("state repair not finished: {obstacle}");
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Asks the leader for its state, and waits while it arrives.
-async fn request_state(cluster: &Cluster) -> Result<(), ClusterError> {
-    let leader = cluster.listed_leader()?;
-    cluster.delegate(&leader, &ClusterRequest::FetchState { node: cluster.id() }).await?;
-    let requested_at = Instant::now();
-    let mut imposed = cluster.0.applied_state.quarantine.watch();
-    loop {
-        if let Ok(lifted) = timeout(POLL_INTERVAL, imposed.wait_for(Option::is_none)).await {
-            return lifted.map(drop).map_err(|_gone| ClusterError::Stopping);
-        }
-        if cluster.0.snapshot_receiver.idle_time().min(requested_at.elapsed()) > REPAIR_IDLE_MAX {
-            return Err(ClusterError::RepairStopped);
+impl Cluster {
+    /// Repairs the state whenever this node is in quarantine. Runs until the node stops.
+    pub(super) async fn repair_state(self: Arc<Self>) {
+        let mut imposed = self.applied_state.quarantine.watch();
+        loop {
+            if imposed.wait_for(Option::is_some).await.is_err() {
+                return;
+            }
+            if let Err(obstacle) = self.request_state().await {
+                tracing::warn!("state repair not finished: {obstacle}");
+            }
+            sleep(RETRY_INTERVAL).await;
         }
     }
-}
 
-/// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
-pub(super) fn send_state(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
-    let inner = &*cluster.0;
-    let vote = cluster.leadership()?.vote();
-    let listed = cluster.member(node).ok_or(ClusterError::RepairOfNonMember)?;
-    let guard = Arc::clone(&inner.repair_lock).try_lock_owned();
-    let guard = guard.map_err(|_taken| ClusterError::RepairInProgress)?;
-    let snapshot = inner.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();
-    let (transport, peer) = (Arc::clone(&inner.peers.transport), listed.peer());
-    tracing::warn!(name = %listed.member.name, "sending state to a diverged member");
-    let applied_state = Arc::clone(&inner.applied_state);
-    tokio::spawn(async move {
-        let _guard = guard;
-        let sent =
-            snapshot_transfer::send(&*transport, &applied_state.sent_snapshots, &peer, vote, snapshot, true);
-        if let Err(error) = sent.await {
-            tracing::warn!(to = %peer.address, %error, "state transfer failed");
+    /// Asks the leader for its state, and waits while it arrives.
+    async fn request_state(&self) -> Result<(), ClusterError> {
+        let leader = self.listed_leader()?;
+        self.delegate(&leader, &ClusterRequest::FetchState { node: self.id() }).await?;
+        let requested_at = Instant::now();
+        let mut imposed = self.applied_state.quarantine.watch();
+        loop {
+            if let Ok(lifted) = timeout(POLL_INTERVAL, imposed.wait_for(Option::is_none)).await {
+                return lifted.map(drop).map_err(|_gone| ClusterError::Stopping);
+            }
+            if self.snapshot_receiver.idle_time().min(requested_at.elapsed()) > REPAIR_IDLE_MAX {
+                return Err(ClusterError::RepairStopped);
+            }
         }
-    });
-    Ok(())
-}
-
-/// Installs the state that the leader has sent.
-pub(super) async fn install_state(cluster: &Cluster, root: StateView) -> Result<(), ClusterError> {
-    let inner = &*cluster.0;
-    let last = root.applied().map_or(0, Sequence::get);
-    let mut metrics = inner.raft.metrics();
-    // The node applies its log also in quarantine; no client sees the result.
-    let applied = metrics.wait_for(|_| inner.applied_state.applied_record_index() >= last);
-    match timeout(PEER_REQUEST_TIME_MAX, applied).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(_gone)) => return Err(ClusterError::Stopping),
-        Err(_elapsed) => return Err(ClusterError::NotApplied(last)),
     }
-    let (applied_state, log_store) = (inner.applied_state.clone(), inner.log_store.clone());
-    tracing::info!(index = last, "installing state from the leader");
-    let repaired =
-        host::blocking(move || applied_state.repair_state(root, |from, to| log_store.entries(from, to)));
-    repaired.await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
+
+    /// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
+    pub(super) fn send_state(&self, node: u64) -> Result<(), ClusterError> {
+        let vote = self.leadership()?.vote();
+        let listed = self.member(node).ok_or(ClusterError::RepairOfNonMember)?;
+        let guard = Arc::clone(&self.repair_lock).try_lock_owned();
+        let guard = guard.map_err(|_taken| ClusterError::RepairInProgress)?;
+        let snapshot = self.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();
+        let (transport, peer) = (Arc::clone(&self.peers.transport), listed.peer());
+        tracing::warn!(name = %listed.member.name, "sending state to a diverged member");
+        let applied_state = Arc::clone(&self.applied_state);
+        tokio::spawn(async move {
+            let _guard = guard;
+            let sent = send_snapshot(&*transport, &applied_state.sent_snapshots, &peer, vote, snapshot, true);
+            if let Err(error) = sent.await {
+                tracing::warn!(to = %peer.address, %error, "state transfer failed");
+            }
+        });
+        Ok(())
+    }
+
+    /// Installs the state that the leader has sent.
+    pub(super) async fn install_state(&self, root: StateView) -> Result<(), ClusterError> {
+        let last = root.applied().map_or(0, Sequence::get);
+        let mut metrics = self.raft.metrics();
+        // The node applies its log also in quarantine; no client sees the result.
+        let applied = metrics.wait_for(|_| self.applied_state.applied_record_index() >= last);
+        match timeout(PEER_REQUEST_TIME_MAX, applied).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_gone)) => return Err(ClusterError::Stopping),
+            Err(_elapsed) => return Err(ClusterError::NotApplied(last)),
+        }
+        let (applied_state, log_store) = (self.applied_state.clone(), self.log_store.clone());
+        tracing::info!(index = last, "installing state from the leader");
+        let repaired =
+            host::blocking(move || applied_state.repair_state(root, |from, to| log_store.entries(from, to)));
+        repaired.await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
+    }
 }

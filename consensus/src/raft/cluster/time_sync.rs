@@ -4,6 +4,7 @@
 //! takes the median of the wall clocks of a majority. Of two clocks it takes the earlier one, so one wrong clock
 //! can delay expiry, but never deletes a key early.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -20,42 +21,78 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 /// A larger difference between the time and the last stamp is logged.
 const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
 
-/// Runs until the node stops.
-pub(super) async fn run(cluster: Cluster) {
-    let log_time = &cluster.0.leadership_state.log_time;
-    while !log_time.is_known() {
-        let asked = Instant::now();
-        let time_ms =
-            if cluster.is_elected() { ask_members(&cluster).await } else { ask_leader(&cluster).await };
-        match time_ms {
-            // A process that was frozen may find an old answer.
-            Some(time_ms) if asked.elapsed() <= cluster.quorum_timeout() => learn(&cluster, time_ms),
-            _ => sleep(cluster.0.timing.heartbeat / 2).await,
-        }
-    }
-    loop {
-        log_time.wait_for_old_stamp().await;
-        let mut is_compared = false;
-        while !is_compared && !cluster.is_elected() {
+impl Cluster {
+    /// Runs until the node stops.
+    pub(super) async fn sync_time(self: Arc<Self>) {
+        let log_time = &self.leadership_state.log_time;
+        while !log_time.is_known() {
             let asked = Instant::now();
-            if let Some(time_ms) = ask_leader(&cluster).await {
-                log_time.follow(time_ms, asked.elapsed());
-                is_compared = true;
+            let time_ms =
+                if self.is_elected() { self.time_of_members().await } else { self.time_of_leader().await };
+            match time_ms {
+                // A process that was frozen may find an old answer.
+                Some(time_ms) if asked.elapsed() <= self.quorum_timeout() => self.learn_time(time_ms),
+                _ => sleep(self.timing.heartbeat / 2).await,
             }
-            sleep(COMPARISON_INTERVAL).await;
+        }
+        loop {
+            log_time.wait_for_old_stamp().await;
+            let mut is_compared = false;
+            while !is_compared && !self.is_elected() {
+                let asked = Instant::now();
+                if let Some(time_ms) = self.time_of_leader().await {
+                    log_time.follow(time_ms, asked.elapsed());
+                    is_compared = true;
+                }
+                sleep(COMPARISON_INTERVAL).await;
+            }
         }
     }
-}
 
-fn learn(cluster: &Cluster, time_ms: u64) {
-    let inner = &*cluster.0;
-    let last_stamp_ms = inner.applied_state.reader().now(0);
-    log_jump(inner.applied_state.reader(), time_ms, last_stamp_ms);
-    inner.leadership_state.log_time.learn(time_ms, last_stamp_ms);
+    fn learn_time(&self, time_ms: u64) {
+        let last_stamp_ms = self.applied_state.reader().now(0);
+        log_jump(self.applied_state.reader(), time_ms, last_stamp_ms);
+        self.leadership_state.log_time.learn(time_ms, last_stamp_ms);
+    }
+
+    /// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its wall clock and reports
+    /// no time, so this node's wall clock is used instead.
+    async fn time_of_leader(&self) -> Option<u64> {
+        let leader = self.listed_leader().ok()?.peer();
+        let info = self.query(&leader, self.quorum_timeout()).await.ok()?;
+        match (info.log_time_ms, info.clock_ms) {
+            (Some(time_ms), _) => Some(time_ms),
+            (None, Some(_)) => None,
+            (None, None) => Some(host::wall_ms()),
+        }
+    }
+
+    /// The time of the log, if a majority answers.
+    async fn time_of_members(self: &Arc<Self>) -> Option<u64> {
+        let own = self.id();
+        let voters = self.voters();
+        let mut missing = voters.len() / 2;
+        let mut calls = JoinSet::new();
+        for listed in voters.into_iter().filter(|listed| listed.node != own) {
+            let this = self.clone();
+            calls.spawn(async move { this.query(&listed.peer(), this.timing.election_max).await });
+        }
+        let mut clocks = vec![host::wall_ms()];
+        let mut known = None;
+        while missing > 0 {
+            if let Ok(Ok(info)) = calls.join_next().await? {
+                missing -= 1;
+                known = known.max(info.log_time_ms);
+                clocks.extend(info.clock_ms);
+            }
+        }
+        clocks.sort_unstable();
+        Some(known.unwrap_or(clocks[(clocks.len() - 1) / 2]))
+    }
 }
 
 /// Logs how many keys expire because much time has passed since the last entry, or a clock is wrong.
-pub(in crate::raft) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: u64, last_stamp_ms: u64) {
+pub(crate) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: u64, last_stamp_ms: u64) {
     if last_stamp_ms == 0 || time_ms.saturating_sub(last_stamp_ms) < LOGGED_JUMP_MS {
         return;
     }
@@ -66,39 +103,4 @@ pub(in crate::raft) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: 
         expired_keys,
         "time has passed since the last write"
     );
-}
-
-/// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its wall clock and reports
-/// no time, so this node's wall clock is used instead.
-async fn ask_leader(cluster: &Cluster) -> Option<u64> {
-    let leader = cluster.listed_leader().ok()?.peer();
-    let info = cluster.query(&leader, cluster.quorum_timeout()).await.ok()?;
-    match (info.log_time_ms, info.clock_ms) {
-        (Some(time_ms), _) => Some(time_ms),
-        (None, Some(_)) => None,
-        (None, None) => Some(host::wall_ms()),
-    }
-}
-
-/// The time of the log, if a majority answers.
-async fn ask_members(cluster: &Cluster) -> Option<u64> {
-    let own = cluster.id();
-    let voters = cluster.voters();
-    let mut missing = voters.len() / 2;
-    let mut calls = JoinSet::new();
-    for listed in voters.into_iter().filter(|listed| listed.node != own) {
-        let cluster = cluster.clone();
-        calls.spawn(async move { cluster.query(&listed.peer(), cluster.0.timing.election_max).await });
-    }
-    let mut clocks = vec![host::wall_ms()];
-    let mut known = None;
-    while missing > 0 {
-        if let Ok(Ok(info)) = calls.join_next().await? {
-            missing -= 1;
-            known = known.max(info.log_time_ms);
-            clocks.extend(info.clock_ms);
-        }
-    }
-    clocks.sort_unstable();
-    Some(known.unwrap_or(clocks[(clocks.len() - 1) / 2]))
 }

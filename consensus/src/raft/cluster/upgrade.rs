@@ -5,12 +5,15 @@
 //! blocks the upgrade. While the leader asks, no member can be added; later the leader refuses nodes whose
 //! release is too old.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vaylix_engine::FeatureLevel;
 
-use super::{Cluster, ClusterError, MemberEntry};
+use super::Cluster;
+use super::error::ClusterError;
+use super::rpc::MemberEntry;
 use crate::identity::NodeId;
 use crate::status::MemberRelease;
 
@@ -25,19 +28,19 @@ impl Cluster {
     /// The highest feature level that this node supports.
     pub(super) fn supported_level(&self) -> FeatureLevel {
         #[cfg(test)]
-        if self.0.leadership_state.injected_fault.is(crate::fault_injection::Fault::EarlierRelease) {
+        if self.leadership_state.injected_fault.is(crate::fault_injection::Fault::EarlierRelease) {
             return FeatureLevel::BASE;
         }
         FeatureLevel::LATEST
     }
 
     /// The releases of all members. A member that does not answer has none.
-    pub(crate) async fn releases(&self) -> Vec<MemberRelease> {
+    pub(crate) async fn releases(self: &Arc<Self>) -> Vec<MemberRelease> {
         let mut releases = Vec::new();
         let mut calls: Vec<_> = Vec::new();
         for listed in self.members() {
-            let cluster = self.clone();
-            calls.push(tokio::spawn(async move { cluster.release_of(listed).await }));
+            let this = self.clone();
+            calls.push(tokio::spawn(async move { this.release_of(listed).await }));
         }
         for call in calls {
             releases.extend(call.await);
@@ -58,7 +61,7 @@ impl Cluster {
 
     /// The highest level that all members of a new cluster support. A founding member that does not answer
     /// counts with the level that it reported at the bootstrap.
-    pub(crate) async fn common_level(&self) -> Option<FeatureLevel> {
+    pub(crate) async fn common_level(self: &Arc<Self>) -> Option<FeatureLevel> {
         let mut common = FeatureLevel::LATEST;
         for MemberRelease { node, supported, .. } in self.releases().await {
             let founding = || self.member(node?.get())?.member.founding_level.map(FeatureLevel::new);
@@ -68,7 +71,7 @@ impl Cluster {
     }
 
     /// The level at which a new cluster begins.
-    pub(crate) async fn initial_level(&self) -> FeatureLevel {
+    pub(crate) async fn initial_level(self: &Arc<Self>) -> FeatureLevel {
         let deadline = Instant::now() + NEW_CLUSTER_TIME_MAX;
         loop {
             if let Some(level) = self.common_level().await {
@@ -85,7 +88,9 @@ impl Cluster {
     ///
     /// # Errors
     /// When a member does not answer or does not support the level, or the membership cannot be locked.
-    pub(crate) async fn prepare_upgrade(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
+    pub(crate) async fn prepare_upgrade(
+        self: &Arc<Self>,
+    ) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
         let guard = self.lock_membership().await?;
         for MemberRelease { name, supported, release, .. } in self.releases().await {
             match (supported, release) {
@@ -102,7 +107,7 @@ impl Cluster {
     /// Refuses a node that could not apply the entries of this cluster.
     pub(super) fn check_release(&self, address: &str, level: u8) -> Result<(), ClusterError> {
         let supported = FeatureLevel::new(level);
-        let current = self.0.applied_state.reader().feature_level();
+        let current = self.applied_state.reader().feature_level();
         if supported < current {
             return Err(ClusterError::TooOld { address: address.to_owned(), supported, current });
         }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 #[derive(Default)]
-pub(crate) struct VoterContacts(Mutex<Contacts>);
+pub(super) struct VoterContacts(Mutex<Contacts>);
 
 #[derive(Default)]
 struct Contacts {

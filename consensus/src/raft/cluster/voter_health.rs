@@ -29,8 +29,8 @@ impl NodeInfo {
 }
 
 impl Cluster {
-    pub(super) fn obstacle(&self) -> Option<Obstacle> {
-        readiness::obstacle(&self.0.log_store.wal().stats(), &self.0.applied_state)
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        readiness::obstacle(&self.log_store.wal().stats(), &self.applied_state)
     }
 
     /// Why this node cannot serve.
@@ -46,7 +46,7 @@ impl Cluster {
 
     /// Whether another voter has told this leader that it can serve.
     pub(super) fn is_reported_ready(&self, node: u64) -> bool {
-        self.0.voter_reports.lock().get(&node).is_some_and(NodeInfo::can_serve)
+        self.voter_reports.lock().get(&node).is_some_and(NodeInfo::can_serve)
     }
 
     /// Whether a member, which may be this node, is known to be unable to store entries.
@@ -54,6 +54,6 @@ impl Cluster {
         if node == self.id() {
             return self.obstacle().is_some_and(Obstacle::is_of_disk);
         }
-        self.0.voter_reports.lock().get(&node).is_some_and(|info| !info.can_store_entries())
+        self.voter_reports.lock().get(&node).is_some_and(|info| !info.can_store_entries())
     }
 }

@@ -3,9 +3,9 @@
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, LogId, Vote};
 
-use super::super::{ClusterError, membership_change, old_copy};
 use super::trio::{CALM, Trio, until};
 use crate::raft::Member;
+use crate::raft::cluster::error::ClusterError;
 
 /// An exit would end the test process.
 #[tokio::test]
@@ -16,7 +16,7 @@ async fn uncommitted_entries_of_another_leader_end_no_node() {
     // An entry counts from its commit, although a paused follower does not apply it.
     trio.node(1).pause_replication().unwrap();
     trio.set_through(&[0], "v").await;
-    let own = until("the commit", || follower.0.log_store.committed().filter(|id| Some(*id) > shared)).await;
+    let own = until("the commit", || follower.log_store.committed().filter(|id| Some(*id) > shared)).await;
     let check = |node| {
         let term = own.leader_id.term;
         let request = AppendEntriesRequest {
@@ -25,7 +25,7 @@ async fn uncommitted_entries_of_another_leader_end_no_node() {
             entries: Vec::new(),
             leader_commit: shared,
         };
-        old_copy::check_history(&follower, &request)
+        follower.check_history(&request)
     };
     check(own.leader_id.node_id - 1).expect("openraft tells a deposed leader of the later vote");
     check(own.leader_id.node_id + 1).expect_err("openraft would take the entry for its own");
@@ -38,7 +38,7 @@ async fn an_empty_node_does_not_replace_a_member_that_responds() {
     let leader = trio.rpc_handler(0).0;
     let members = leader.members();
     let outcome = loop {
-        match membership_change::replace(&leader, 7, Member::new("n2", "elsewhere")).await {
+        match leader.replace(7, Member::new("n2", "elsewhere")).await {
             Err(ClusterError::ChangeInProgress) => tokio::task::yield_now().await,
             outcome => break outcome,
         }

@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep, timeout};
 use vaylix_checker::{History, Input, Operation, Outcome, Output, Report};
 use vaylix_proto::{Command, Expiration, Reply, SetOptions};
 
-use super::super::rpc::{VoteRpc, decode, encode};
 use super::trio::{CALM, HASTY, PATIENCE, Trio};
 use crate::Consistency;
 use crate::View;
 use crate::fault_injection::Fault;
+use crate::raft::cluster::rpc::{VoteRpc, decode, encode};
 use crate::raft::codec;
 use crate::transport::PeerCall;
 

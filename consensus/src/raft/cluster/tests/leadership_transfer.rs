@@ -1,8 +1,8 @@
 //! A leader hands over to another voter.
 
-use super::super::rpc::{ClusterRequest, ClusterResponse, decode, encode};
 use super::trio::{CALM, Trio};
 use crate::MembershipError;
+use crate::raft::cluster::rpc::{ClusterRequest, ClusterResponse, decode, encode};
 use crate::transport::PeerCall;
 
 /// The leader repeats its request until it hears of its successor, which may have won by then.

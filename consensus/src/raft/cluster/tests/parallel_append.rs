@@ -7,9 +7,9 @@ use tokio::time::sleep;
 use vaylix_engine::wal;
 use vaylix_proto::{Code, Command, Reply};
 
-use super::super::rpc::encode;
 use super::trio::{CALM, Trio, set, until};
 use crate::limits::PARALLEL_APPEND_BYTES_MAX;
+use crate::raft::cluster::rpc::encode;
 use crate::raft::codec::Entry;
 use crate::raft::{EntryBody, TypeConfig};
 use crate::transport::PeerCall;
@@ -86,7 +86,7 @@ async fn entries_that_make_no_sense_are_refused() {
     trio.await_applied(leader).await;
     let (handler, caller) = (trio.rpc_handler((leader + 1) % 3), trio.rpc_handler(leader).identity());
     let last = handler.0.last_log().unwrap();
-    let vote = handler.0.0.raft.metrics().borrow().vote;
+    let vote = handler.0.raft.metrics().borrow().vote;
     let entry = |after: u64, bytes: &'static [u8]| Entry {
         log_id: LogId::new(last.leader_id, last.index + after),
         payload: EntryPayload::Normal(EntryBody { time_ms: 1, bytes: Bytes::from_static(bytes) }),

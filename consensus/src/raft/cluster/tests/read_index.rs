@@ -2,10 +2,10 @@
 
 use openraft::Vote;
 
-use super::super::rpc::{ClusterRequest, encode};
 use super::trio::{CALM, ENDLESS, Trio};
 use crate::Consistency;
 use crate::identity::NodeId;
+use crate::raft::cluster::rpc::{ClusterRequest, encode};
 
 #[tokio::test]
 async fn a_linearizable_read_on_a_follower_needs_no_heartbeat() {
@@ -23,7 +23,7 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
     trio.set_through(&[0], "v").await;
     trio.await_applied(0).await;
     let [leader, follower, other] = [0, 1, 2].map(|node| trio.rpc_handler(node).0);
-    let leadership = leader.0.leadership_state.may_write().unwrap();
+    let leadership = leader.leadership_state.may_write().unwrap();
     let confirms = |node, vote: Option<Vote<u64>>| {
         let request = [encode(&ClusterRequest::ReadIndex), vote.as_ref().map(encode).unwrap_or_default()];
         leader.confirm_by_request(NodeId::new(node), &request.concat()).is_some()
@@ -33,8 +33,8 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
     assert!(!confirms(follower.id(), None), "release 0.14 sends no vote");
     assert!(!confirms(follower.id(), Some(Vote::new(leadership.term + 1, other.id()))), "a later leader");
     assert!(!confirms(follower.id(), Some(Vote::new(leadership.term - 1, leader.id()))), "an earlier term");
-    leader.0.peers.commit_notifier.of(7).mark_sent(u64::MAX);
+    leader.peers.commit_notifier.of(7).mark_sent(u64::MAX);
     assert!(!confirms(7, vote), "not a voter");
-    leader.0.leadership_state.resign(leadership);
+    leader.leadership_state.resign(leadership);
     assert!(!confirms(follower.id(), vote), "the leadership has ended");
 }

@@ -8,10 +8,10 @@ use openraft::{CommittedLeaderId, LogId};
 use vaylix_engine::scrub::Watch;
 use vaylix_engine::{FeatureLevel, StorageError, wal};
 
-use super::super::rpc::RejoinRequest;
-use super::super::{ClusterError, rejoin};
 use super::trio::{CALM, Trio, until};
 use crate::raft::Member;
+use crate::raft::cluster::error::ClusterError;
+use crate::raft::cluster::rpc::RejoinRequest;
 use crate::{Node, RepairError};
 
 struct Findings(usize);
@@ -85,7 +85,7 @@ async fn a_quarantined_state_is_never_written() {
     let snapshot = trio.data_dir(1).join("snapshot.bin");
     flip(&snapshot, 130);
     let damaged = std::fs::read(&snapshot).unwrap();
-    assert!(trio.rpc_handler(1).0.0.applied_state.quarantine.impose(1));
+    assert!(trio.rpc_handler(1).0.applied_state.quarantine.impose(1));
     assert_eq!(count_findings(trio.node(1)), 1);
     assert!(matches!(trio.node(1).repair().await, Err(RepairError::Quarantined)));
     trio.node(1).snapshot().await.unwrap_err();
@@ -101,7 +101,7 @@ async fn the_leader_agrees_to_a_rejoin_only_if_the_cluster_needs_nothing_of_the_
     let ask = async |name: &str, address: &str, level, applied| {
         loop {
             let request = RejoinRequest { member: Member::new(name, address), level, applied: Some(applied) };
-            match rejoin::consent(&leader, request).await {
+            match leader.consent(request).await {
                 Err(ClusterError::ChangeInProgress) => tokio::task::yield_now().await,
                 answer => return answer,
             }

@@ -17,12 +17,11 @@ use vaylix_engine::wal::{self, SyncPolicy};
 use vaylix_proto::{Command, Reply, SetOptions};
 
 use super::super::RpcHandler;
-use super::super::rpc::decode;
 use crate::config::{Acknowledge, ClusterConfig, Seed, Timing};
 use crate::error::ProposeError;
 use crate::fatal::end_process;
 use crate::raft::TypeConfig;
-use crate::raft::cluster::vote_round::run_election;
+use crate::raft::cluster::rpc::decode;
 use crate::transport::{Peer, PeerCall, PeerResponseFuture, PeerTransport, Unreachable};
 use crate::{BoxFuture, Config, Node, Payload, Proposal, StartError};
 
@@ -185,7 +184,7 @@ impl Trio {
 
     /// Returns when the node's membership has `count` sets of voters: two in a joint configuration.
     pub(super) async fn wait_for_voter_sets(&self, node: usize, count: usize) {
-        let mut metrics = self.rpc_handler(node).0.0.raft.server_metrics();
+        let mut metrics = self.rpc_handler(node).0.raft.server_metrics();
         let found =
             metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == count);
         timeout(PATIENCE, found).await.expect("as many").unwrap();
@@ -194,7 +193,7 @@ impl Trio {
     /// On a busy machine the first election may fail, and with long election timeouts no other follows by itself.
     async fn elect_first_leader(&self) {
         while timeout(Duration::from_secs(5), self.leader()).await.is_err() {
-            run_election(&self.rpc_handler(0).0).await.unwrap();
+            self.rpc_handler(0).0.run_election().await.unwrap();
         }
     }
 

@@ -182,7 +182,7 @@ async fn no_entry_follows_a_costly_one() {
 #[tokio::test]
 async fn a_follower_of_an_earlier_release_gets_one_message_at_a_time() {
     let trio = start_apart().await;
-    let peers = trio.rpc_handler(0).0.0.peers.clone();
+    let peers = trio.rpc_handler(0).0.peers.clone();
     trio.node(2).inject(Fault::EarlierRelease);
     let id = trio.node(2).identity().node.get();
     until("the leader knows", || (!peers.takes_window(id)).then_some(())).await;
