@@ -347,9 +347,10 @@ impl PeerReplicator {
     ) -> Result<A, CallError> {
         let answer = self.transport.call(&self.peer, call, body, time_max).await;
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
-        let answer: RaftResponse<A> =
-            rmp_serde::from_slice(&answer).map_err(|error| NetworkError::new(&error))?;
-        answer.into_result().map_err(|error| NetworkError::new(&error).into())
+        match rmp_serde::from_slice(&answer).map_err(|error| NetworkError::new(&error))? {
+            RaftResponse::Ok(response) => Ok(response),
+            RaftResponse::Err(_) => Err(NetworkError::new(&io::Error::other("Raft has failed there")).into()),
+        }
     }
 }
 

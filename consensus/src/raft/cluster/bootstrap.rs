@@ -25,9 +25,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::error::ClusterError;
+use super::Cluster;
+use super::error::{ClusterError, RpcError};
 use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
-use super::{Cluster, RpcError};
 use crate::config::Seed;
 use crate::error::StartError;
 use crate::fatal::refuse_data;
@@ -248,8 +248,7 @@ impl Cluster {
         let query = async |peer: Peer| self.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
         for known in self.members().into_iter().filter(|listed| listed.node != own) {
             let Some(found) = query(known.peer()).await else { continue };
-            let Some(leader) = found.leader else { continue };
-            let Some(listed) = found.members.iter().find(|listed| listed.node == leader) else { continue };
+            let Some(listed) = found.leader_entry() else { continue };
             // Only the leader itself is sure to have the newest membership.
             let Some(leader) = query(listed.peer()).await else { continue };
             if leader.leader == Some(leader.node) {
@@ -266,7 +265,10 @@ impl Cluster {
     async fn reconcile_membership(self: &Arc<Self>) -> Result<(), ClusterError> {
         if self.leadership_state.may_write().is_some() {
             self.update_own_address().await?;
-            self.finish_change().await?;
+            // A change in progress on this node finishes by itself.
+            if let Ok(_guard) = self.membership_lock.try_lock() {
+                self.finish_joint_config().await?;
+            }
             return self.remove_replaced_id().await;
         }
         let members = self.members();
@@ -429,8 +431,7 @@ impl Cluster {
                     address: other.member.addr.clone(),
                 });
             }
-            let Some(leader) = info.leader else { continue };
-            let Some(leader) = info.members.iter().find(|listed| listed.node == leader) else { continue };
+            let Some(leader) = info.leader_entry() else { continue };
             if !is_listed && self.config.joins {
                 return self.ask_to_join(leader).await;
             }

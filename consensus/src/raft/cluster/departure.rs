@@ -4,15 +4,13 @@
 //! never take the same spare vote: each first reports [`Departure::Leaving`], and then queries the members again. The
 //! later of the two finds the earlier one leaving or gone. If both see each other, both retry after a random time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::rpc::{MemberEntry, NodeInfo};
+use super::rpc::{Departure, MemberEntry, NodeInfo, Reports};
 use super::voter_health::STATE_DIVERGED;
 use super::{Cluster, PHASE_LAG_ENTRIES};
 use crate::host;
@@ -30,15 +28,6 @@ const QUORUM_LOST_TIME: Duration = Duration::from_secs(10);
 
 /// How often an unchanged reason for the wait is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// How far a node is on its way to shutting down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Departure {
-    /// The node keeps serving, and other nodes can rely on its vote.
-    Waiting,
-    /// The node may stop at any moment.
-    Leaving,
-}
 
 /// Whether a node may shut down.
 #[derive(Debug, PartialEq, Eq)]
@@ -104,12 +93,7 @@ impl Cluster {
     async fn query_verdict(self: &Arc<Self>) -> Verdict {
         // A removed node still has the membership from before its removal.
         let members = if self.leadership_state.is_removed() { Vec::new() } else { self.members() };
-        let mut queries = JoinSet::new();
-        for node in members.iter().map(|listed| listed.node) {
-            let this = self.clone();
-            queries.spawn(async move { this.query_member(node).await });
-        }
-        let reports = queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect();
+        let reports = self.query_all(members.clone()).await;
         decide(self.id(), &members, &reports, |nodes| self.is_quorum(nodes))
     }
 }
@@ -118,7 +102,7 @@ impl Cluster {
 fn decide(
     own: u64,
     members: &[MemberEntry],
-    reports: &BTreeMap<u64, NodeInfo>,
+    reports: &Reports,
     is_quorum: impl Fn(&BTreeSet<u64>) -> bool,
 ) -> Verdict {
     let stop = |reason, after| Verdict::Stop { reason, after };

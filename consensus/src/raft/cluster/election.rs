@@ -10,20 +10,19 @@
 //! another node can lead. A node with a diverged state becomes a candidate after a still longer time. Its log
 //! is correct, and it replicates the end of that log before it steps down again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Cluster;
 use super::heartbeat::leads;
 use super::rpc::{MemberEntry, VoteRpc};
-use super::{Cluster, peer};
 use crate::config::Timing;
 use crate::host;
 use crate::raft::membership::is_quorum;
-use crate::transport::PeerCall;
 
 /// A drained node becomes a candidate after this many maximum election timeouts without a leader.
 const DRAINED_CANDIDATE_AFTER: u32 = 5;
@@ -141,43 +140,21 @@ impl Cluster {
 
     /// Runs a pre-vote: whether a majority would vote for this node.
     async fn run_pre_vote(self: &Arc<Self>) -> bool {
-        let own = self.id();
-        let membership =
-            self.raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
-        // openraft does not respond while it waits for the disk, and such a node should not lead.
-        let Ok(Ok(membership)) = timeout(self.disk_timeout(), membership).await else { return false };
-        let last_log = self.last_log();
+        let Some((_, membership)) = self.raft_state().await else { return false };
         let leader_contact = self.contact().last();
-        let mut responses = JoinSet::new();
-        let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
-        for (node, member) in membership.nodes().filter(|(node, _)| **node != own && voters.contains(node)) {
-            let (this, peer, node) = (self.clone(), peer(*node, member), *node);
-            responses.spawn(async move {
-                let request = VoteRpc::PreVote { node: own, last_log };
-                let wait = this.timing.election_min;
-                (node, this.call::<bool>(&peer, PeerCall::Vote, &request, wait).await)
-            });
-        }
-        let mut granted = std::collections::BTreeSet::from([own]);
-        loop {
-            if is_quorum(&membership, &granted) {
-                return true;
-            }
-            match responses.join_next().await {
-                Some(Ok((node, Ok(is_granted)))) => {
-                    self.voter_contacts.record(leader_contact, node, true);
-                    if is_granted {
-                        granted.insert(node);
-                    }
-                }
-                Some(Ok((node, Err(error)))) => {
-                    self.voter_contacts.record(leader_contact, node, false);
-                    tracing::debug!(node, %error, "pre-vote request failed");
-                }
-                Some(Err(_)) => {}
-                None => return false,
+        let request = VoteRpc::PreVote { node: self.id(), last_log: self.last_log() };
+        let mut calls = self.call_voters::<bool>(&membership, &request, self.timing.election_min);
+        let mut granted = BTreeSet::from([self.id()]);
+        while !is_quorum(&membership, &granted) {
+            let Some(joined) = calls.join_next().await else { return false };
+            let Ok((node, response)) = joined else { continue };
+            self.voter_contacts.record(leader_contact, node, response.is_ok());
+            match response {
+                Ok(is_granted) => granted.extend(is_granted.then_some(node)),
+                Err(error) => tracing::debug!(node, %error, "pre-vote request failed"),
             }
         }
+        true
     }
 }
 

@@ -2,9 +2,9 @@
 
 use vaylix_engine::FeatureLevel;
 
-use super::RpcError;
 use crate::error::ProposeError;
 use crate::identity::ClusterId;
+use crate::transport::Unreachable;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClusterError {
@@ -187,5 +187,20 @@ pub(crate) enum ClusterError {
 impl ClusterError {
     pub(super) fn failed(error: impl std::fmt::Display) -> Self {
         Self::Failed(error.to_string())
+    }
+}
+
+/// A request to another node failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RpcError {
+    #[error("{}", .0.reason)]
+    Unreachable(Unreachable),
+    #[error("unexpected response type")]
+    UnexpectedResponse,
+}
+
+impl RpcError {
+    pub(super) fn is_of_another_cluster(&self) -> bool {
+        matches!(self, Self::Unreachable(error) if error.is_of_another_cluster())
     }
 }

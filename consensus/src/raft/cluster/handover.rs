@@ -13,15 +13,12 @@
 //! leader may be behind the same firewall, and the two would pass leadership back and forth. Such nodes get no entry
 //! from the successor, so they cannot be elected afterwards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tokio::task::JoinSet;
-
 use super::Cluster;
-use super::departure::Departure;
-use super::rpc::NodeInfo;
+use super::rpc::{Departure, NodeInfo, Reports};
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::{clock, host};
 
@@ -51,15 +48,22 @@ impl Cluster {
         self.voter_reports.lock().get(&node)?.secret_count
     }
 
+    /// Polls the voters that respond to this node's heartbeats. A follower sends none, so it gets no reports.
+    async fn poll_voters(self: &Arc<Self>) {
+        self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
+        let mut voters = self.voters();
+        voters.retain(|voter| !self.is_unresponsive(voter.node, self.quorum_timeout()));
+        let reports = self.query_all(voters).await;
+        self.disk_speed.record_peers(reports.values());
+        *self.voter_reports.lock() = reports;
+    }
+
     /// Runs until the node stops.
     pub(super) async fn run_handover(self: Arc<Self>) {
         let mut ticks = clock::ticks(self.timing.election_min);
         loop {
             ticks.tick().await;
-            self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
-            let reports = self.query_voters().await;
-            self.disk_speed.record_peers(reports.values());
-            *self.voter_reports.lock() = reports;
+            self.poll_voters().await;
             self.resign_if_useless();
             if !has_fault!(self.leadership_state, UnreadyLeaderStays) {
                 self.hand_over().await;
@@ -77,18 +81,6 @@ impl Cluster {
         let dir = self.log_store.dir().clone();
         let space = host::blocking(move || dir.space()).await;
         matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
-    }
-
-    /// Queries the voters that answer this node's heartbeats. Empty on a follower, which sends no heartbeats.
-    async fn query_voters(self: &Arc<Self>) -> BTreeMap<u64, NodeInfo> {
-        let mut queries = JoinSet::new();
-        for voter in self.voters() {
-            if !self.is_unresponsive(voter.node, self.quorum_timeout()) {
-                let this = self.clone();
-                queries.spawn(async move { this.query_member(voter.node).await });
-            }
-        }
-        queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
     }
 
     /// Resigns if this leader cannot serve its clients, and the other voters could.
@@ -154,7 +146,7 @@ impl Cluster {
 }
 
 /// The voters that can store entries, with enough margin for a leader to risk an election.
-fn electors(own: &NodeInfo, reports: &BTreeMap<u64, NodeInfo>) -> BTreeSet<u64> {
+fn electors(own: &NodeInfo, reports: &Reports) -> BTreeSet<u64> {
     let has_space = |info: &&NodeInfo| {
         // Releases up to 0.13 report neither their disk nor this index. They store the same log as this node.
         let known = if info.applied_index.is_some() { info } else { own };
@@ -170,7 +162,7 @@ mod tests {
     #[test]
     fn a_voter_that_cannot_report_its_disk_counts_as_full_beside_a_full_leader() {
         let info = |node, applied_index| NodeInfo { node, applied_index, ..NodeInfo::default() };
-        let reports = BTreeMap::from([(2, info(2, None)), (3, info(3, Some(7)))]);
+        let reports = Reports::from([(2, info(2, None)), (3, info(3, Some(7)))]);
         let own = info(1, Some(7));
         assert_eq!(electors(&own, &reports), [1, 2, 3].into());
         let full = NodeInfo { has_bad_disk: true, reason_not_to_lead: Some("disk_full".into()), ..own };

@@ -13,7 +13,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -23,17 +23,14 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Cluster, peer};
+use super::Cluster;
+use super::rpc::{MemberEntry, RaftResponse};
 use crate::clock;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
-use crate::raft::{TypeConfig, codec, raft_status};
+use crate::raft::{Member, TypeConfig, codec, raft_status};
 use crate::transport::{Peer, PeerCall};
-
-/// A leader may go without a quorum for 3/2 of the maximum election timeout.
-const QUORUM_TIMEOUT_NUMERATOR: u32 = 3;
-const QUORUM_TIMEOUT_DENOMINATOR: u32 = 2;
 
 /// The heartbeats of this node while it leads.
 #[derive(Default)]
@@ -82,7 +79,9 @@ impl Heartbeats {
     pub(crate) fn has_quorum(&self, within: Duration) -> bool {
         let state = self.state.lock();
         let now = Instant::now();
-        state.last_quorum_ack(now).is_some_and(|last_ack| now.duration_since(last_ack) < within)
+        let Some(LeaderId { node: own, .. }) = state.leadership else { return false };
+        let last_ack = |id| if id == own { Some(now) } else { Some(state.peers.get(&id)?.last_ack) };
+        state.quorum_of(last_ack).is_some_and(|last_ack| now.duration_since(last_ack) < within)
     }
 
     /// Time since a member's last response; `None` for a node that gets no heartbeats.
@@ -98,10 +97,6 @@ impl Heartbeats {
     /// When this node sent the last heartbeat of its current leadership.
     pub(super) fn last_heartbeat_sent(&self) -> Option<Instant> {
         self.state.lock().last_sent
-    }
-
-    fn record_sent(&self, at: Instant) {
-        self.state.lock().last_sent = Some(at);
     }
 
     /// Updates the leadership, the voters and the peers. A new leadership begins without any acknowledgement.
@@ -140,7 +135,7 @@ impl Heartbeats {
         state.leadership == Some(leadership) && state.disk_liveness.is_some_and(|at| at.elapsed() < within)
     }
 
-    fn record_ack(&self, leadership: LeaderId, own: u64, node: u64, read_id: u64, sent: Instant) {
+    fn record_ack(&self, leadership: LeaderId, node: u64, read_id: u64, sent: Instant) {
         let mut state = self.state.lock();
         if state.leadership != Some(leadership) {
             return;
@@ -152,7 +147,7 @@ impl Heartbeats {
             peer.round_trip.record(sent.elapsed());
         }
         let read_id = state.quorum_of(|id| {
-            if id == own { Some(u64::MAX) } else { state.peers.get(&id).map(|peer| peer.read_id) }
+            if id == leadership.node { Some(u64::MAX) } else { state.peers.get(&id).map(|peer| peer.read_id) }
         });
         drop(state);
         let next = ReadConfirmation { leadership: Some(leadership), read_id: read_id.unwrap_or(0) };
@@ -167,12 +162,6 @@ impl Heartbeats {
 }
 
 impl HeartbeatState {
-    /// When the last heartbeats that a majority has acknowledged were sent; `None` if this node does not lead.
-    fn last_quorum_ack(&self, now: Instant) -> Option<Instant> {
-        let own = self.leadership?.node;
-        self.quorum_of(|id| if id == own { Some(now) } else { self.peers.get(&id).map(|peer| peer.last_ack) })
-    }
-
     /// The highest value that a majority of each configuration in force has reached.
     fn quorum_of<T: Ord + Copy>(&self, value: impl Fn(u64) -> Option<T>) -> Option<T> {
         let reached = |voters: &BTreeSet<u64>| {
@@ -251,7 +240,7 @@ impl Cluster {
 
     /// How long a leader may go without responses of a majority.
     pub(super) fn quorum_timeout(&self) -> Duration {
-        self.timing.election_max * QUORUM_TIMEOUT_NUMERATOR / QUORUM_TIMEOUT_DENOMINATOR
+        self.timing.election_max * 3 / 2
     }
 
     pub(crate) fn not_leader(&self) -> ReadError {
@@ -294,7 +283,6 @@ impl Cluster {
 
     /// Keeps one heartbeat task per peer while this node leads. Runs until the node stops.
     pub(super) async fn lead(self: Arc<Self>) {
-        let own = self.id();
         let mut metrics = self.raft.server_metrics();
         let mut tasks = BTreeMap::new();
         let mut logged = None;
@@ -310,19 +298,7 @@ impl Cluster {
                 logged = Some((current.current_leader, current.vote.leader_id.term));
                 self.log_leader_change(current.current_leader, current.vote.leader_id.term);
             }
-            let membership = current.membership_config.membership();
-            let others = || membership.nodes().filter(|(node, _)| leadership.is_some() && **node != own);
-            let peers = others().map(|(node, _)| *node).collect();
-            self.heartbeats.update(leadership, membership.get_joint_config().clone(), &peers);
-            // Abort the tasks that belong to an earlier leadership or an outdated address.
-            let wanted =
-                || others().filter_map(|(node, member)| Some((leadership?, *node, peer(*node, member))));
-            tasks.retain(|key, _| wanted().any(|wanted| wanted == *key));
-            for key in wanted() {
-                tasks.entry(key).or_insert_with_key(|(leadership, node, peer)| {
-                    AbortOnDrop(tokio::spawn(self.clone().heartbeat_loop(*leadership, *node, peer.clone())))
-                });
-            }
+            self.update_heartbeats(&mut tasks, leadership, current.membership_config.membership());
             if leadership.is_none() {
                 quarantined_since = None;
             }
@@ -402,14 +378,13 @@ impl Cluster {
 
     /// Sends heartbeats to one peer until the task is aborted.
     async fn heartbeat_loop(self: Arc<Self>, leadership: LeaderId, node: u64, peer: Peer) {
-        use std::sync::atomic::Ordering::Relaxed;
         let mut newest_read_id = self.heartbeats.newest_read_id.subscribe();
         let peer_commit = self.peers.commit_notifier.of(node);
         loop {
             let read_id = *newest_read_id.borrow_and_update();
             let sent = Instant::now();
             if self.may_send_heartbeats(leadership) {
-                self.heartbeats.record_sent(sent);
+                self.heartbeats.state.lock().last_sent = Some(sent);
                 let (matched, committed) = {
                     let metrics = self.raft.metrics();
                     let metrics = metrics.borrow();
@@ -430,18 +405,19 @@ impl Cluster {
                     entries: Vec::new(),
                     leader_commit: committed,
                 };
-                match self.call_raft(&peer, PeerCall::Heartbeat, &request, self.timing.election_max).await {
-                    Ok(AppendEntriesResponse::<u64>::HigherVote(_)) => {
+                let call = self.call(&peer, PeerCall::Heartbeat, &request, self.timing.election_max);
+                match call.await {
+                    Ok(RaftResponse::Ok(AppendEntriesResponse::<u64>::HigherVote(_))) => {
                         // openraft must learn of the higher vote too. Its own heartbeat will get the same
                         // response.
                         if self.raft.trigger().heartbeat().await.is_err() {
                             return;
                         }
                     }
-                    Ok(_) => self.heartbeats.record_ack(leadership, leadership.node, node, read_id, sent),
-                    Err(error) => {
-                        tracing::debug!(node, %error, "heartbeat failed");
-                        self.heartbeats.failed.fetch_add(1, Relaxed);
+                    Ok(RaftResponse::Ok(_)) => self.heartbeats.record_ack(leadership, node, read_id, sent),
+                    failure => {
+                        tracing::debug!(node, ?failure, "heartbeat failed");
+                        self.heartbeats.failed.fetch_add(1, Ordering::Relaxed);
                         // A read that waits must not make this task spin.
                         sleep_until(sent + self.timing.heartbeat).await;
                         continue;
@@ -453,6 +429,26 @@ impl Cluster {
                 changed = newest_read_id.changed() => if changed.is_err() { return },
                 () = peer_commit.wait_until_due() => {}
             }
+        }
+    }
+
+    /// Keeps one of the `tasks` for each other member while this node leads.
+    fn update_heartbeats(
+        self: &Arc<Self>,
+        tasks: &mut BTreeMap<(LeaderId, u64, Peer), AbortOnDrop>,
+        leadership: Option<LeaderId>,
+        membership: &openraft::Membership<u64, Member>,
+    ) {
+        let others = MemberEntry::list(membership).into_iter().filter(|to| to.node != self.id());
+        let wanted: Vec<_> = others.filter_map(|to| Some((leadership?, to.node, to.peer()))).collect();
+        let nodes = wanted.iter().map(|(_, node, _)| *node).collect();
+        self.heartbeats.update(leadership, membership.get_joint_config().clone(), &nodes);
+        // Abort the tasks that belong to an earlier leadership or an outdated address.
+        tasks.retain(|key, _| wanted.contains(key));
+        for key in wanted {
+            tasks.entry(key).or_insert_with_key(|(leadership, node, peer)| {
+                AbortOnDrop(tokio::spawn(self.clone().heartbeat_loop(*leadership, *node, peer.clone())))
+            });
         }
     }
 }
@@ -494,11 +490,11 @@ mod tests {
     async fn a_read_id_is_confirmed_by_a_majority_and_not_before() {
         let heartbeats = leading(&[&[1, 2, 3, 4, 5]], &[2, 3, 4, 5]);
         let now = Instant::now();
-        heartbeats.record_ack(ME, 1, 2, 7, now);
+        heartbeats.record_ack(ME, 2, 7, now);
         assert_eq!(confirmed(&heartbeats), 0, "two of five");
-        heartbeats.record_ack(ME, 1, 3, 5, now);
+        heartbeats.record_ack(ME, 3, 5, now);
         assert_eq!(confirmed(&heartbeats), 5, "three of five have seen the fifth, two the seventh");
-        heartbeats.record_ack(ME, 1, 4, 9, now);
+        heartbeats.record_ack(ME, 4, 9, now);
         assert_eq!(confirmed(&heartbeats), 7);
     }
 
@@ -506,10 +502,10 @@ mod tests {
     async fn both_configurations_of_a_change_must_agree() {
         let heartbeats = leading(&[&[1, 2, 3], &[1, 4, 5]], &[2, 3, 4, 5]);
         let now = Instant::now();
-        heartbeats.record_ack(ME, 1, 2, 4, now);
-        heartbeats.record_ack(ME, 1, 3, 4, now);
+        heartbeats.record_ack(ME, 2, 4, now);
+        heartbeats.record_ack(ME, 3, 4, now);
         assert_eq!(confirmed(&heartbeats), 0, "all of the one are none of the other");
-        heartbeats.record_ack(ME, 1, 5, 3, now);
+        heartbeats.record_ack(ME, 5, 3, now);
         assert_eq!(confirmed(&heartbeats), 3);
     }
 
@@ -517,10 +513,10 @@ mod tests {
     async fn acks_of_another_leadership_and_of_learners_confirm_nothing() {
         let heartbeats = leading(&[&[1, 2, 3]], &[2, 3, 9]);
         let now = Instant::now();
-        heartbeats.record_ack(LeaderId { term: 2, node: 1 }, 1, 2, 4, now);
-        heartbeats.record_ack(ME, 1, 9, 4, now);
+        heartbeats.record_ack(LeaderId { term: 2, node: 1 }, 2, 4, now);
+        heartbeats.record_ack(ME, 9, 4, now);
         assert_eq!(confirmed(&heartbeats), 0);
-        heartbeats.record_ack(ME, 1, 2, 4, now);
+        heartbeats.record_ack(ME, 2, 4, now);
         assert_eq!(confirmed(&heartbeats), 4);
         heartbeats.update(
             Some(LeaderId { term: 4, node: 1 }),
@@ -528,7 +524,7 @@ mod tests {
             &BTreeSet::from([2, 3]),
         );
         assert!(!heartbeats.is_disk_live(ME, Duration::from_secs(60)));
-        heartbeats.record_ack(ME, 1, 3, 8, now);
+        heartbeats.record_ack(ME, 3, 8, now);
         assert_eq!(confirmed(&heartbeats), 4, "late, for a leadership that is over");
     }
 }

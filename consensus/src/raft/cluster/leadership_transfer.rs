@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::error::ClusterError;
+use super::Cluster;
+use super::error::{ClusterError, RpcError};
 use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
-use super::{Cluster, RpcError};
 use crate::leadership::LeaderId;
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::raft_status::matched;

@@ -98,7 +98,7 @@ impl Cluster {
                     self.transfer_leadership().await?;
                     ClusterError::LeadsAgain
                 }
-                _ => match self.request_removal(listed.node).await {
+                _ => match self.ask_leader(&ClusterRequest::Remove { node: listed.node }).await {
                     Ok(()) => return Ok(()),
                     Err(refusal) => refusal,
                 },
@@ -110,41 +110,19 @@ impl Cluster {
         }
     }
 
-    /// Asks the new leader to remove a member.
-    async fn request_removal(&self, node: u64) -> Result<(), ClusterError> {
-        self.delegate(&self.listed_leader()?, &ClusterRequest::Remove { node }).await
-    }
-
     /// Asks the leader to transfer its leadership to this node.
-    ///
-    /// # Errors
-    /// When no leader is known, or the leader refuses or does not answer.
     pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
-        let request = ClusterRequest::TransferLeadership { to: self.id() };
-        self.delegate(&self.listed_leader()?, &request).await
+        self.ask_leader(&ClusterRequest::TransferLeadership { to: self.id() }).await
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
     pub(super) async fn update_own_address(&self) -> Result<(), ClusterError> {
-        let own = self.id();
-        let listed = self.members();
-        let wanted = self.as_member();
-        if listed.len() != 1
-            || listed
-                .iter()
-                .any(|listed| listed.node == own && listed.member.has_same_name_and_address(&wanted))
-        {
+        let (own, wanted) = (self.id(), self.as_member());
+        let [only] = &self.members()[..] else { return Ok(()) };
+        if only.node == own && only.member.has_same_name_and_address(&wanted) {
             return Ok(());
         }
         self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(own, wanted)])), true).await
-    }
-
-    /// Finishes a change of voters that another leader began, or whose caller is gone. A joint configuration
-    /// needs two majorities, and so tolerates fewer failures.
-    pub(super) async fn finish_change(&self) -> Result<(), ClusterError> {
-        // A change in progress on this node finishes by itself.
-        let Ok(_guard) = self.membership_lock.try_lock() else { return Ok(()) };
-        self.finish_joint_config().await
     }
 
     /// Removes one silent id that has the name of a voter that answers.
@@ -183,10 +161,11 @@ impl Cluster {
         Err(ClusterError::StillReachable(name.to_owned()))
     }
 
-    async fn finish_joint_config(&self) -> Result<(), ClusterError> {
-        let configs =
-            self.raft.server_metrics().borrow().membership_config.membership().get_joint_config().clone();
-        let [_, .., wanted] = &configs[..] else { return Ok(()) };
+    /// Finishes a change of voters that another leader began, or whose caller is gone. A joint configuration
+    /// needs two majorities, and so tolerates fewer failures.
+    pub(super) async fn finish_joint_config(&self) -> Result<(), ClusterError> {
+        let newest = self.newest_membership();
+        let [_, .., wanted] = &newest.membership().get_joint_config()[..] else { return Ok(()) };
         if !wanted.contains(&self.id()) {
             self.transfer_leadership().await?;
             return Err(ClusterError::InterruptedChange);
@@ -230,10 +209,6 @@ impl Cluster {
             return Ok(());
         }
         self.commit_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
-    }
-
-    fn voters_without(&self, nodes: &[u64]) -> BTreeSet<u64> {
-        self.voters().iter().map(|listed| listed.node).filter(|voter| !nodes.contains(voter)).collect()
     }
 
     async fn wait_until_caught_up(&self, node: u64, member: &Member) -> Result<(), ClusterError> {

@@ -110,26 +110,25 @@ pub(crate) mod vote_round;
 mod voter_contact;
 mod voter_health;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use openraft::{LogId, StoredMembership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::{AbortHandle, JoinSet};
 
 pub use self::append_queue::AppendQueue;
-use self::departure::Departure;
 use self::disk_speed::DiskSpeed;
-use self::error::ClusterError;
+use self::error::{ClusterError, RpcError};
 use self::forwarding::Forwarding;
 use self::heartbeat::{Heartbeats, leads};
 use self::reachability::{Link, Reachability};
 use self::read_round::ReadRounds;
 use self::rpc::{
-    ClusterRequest, ClusterResponse, MemberContact, MemberEntry, NodeInfo, RaftFailed, RaftResponse, decode,
-    encode,
+    ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, Reports, decode, encode,
 };
 pub use self::rpc_handler::RpcHandler;
 use self::rpc_handler::{Heartbeat, PENDING_MAX};
@@ -152,8 +151,8 @@ use crate::raft::network::PeerReplicators;
 use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
 use crate::raft::{Member, Raft, codec};
 use crate::status::{ClusterStatus, Fill, ListedMember, MemberStatus, PeerCounts, Phase, Role};
-use crate::transport::{NodeIdentity, Peer, PeerCall, Unreachable};
-use crate::{clock, host};
+use crate::transport::{NodeIdentity, Peer, PeerCall};
+use crate::{BoxFuture, clock, host};
 
 /// A follower that is more than this many entries behind is reported as catching up.
 const PHASE_LAG_ENTRIES: u64 = 1_000;
@@ -174,7 +173,7 @@ pub(crate) struct Cluster {
     reachability: Reachability,
     voter_contacts: VoterContacts,
     /// The latest reports of the other voters to this leader. Voters that did not respond are absent.
-    voter_reports: parking_lot::Mutex<BTreeMap<u64, NodeInfo>>,
+    voter_reports: parking_lot::Mutex<Reports>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -205,23 +204,6 @@ pub(crate) struct Cluster {
     acked_heartbeats: tokio::sync::mpsc::Sender<Heartbeat>,
     /// Permits for messages of leaders that wait for openraft, which waits for the disk.
     pending_permits: tokio::sync::Semaphore,
-}
-
-/// A request to another node failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RpcError {
-    #[error("{}", .0.reason)]
-    Unreachable(Unreachable),
-    #[error("unexpected response type")]
-    UnexpectedResponse,
-    #[error(transparent)]
-    RaftFailed(#[from] RaftFailed),
-}
-
-impl RpcError {
-    fn is_of_another_cluster(&self) -> bool {
-        matches!(self, Self::Unreachable(error) if error.is_of_another_cluster())
-    }
 }
 
 impl Cluster {
@@ -268,24 +250,21 @@ impl Cluster {
         });
         cluster.leadership_state.set_raft_view(cluster.raft_view());
         cluster.peers.transport.set_handler(cluster.rpc_handler());
-        let spawn = |name: &'static str, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>| {
-            tokio::spawn(no_panic_in_task(name, task)).abort_handle()
-        };
         let tasks = vec![
-            spawn("heartbeat task", Box::pin(cluster.clone().lead())),
-            spawn("connection task", Box::pin(cluster.clone().keep_connections_open())),
-            spawn("catch-up task", Box::pin(cluster.clone().catch_up_after_step_down())),
-            spawn("election task", Box::pin(cluster.clone().run_election_timer())),
-            spawn("handover task", Box::pin(cluster.clone().run_handover())),
-            spawn("stall task", Box::pin(cluster.clone().detect_stalls())),
-            spawn("reachability task", Box::pin(cluster.clone().poll_link())),
-            spawn("leader loss task", Box::pin(cluster.clone().detect_leader_loss())),
-            spawn("disk speed task", Box::pin(cluster.clone().measure_disk())),
-            spawn("time task", Box::pin(cluster.clone().sync_time())),
-            spawn("bootstrap task", Box::pin(cluster.clone().maintain())),
-            spawn("state check task", Box::pin(cluster.clone().check_states())),
-            spawn("state repair task", Box::pin(cluster.clone().repair_state())),
-            spawn("received-heartbeat task", Box::pin(cluster.clone().forward_heartbeats(acked_receiver))),
+            spawn("heartbeat task", cluster.clone().lead()),
+            spawn("connection task", cluster.clone().keep_connections_open()),
+            spawn("catch-up task", cluster.clone().catch_up_after_step_down()),
+            spawn("election task", cluster.clone().run_election_timer()),
+            spawn("handover task", cluster.clone().run_handover()),
+            spawn("stall task", cluster.clone().detect_stalls()),
+            spawn("reachability task", cluster.clone().poll_link()),
+            spawn("leader loss task", cluster.clone().detect_leader_loss()),
+            spawn("disk speed task", cluster.clone().measure_disk()),
+            spawn("time task", cluster.clone().sync_time()),
+            spawn("bootstrap task", cluster.clone().maintain()),
+            spawn("state check task", cluster.clone().check_states()),
+            spawn("state repair task", cluster.clone().repair_state()),
+            spawn("received-heartbeat task", cluster.clone().forward_heartbeats(acked_receiver)),
         ];
         (cluster, tasks)
     }
@@ -401,18 +380,13 @@ impl Cluster {
         }
     }
 
-    /// The members in the newest membership that this node has.
+    /// The newest membership that this node has.
+    fn newest_membership(&self) -> Arc<StoredMembership<u64, Member>> {
+        self.raft.server_metrics().borrow().membership_config.clone()
+    }
+
     fn members(&self) -> Vec<MemberEntry> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        let membership = metrics.membership_config.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let listed = |(node, member): (&u64, &Member)| MemberEntry {
-            node: *node,
-            member: member.clone(),
-            voter: voters.contains(node),
-        };
-        membership.nodes().map(listed).collect()
+        MemberEntry::list(self.newest_membership().membership())
     }
 
     fn member(&self, node: u64) -> Option<MemberEntry> {
@@ -436,9 +410,7 @@ impl Cluster {
 
     /// Whether these nodes are a quorum in the newest membership that this node has.
     fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        is_quorum(metrics.membership_config.membership(), nodes)
+        is_quorum(self.newest_membership().membership(), nodes)
     }
 
     /// How long this node waits for its own disk before it leaves leadership to another node.
@@ -542,15 +514,11 @@ impl Cluster {
     }
 
     /// Records a commit index that a leader reported.
-    fn update_commit_index(&self, committed: Option<openraft::LogId<u64>>) {
-        if let Some(committed) = committed {
-            self.leadership_state.record_commit_index(codec::sequence(committed.index).get());
-            self.advance_commit_index(committed);
+    fn update_commit_index(&self, committed: Option<LogId<u64>>) {
+        if committed.is_some() {
+            self.leadership_state.record_commit_index(codec::record_index(committed));
+            self.leadership_state.advance_commit_index(codec::record_index(committed));
         }
-    }
-
-    fn advance_commit_index(&self, committed: openraft::LogId<u64>) {
-        self.leadership_state.advance_commit_index(codec::sequence(committed.index).get());
     }
 
     fn last_log(&self) -> Option<openraft::LogId<u64>> {
@@ -660,18 +628,6 @@ impl Cluster {
         decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 
-    /// Sends a request that the peer's openraft answers, and turns a failure of openraft into an error.
-    async fn call_raft<A: DeserializeOwned>(
-        &self,
-        peer: &Peer,
-        call: PeerCall,
-        request: &impl Serialize,
-        timeout: Duration,
-    ) -> Result<A, RpcError> {
-        let response: RaftResponse<A> = self.call(peer, call, request, timeout).await?;
-        Ok(response.into_result()?)
-    }
-
     /// Asks another member to execute a request, and waits for the result.
     async fn delegate(&self, to: &MemberEntry, request: &ClusterRequest) -> Result<(), ClusterError> {
         match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
@@ -710,17 +666,31 @@ impl Cluster {
     }
 
     pub(crate) async fn is_archive_announced(self: &Arc<Self>, location: &str) -> bool {
+        let reports = self.query_all(self.members()).await;
+        reports.values().any(|info| info.archive.as_deref() == Some(location))
+    }
+
+    fn voters_without(&self, nodes: &[u64]) -> BTreeSet<u64> {
+        self.voters().iter().map(|listed| listed.node).filter(|voter| !nodes.contains(voter)).collect()
+    }
+
+    /// Queries these members at the same time, and waits for all of them.
+    async fn query_all(self: &Arc<Self>, members: impl IntoIterator<Item = MemberEntry>) -> Reports {
         let mut queries = JoinSet::new();
-        for member in self.members() {
+        for listed in members {
             let this = self.clone();
-            queries.spawn(async move { this.query_member(member.node).await?.archive });
+            queries.spawn(async move { this.query_member(listed.node).await });
         }
-        queries.join_all().await.iter().flatten().any(|announced| announced == location)
+        queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
+    }
+
+    async fn ask_leader(&self, request: &ClusterRequest) -> Result<(), ClusterError> {
+        self.delegate(&self.listed_leader()?, request).await
     }
 }
 
-fn peer(node: u64, member: &Member) -> Peer {
-    Peer { node: NodeId::new(node), address: member.addr.clone() }
+fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    tokio::spawn(no_panic_in_task(name, Box::pin(task) as BoxFuture<'static, ()>)).abort_handle()
 }
 
 #[cfg(test)]

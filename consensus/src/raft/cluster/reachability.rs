@@ -4,7 +4,7 @@
 //! and no follower can reach it. So each follower polls its leader. If the leader does not respond, or none
 //! is known, the node polls all voters to find out which side has the problem.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Cluster;
-use super::rpc::NodeInfo;
+use super::rpc::Reports;
 use crate::clock;
 
 /// What the last poll says about this node and its leader.
@@ -68,13 +68,14 @@ impl Cluster {
         let timing = self.timing;
         let begun = Instant::now();
         // A new member hears from its leader before it knows the leader's address.
-        if self.member(leader).is_none() || !self.poll(vec![leader], timing.election_max).await.is_empty() {
+        if self.member(leader).is_none() || !self.poll([leader].into(), timing.election_max).await.is_empty()
+        {
             return Link::Works;
         }
         // One failure proves nothing: this process may have been frozen, or the leader may have just restarted.
         sleep_until(begun + timing.election_max).await;
         let repeated = Instant::now();
-        let reports = self.poll(self.other_voters(), timing.election_min).await;
+        let reports = self.poll(self.voters_without(&[self.id()]), timing.election_min).await;
         sleep_until(repeated + timing.heartbeat * 2).await;
         // The election timeout deals with a leader that sends nothing either.
         if reports.contains_key(&leader) || self.contact().last() < repeated + timing.heartbeat / 2 {
@@ -88,7 +89,7 @@ impl Cluster {
         if self.leadership_state.is_removed() {
             return Link::NoLeader;
         }
-        let reports = self.poll(self.other_voters(), self.timing.election_min).await;
+        let reports = self.poll(self.voters_without(&[self.id()]), self.timing.election_min).await;
         // A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
         // leader only until their quorum timeout, which is shorter than the limit for a stall.
         if reports.values().any(|info| info.leader.is_some()) {
@@ -98,12 +99,8 @@ impl Cluster {
         }
     }
 
-    fn other_voters(&self) -> Vec<u64> {
-        self.voters().into_iter().map(|voter| voter.node).filter(|node| *node != self.id()).collect()
-    }
-
     /// The reports of those nodes that respond within this time.
-    async fn poll(self: &Arc<Self>, nodes: Vec<u64>, within: Duration) -> BTreeMap<u64, NodeInfo> {
+    async fn poll(self: &Arc<Self>, nodes: BTreeSet<u64>, within: Duration) -> Reports {
         let deadline = Instant::now() + within;
         let (sender, mut responses) = mpsc::channel(nodes.len().max(1));
         for node in nodes {

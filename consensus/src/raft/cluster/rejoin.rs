@@ -41,10 +41,10 @@ use vaylix_engine::kek::Kek;
 use vaylix_engine::wal::ReadOnlyLog;
 use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set_aside, snapshot};
 
-use super::error::ClusterError;
+use super::Cluster;
+use super::error::{ClusterError, RpcError};
 use super::old_copy::can_share_log;
 use super::rpc::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
-use super::{Cluster, RpcError};
 use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;
@@ -209,8 +209,8 @@ impl Caller {
                 Ok(_) | Err(_) => continue,
             };
             // A seed may still name this node itself, which does not answer.
-            let leader = info.members.iter().find(|listed| Some(listed.node) == info.leader);
-            let Some(leader) = leader.filter(|leader| leader.member.name != own.name) else { continue };
+            let leader = info.leader_entry().filter(|leader| leader.member.name != own.name);
+            let Some(leader) = leader else { continue };
             return match self.ask(&leader.peer(), request, ANSWER_TIME_MAX).await? {
                 ClusterResponse::Done => Ok(()),
                 ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),

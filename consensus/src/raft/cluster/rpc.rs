@@ -1,6 +1,7 @@
 //! Requests and responses between nodes, in MessagePack with structs as maps. Binary values are bytes, never arrays of
 //! numbers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,8 +10,6 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use vaylix_proto::ErrorReply;
 
-use super::departure::Departure;
-use super::peer;
 use crate::identity::NodeId;
 use crate::raft::Member;
 use crate::raft::applied_state::Meta;
@@ -195,21 +194,13 @@ pub(crate) struct MemberContact {
 impl From<NodeInfo> for LeaderReport {
     fn from(info: NodeInfo) -> Self {
         let member = |contact: &MemberContact| {
-            let MemberContact {
-                node,
-                matched,
-                since_last_contact_ms,
-                has_bad_disk,
-                is_stopping,
-                secret_count,
-            } = *contact;
             Some(MemberReport {
-                node: NodeId::new(node)?,
-                matched_index: matched,
-                since_last_contact: since_last_contact_ms.map(Duration::from_millis),
-                has_bad_disk,
-                is_stopping,
-                secret_count,
+                node: NodeId::new(contact.node)?,
+                matched_index: contact.matched,
+                since_last_contact: contact.since_last_contact_ms.map(Duration::from_millis),
+                has_bad_disk: contact.has_bad_disk,
+                is_stopping: contact.is_stopping,
+                secret_count: contact.secret_count,
             })
         };
         Self {
@@ -230,12 +221,18 @@ pub(super) struct MemberEntry {
 
 impl MemberEntry {
     pub(super) fn peer(&self) -> Peer {
-        peer(self.node, &self.member)
+        Peer { node: NodeId::new(self.node), address: self.member.addr.clone() }
+    }
+
+    pub(super) fn list(membership: &openraft::Membership<u64, Member>) -> Vec<Self> {
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let entry = |node, member| Self { node, member, voter: voters.contains(&node) };
+        membership.nodes().map(|(node, member)| entry(*node, member.clone())).collect()
     }
 }
 
 /// A request for a vote or a pre-vote.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum VoteRpc {
     /// Pre-vote: asks whether the node would vote for the sender. Binds neither side.
     #[serde(rename = "Sounding")]
@@ -296,20 +293,6 @@ pub(crate) enum RaftResponse<A> {
     Err(IgnoredAny),
 }
 
-/// openraft on another node returned an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("Raft has failed on that node")]
-pub(crate) struct RaftFailed;
-
-impl<A> RaftResponse<A> {
-    pub(crate) fn into_result(self) -> Result<A, RaftFailed> {
-        match self {
-            Self::Ok(response) => Ok(response),
-            Self::Err(_) => Err(RaftFailed),
-        }
-    }
-}
-
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     let bytes = rmp_serde::to_vec_named(message);
     Bytes::from(bytes.expect("encoding into memory succeeds"))
@@ -318,6 +301,36 @@ pub(crate) fn encode(message: &impl Serialize) -> Bytes {
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorReply> {
     rmp_serde::from_slice(body).map_err(|error| refused(format!("malformed message: {error}")))
 }
+
+/// How far a node is on its way to shutting down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Departure {
+    /// The node keeps serving, and other nodes can rely on its vote.
+    Waiting,
+    /// The node may stop at any moment.
+    Leaving,
+}
+
+impl NodeInfo {
+    /// The leader, as this node's membership lists it.
+    pub(super) fn leader_entry(&self) -> Option<&MemberEntry> {
+        self.members.iter().find(|listed| Some(listed.node) == self.leader)
+    }
+
+    /// Whether the disk of the node is neither full nor failing.
+    pub(super) fn can_store_entries(&self) -> bool {
+        // Release 0.15 also reports a bad disk for a finding. A node with a bad disk never says that it can serve.
+        !self.has_bad_disk || self.can_serve()
+    }
+
+    /// Whether the node is [ready](crate::readiness), and neither drained nor quarantined.
+    pub(super) fn can_serve(&self) -> bool {
+        self.reason_not_to_lead.is_none()
+    }
+}
+
+/// The reports of the nodes that have responded, by node id.
+pub(super) type Reports = BTreeMap<u64, NodeInfo>;
 
 #[cfg(test)]
 mod tests;

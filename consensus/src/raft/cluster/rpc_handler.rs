@@ -283,9 +283,7 @@ impl RpcHandler {
         if request.vote.leader_id.term >= self.0.raft.metrics().borrow().current_term {
             self.0.contact().record();
         }
-        if let Some(committed) = request.leader_commit {
-            self.0.advance_commit_index(committed);
-        }
+        self.0.leadership_state.advance_commit_index(codec::record_index(request.leader_commit));
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
         self.0.check_repeated_entries(&request.entries).await;

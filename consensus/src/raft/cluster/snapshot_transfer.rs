@@ -54,25 +54,15 @@ const ZSTD_LEVEL: i32 = 1;
 const IMAGE_BUFFER_BYTES: usize = 128 << 10;
 
 /// The snapshot that is being received, if there is one.
+#[derive(Default)]
 pub(crate) struct SnapshotReceiver {
     partial: Mutex<Option<PartialSnapshot>>,
     /// The last snapshot could not be stored: the next one is refused until then.
     refused_until: parking_lot::Mutex<Option<Instant>>,
     /// When the last message of a transfer arrived.
-    last_message: parking_lot::Mutex<Instant>,
+    last_message: parking_lot::Mutex<Option<Instant>>,
     /// Compressed bytes received so far; 0 when no snapshot is being received.
     bytes: AtomicU64,
-}
-
-impl Default for SnapshotReceiver {
-    fn default() -> Self {
-        Self {
-            partial: Mutex::default(),
-            refused_until: parking_lot::Mutex::default(),
-            last_message: parking_lot::Mutex::new(Instant::now()),
-            bytes: AtomicU64::new(0),
-        }
-    }
 }
 
 impl SnapshotReceiver {
@@ -113,7 +103,7 @@ impl SnapshotReceiver {
 
     /// Time since the last message of a transfer.
     pub(super) fn idle_time(&self) -> Duration {
-        self.last_message.lock().elapsed()
+        self.last_message.lock().map_or(Duration::MAX, |at| at.elapsed())
     }
 }
 
@@ -156,7 +146,7 @@ impl Cluster {
         }
         self.contact().record();
         let mut current = self.snapshot_receiver.partial.lock().await;
-        *self.snapshot_receiver.last_message.lock() = Instant::now();
+        *self.snapshot_receiver.last_message.lock() = Some(Instant::now());
         let response = match request {
             InstallSnapshotRequest::Begin { is_repair: true, .. } if !self.is_quarantined() => {
                 return Err(refused("this node is not quarantined".to_owned()));
@@ -165,9 +155,9 @@ impl Cluster {
                 return Err(refused("the last snapshot could not be stored".to_owned()));
             }
             InstallSnapshotRequest::Begin { id, .. }
-                if current.as_ref().is_some_and(|partial| partial.can_resume(id)) =>
+                if let Some(partial) = current.as_ref().filter(|partial| partial.can_resume(id)) =>
             {
-                InstallSnapshotResponse::Next(current.as_ref().map_or(0, |partial| partial.offset))
+                InstallSnapshotResponse::Next(partial.offset)
             }
             InstallSnapshotRequest::Begin { id, meta, is_repair, .. } => {
                 let last = meta.last_log_id.ok_or_else(|| refused("the snapshot is empty".to_owned()))?;
@@ -516,15 +506,11 @@ impl SnapshotSender<'_> {
         let deadline = Instant::now() + SNAPSHOT_IDLE_MAX;
         loop {
             let call = self.transport.call(self.peer, PeerCall::Snapshot, body.clone(), wait);
-            match timeout(wait, call).await {
-                Ok(Ok(answer)) => return decode(&answer).map_err(broken),
-                Ok(Err(error)) if Instant::now() >= deadline => return Err(unreachable(&error)),
-                Err(_elapsed) if Instant::now() >= deadline => {
-                    return Err(unreachable(&transport::Unreachable::new(
-                        "timed out waiting for a response",
-                    )));
-                }
-                Ok(Err(_)) | Err(_) => sleep(SNAPSHOT_RETRY_INTERVAL).await,
+            let timed_out = |_| transport::Unreachable::new("timed out waiting for a response");
+            match timeout(wait, call).await.map_err(timed_out).flatten() {
+                Ok(response) => return decode(&response).map_err(broken),
+                Err(error) if Instant::now() >= deadline => return Err(Unreachable::new(&error).into()),
+                Err(_) => sleep(SNAPSHOT_RETRY_INTERVAL).await,
             }
         }
     }
@@ -532,8 +518,4 @@ impl SnapshotSender<'_> {
 
 fn broken(why: impl ToString) -> SendError {
     StreamingError::Network(NetworkError::new(&io::Error::other(why.to_string())))
-}
-
-fn unreachable(error: &transport::Unreachable) -> SendError {
-    StreamingError::Unreachable(Unreachable::new(error))
 }

@@ -44,8 +44,7 @@ impl Cluster {
 
     /// Asks the leader for its state, and waits while it arrives.
     async fn request_state(&self) -> Result<(), ClusterError> {
-        let leader = self.listed_leader()?;
-        self.delegate(&leader, &ClusterRequest::FetchState { node: self.id() }).await?;
+        self.ask_leader(&ClusterRequest::FetchState { node: self.id() }).await?;
         let requested_at = Instant::now();
         let mut imposed = self.applied_state.quarantine.watch();
         loop {

@@ -16,17 +16,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use openraft::Vote;
 use openraft::error::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::rpc::VoteRpc;
-use super::{Cluster, peer};
+use super::Cluster;
+use super::error::RpcError;
+use super::rpc::{MemberEntry, RaftResponse, VoteRpc};
 use crate::leadership::LeaderId;
+use crate::raft::Member;
 use crate::raft::membership::is_quorum;
 use crate::transport::PeerCall;
 
@@ -63,36 +67,18 @@ impl Cluster {
         self.applied_state.apply_pause.end("this node may become leader");
         let begun = Instant::now();
         let own = self.id();
-        let state = self.raft.with_raft_state(|state| {
-            let membership = state.membership_state.effective().membership().clone();
-            (*state.vote_ref(), membership)
-        });
-        // openraft does not respond while it waits for the disk, and such a node should not lead.
-        let Ok(state) = timeout(self.disk_timeout(), state).await else { return Ok(()) };
-        let (last_vote, membership) = state?;
+        let Some((last_vote, membership)) = self.raft_state().await else { return Ok(()) };
         let vote = Vote::new(last_vote.leader_id.term + 1, own);
         let request = VoteRequest::new(vote, self.last_log());
         self.peers.votes.term.store(vote.leader_id.term, Ordering::Release);
-        let voters: BTreeSet<u64> = membership.voter_ids().filter(|node| *node != own).collect();
-        let mut calls = JoinSet::new();
-        for (node, member) in membership.nodes().filter(|(node, _)| voters.contains(node)) {
-            let (this, peer, node, request) = (self.clone(), peer(*node, member), *node, request.clone());
-            calls.spawn(async move {
-                let request = VoteRpc::Vote(request);
-                let wait = this.vote_timeout();
-                (node, this.call_raft::<VoteResponse<u64>>(&peer, PeerCall::Vote, &request, wait).await)
-            });
-        }
+        let mut calls = self.call_voters(&membership, &VoteRpc::Vote(request.clone()), self.vote_timeout());
         let collect = async {
             let mut granted = BTreeSet::from([own]);
             let mut responses = BTreeMap::new();
             let mut deadline = begun + self.vote_timeout();
-            loop {
-                if is_quorum(&membership, &granted) {
-                    return Some(responses);
-                }
+            while !is_quorum(&membership, &granted) {
                 match timeout_at(deadline, calls.join_next()).await.ok()?? {
-                    Ok((node, Ok(response))) => {
+                    Ok((node, Ok(RaftResponse::<VoteResponse<u64>>::Ok(response)))) => {
                         let is_newer = response.vote > vote;
                         if response.vote_granted && response.vote == vote {
                             granted.insert(node);
@@ -104,13 +90,13 @@ impl Cluster {
                         responses.insert(node, response);
                         if is_newer {
                             // openraft learns the newer term from this answer.
-                            return Some(responses);
+                            break;
                         }
                     }
-                    Ok((node, Err(error))) => tracing::debug!(node, %error, "vote request failed"),
-                    Err(error) => tracing::debug!(%error, "vote request failed"),
+                    failure => tracing::debug!(?failure, "vote request failed"),
                 }
             }
+            Some(responses)
         };
         let store = async {
             let storing = Instant::now();
@@ -134,5 +120,29 @@ impl Cluster {
             self.step_down(leadership, "its voters have voted in a later term").await;
         }
         Ok(())
+    }
+
+    /// Sends a request for a vote or a pre-vote to the other voters.
+    pub(super) fn call_voters<A: DeserializeOwned + Send + 'static>(
+        self: &Arc<Self>,
+        membership: &openraft::Membership<u64, Member>,
+        request: &VoteRpc,
+        wait: Duration,
+    ) -> JoinSet<(u64, Result<A, RpcError>)> {
+        let mut calls = JoinSet::new();
+        for to in MemberEntry::list(membership).into_iter().filter(|to| to.voter && to.node != self.id()) {
+            let (this, request) = (self.clone(), request.clone());
+            calls
+                .spawn(async move { (to.node, this.call(&to.peer(), PeerCall::Vote, &request, wait).await) });
+        }
+        calls
+    }
+
+    /// The vote and the membership in openraft; `None` if openraft waits for the disk. Such a node should not lead.
+    pub(super) async fn raft_state(&self) -> Option<(Vote<u64>, openraft::Membership<u64, Member>)> {
+        let state = self.raft.with_raft_state(|state| {
+            (*state.vote_ref(), state.membership_state.effective().membership().clone())
+        });
+        timeout(self.disk_timeout(), state).await.ok()?.ok()
     }
 }

@@ -15,19 +15,6 @@ use crate::readiness::{self, Obstacle};
 /// The reason of a quarantined node not to lead.
 pub(super) const STATE_DIVERGED: &str = "state_diverged";
 
-impl NodeInfo {
-    /// Whether the disk of the node is neither full nor failing.
-    pub(super) fn can_store_entries(&self) -> bool {
-        // Release 0.15 also reports a bad disk for a finding. A node with a bad disk never says that it can serve.
-        !self.has_bad_disk || self.can_serve()
-    }
-
-    /// Whether the node is [ready](crate::readiness), and neither drained nor quarantined.
-    pub(super) fn can_serve(&self) -> bool {
-        self.reason_not_to_lead.is_none()
-    }
-}
-
 impl Cluster {
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         readiness::obstacle(&self.log_store.wal().stats(), &self.applied_state)

@@ -33,7 +33,7 @@ fn report(node: u64, words: &str) -> Option<NodeInfo> {
 fn check(clusters: &[&str], expected: &Verdict) {
     for cluster in clusters {
         let mut members = Vec::new();
-        let mut reports = BTreeMap::new();
+        let mut reports = Reports::new();
         for (node, words) in (1..).zip(cluster.split_whitespace()) {
             let member = Member::new(&format!("n{node}"), "host:9173");
             members.push(MemberEntry { node, member, voter: !words.contains("learner") });
