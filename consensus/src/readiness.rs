@@ -1,6 +1,6 @@
-//! One rule for "ready" and "may lead": the node is a voter that can write, and that keeps up with its cluster.
+//! A node is ready if it is a voter that can write, and that keeps up with its cluster.
 //!
-//! Health reports, probes, elections and the handover of a leader all ask [`obstacle`].
+//! Health reports and probes ask [`obstacle`]. Whether a node may lead depends on more: see `Condition` in `raft::cluster`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::condition::STATE_DIVERGED;
 use super::rpc::{Departure, MemberEntry, NodeInfo, Reports};
-use super::voter_health::STATE_DIVERGED;
 use super::{Cluster, PHASE_LAG_ENTRIES};
 use crate::host;
 use crate::readiness::Obstacle;

@@ -1,3 +1,5 @@
+//! How a leader keeps its leadership, and how it gives it up for one of the [`Reason`]s.
+//!
 //! A leader that is not [ready](crate::readiness) hands over to a voter that is. So does a leader that
 //! [waits to shut down](super::departure), because Kubernetes no longer routes clients to it.
 //!
@@ -13,33 +15,26 @@
 //! leader may be behind the same firewall, and the two would pass leadership back and forth. Such nodes get no entry
 //! from the successor, so they cannot be elected afterwards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use openraft::raft::VoteRequest;
+use openraft::{CommittedLeaderId, LogId, Vote};
+use tokio::time::{Instant, sleep, sleep_until};
+
 use super::Cluster;
-use super::rpc::{Departure, NodeInfo, Reports};
-use crate::limits::WINDOW_ENTRIES_MAX;
+use super::heartbeat::{AbortOnDrop, leads};
+use super::rpc::ClusterRequest;
+use super::verdict::{Reason, Survey, Tick};
+use crate::leadership::LeaderId;
 use crate::{clock, host};
 
 /// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
 /// space.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 
-/// A voter is current if it has applied all but this many of the committed entries.
-const LAG_ENTRIES_MAX: u64 = 2 * WINDOW_ENTRIES_MAX as u64;
-
 impl Cluster {
-    /// The voters that cannot connect to this leader, if they can elect another one among themselves.
-    pub(super) fn disconnected_quorum(&self) -> Option<BTreeSet<u64>> {
-        let own = self.node_info();
-        let reports = self.voter_reports.lock().clone();
-        let cannot_connect = |info: &NodeInfo| info.is_leader_unreachable && info.leader == Some(own.node);
-        let mut voters = electors(&own, &reports);
-        voters.retain(|node| reports.get(node).is_some_and(cannot_connect));
-        self.is_quorum(&voters).then_some(voters)
-    }
-
     /// The number of cluster secrets that `node` is known to accept. `node` may be this node.
     pub(super) fn secret_count(&self, node: u64) -> Option<usize> {
         if node == self.id() {
@@ -58,17 +53,35 @@ impl Cluster {
         *self.voter_reports.lock() = reports;
     }
 
-    /// Runs until the node stops.
+    /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
     pub(super) async fn run_handover(self: Arc<Self>) {
+        let state = &self.leadership_state;
         let mut ticks = clock::ticks(self.timing.election_min);
         loop {
             ticks.tick().await;
             self.poll_voters().await;
-            self.resign_if_useless();
-            if !has_fault!(self.leadership_state, UnreadyLeaderStays) {
+            if let Some(leadership) = state.last_vote().filter(|_| state.is_taking_over())
+                && let Some(reason) = self.survey().and_then(|survey| survey.reason_to_resign())
+                && !(reason == Reason::Unreachable && has_fault!(state, UnreachableLeaderStays))
+            {
+                self.give_up(leadership, reason).await;
+            }
+            if !has_fault!(state, UnreadyLeaderStays) {
                 self.hand_over().await;
             }
         }
+    }
+
+    fn survey(&self) -> Option<Survey> {
+        Some(Survey {
+            own: self.node_info(),
+            reports: self.voter_reports.lock().clone(),
+            membership: self.newest_membership().membership().clone(),
+            applied: self.leadership_state.applied_index(),
+            committed: self.commit_index(),
+            is_stalled: self.leadership_state.readiness.is_stalled(),
+            is_applying_costly_entry: self.applied_state.is_applying_costly_entry(),
+        })
     }
 
     /// A file system that does not tell its space counts as having enough.
@@ -83,58 +96,15 @@ impl Cluster {
         matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
     }
 
-    /// Resigns if this leader cannot serve its clients, and the other voters could.
-    fn resign_if_useless(&self) {
-        let state = &self.leadership_state;
-        let Some(leadership) = state.last_vote() else { return };
-        if !state.is_taking_over() {
-            return;
-        }
-        let own = self.node_info();
-        let reports = self.voter_reports.lock().clone();
-        let mut others = electors(&own, &reports);
-        others.remove(&own.node);
-        // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
-        let current_index = state.applied_index().max(state.commit_index().saturating_sub(LAG_ENTRIES_MAX));
-        // A costly entry takes long on every node, so only a node that is past it is better.
-        let current_index = current_index + u64::from(self.applied_state.is_applying_costly_entry());
-        let is_better = |info: &NodeInfo| {
-            info.can_serve() && info.applied_index.is_some_and(|index| index >= current_index)
-        };
-        let reason = if self.disconnected_quorum().is_some() && !has_fault!(state, UnreachableLeaderStays) {
-            "a quorum cannot connect to this leader"
-        } else if state.readiness.is_stalled()
-            && others.iter().filter_map(|node| reports.get(node)).any(is_better)
-            && self.is_quorum(&others)
-        {
-            "this leader is stalled"
-        } else {
-            return;
-        };
-        tracing::warn!(term = leadership.term, "{reason}: resigning");
-        state.resign(leadership);
-    }
-
     async fn hand_over(&self) {
         let state = &self.leadership_state;
-        for target in self.transfer_targets().into_iter().filter(|node| self.is_reported_ready(*node)) {
+        for target in self.transfer_targets() {
             // Writes are paused while another transfer is in progress.
             if !state.holds_leadership() || state.are_writes_paused() {
                 return;
             }
-            let own = self.node_info();
-            let target_stays =
-                self.voter_reports.lock().get(&target).is_some_and(|info| info.departure.is_none());
-            let reason = match self.reason_not_to_lead() {
-                Some(reason) => reason,
-                // This is no reason not to lead: a node that waits can still take over from one that is not ready.
-                None if own.departure == Some(Departure::Waiting) && target_stays => "shutting_down",
-                None => continue,
-            };
-            let electors = electors(&own, &self.voter_reports.lock());
-            if !electors.contains(&target) || !self.is_quorum(&electors) {
-                continue;
-            }
+            let Some(survey) = self.survey() else { return };
+            let Some(reason) = survey.reason_to_hand_over(target) else { continue };
             match self.transfer_to(target).await {
                 Ok(()) => {
                     return tracing::warn!(reason, "this node is not ready and has transferred leadership");
@@ -143,29 +113,149 @@ impl Cluster {
             }
         }
     }
-}
 
-/// The voters that can store entries, with enough margin for a leader to risk an election.
-fn electors(own: &NodeInfo, reports: &Reports) -> BTreeSet<u64> {
-    let has_space = |info: &&NodeInfo| {
-        // Releases up to 0.13 report neither their disk nor this index. They store the same log as this node.
-        let known = if info.applied_index.is_some() { info } else { own };
-        known.can_store_entries() && !known.is_short_of_space
-    };
-    reports.values().chain([own]).filter(has_space).map(|info| info.node).collect()
-}
+    /// Sends heartbeats while this node leads, and steps down when it must. Runs until the node stops.
+    pub(super) async fn lead(self: Arc<Self>) {
+        let state = &self.leadership_state;
+        let mut metrics = self.raft.server_metrics();
+        let mut tasks = BTreeMap::new();
+        let mut logged = None;
+        // Since when this node has been leader with a diverged state.
+        let mut quarantined_since = None;
+        let mut stepping_down = None;
+        let mut ticks = clock::ticks(self.timing.heartbeat);
+        loop {
+            let current = metrics.borrow_and_update().clone();
+            let leadership =
+                leads(current.state, &current.vote).then_some(LeaderId::from(current.vote.leader_id));
+            if logged != Some((current.current_leader, current.vote.leader_id.term)) {
+                logged = Some((current.current_leader, current.vote.leader_id.term));
+                self.log_leader_change(current.current_leader, current.vote.leader_id.term);
+            }
+            self.update_heartbeats(&mut tasks, leadership, current.membership_config.membership());
+            quarantined_since.take_if(|_| leadership.is_none());
+            // A leader that has begun to step down has resigned, so it must finish even if the members change.
+            stepping_down.take_if(|(ending, _): &mut (LeaderId, AbortOnDrop)| Some(*ending) != leadership);
+            let mut takeover_request = None;
+            loop {
+                tokio::select! {
+                    changed = metrics.changed() => match changed {
+                        Ok(()) => break,
+                        Err(_gone) => return,
+                    },
+                    _ = ticks.tick() => {}
+                }
+                let Some(leadership) = leadership else { continue };
+                let since =
+                    self.is_quarantined().then(|| *quarantined_since.get_or_insert_with(Instant::now));
+                let reason = self.tick(since).reason_to_step_down(self.timing.election_max);
+                if let Some(reason @ Reason::DirectoryGone) = reason {
+                    return self.give_up(leadership, reason).await;
+                }
+                if state.may_write().is_some() {
+                    self.snapshot_receiver.abandon();
+                    // A serving leader has applied everything acknowledged before its term.
+                    state.record_commit_index(state.applied_index());
+                }
+                self.check_disk_liveness(leadership);
+                if self.may_send_heartbeats(leadership) {
+                    takeover_request = None;
+                } else if takeover_request.is_none() {
+                    let request = self.clone().request_other_leader(leadership);
+                    takeover_request = Some(AbortOnDrop(tokio::spawn(request)));
+                }
+                if let Some(reason) = reason.filter(|_| stepping_down.is_none()) {
+                    let this = self.clone();
+                    let step_down = async move { this.give_up(leadership, reason).await };
+                    stepping_down = Some((leadership, AbortOnDrop(tokio::spawn(step_down))));
+                }
+            }
+        }
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn log_leader_change(&self, leader: Option<u64>, term: u64) {
+        // A restored state comes with a vote for the node 0, which does not exist.
+        let leader = leader.filter(|leader| *leader != 0);
+        let member = leader.and_then(|id| self.member(id));
+        match (leader, member) {
+            (Some(leader), _) if leader == self.id() => tracing::info!(term, "became leader"),
+            (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
+            // The membership that lists the leader has not arrived yet.
+            (Some(leader), None) => tracing::info!(term, leader, "following leader"),
+            (None, _) => tracing::info!(term, "no leader"),
+        }
+    }
 
-    #[test]
-    fn a_voter_that_cannot_report_its_disk_counts_as_full_beside_a_full_leader() {
-        let info = |node, applied_index| NodeInfo { node, applied_index, ..NodeInfo::default() };
-        let reports = Reports::from([(2, info(2, None)), (3, info(3, Some(7)))]);
-        let own = info(1, Some(7));
-        assert_eq!(electors(&own, &reports), [1, 2, 3].into());
-        let full = NodeInfo { has_bad_disk: true, reason_not_to_lead: Some("disk_full".into()), ..own };
-        assert_eq!(electors(&full, &reports), [3].into());
+    /// Asks another node to take over from a leader that has stopped its heartbeats, because it waits for its disk or
+    /// has resigned. The others would notice by themselves, but later. Runs until it is dropped.
+    async fn request_other_leader(self: Arc<Self>, leadership: LeaderId) {
+        if !self.leadership_state.has_resigned(leadership) {
+            tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
+        }
+        // Read before the wait: the voters withdraw these reports once the heartbeats have stopped.
+        let disconnected = self.survey().and_then(|survey| survey.disconnected_quorum());
+        // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
+        // the heartbeat.
+        let lease = self.timing.lease() + self.timing.heartbeat / 4;
+        let due = || self.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
+        while let Some(due) = due().filter(|due| *due > Instant::now()) {
+            sleep_until(due).await;
+        }
+        let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
+        let mut targets = self.transfer_targets();
+        if let Some(quorum) = disconnected
+            && !has_fault!(self.leadership_state, UnreachableSuccessor)
+        {
+            targets.retain(|node| quorum.contains(node));
+        }
+        let targets: Vec<_> = targets.into_iter().filter_map(|node| self.member(node)).collect();
+        // Try the voters in turn: the best-ranked target may be unable to lead too.
+        for target in targets.iter().cycle() {
+            let answer = self.delegate(target, &request).await;
+            tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
+            sleep(self.timing.election_min * self.disk_speed.peer_factor()).await;
+        }
+    }
+
+    fn tick(&self, quarantined_since: Option<Instant>) -> Tick {
+        let responsive = self.voters().into_iter().filter(|voter| self.responds(voter.node));
+        let mut logs = responsive.map(|voter| self.log_positions(voter.node));
+        Tick {
+            is_directory_gone: self.log_store.dir().is_gone(),
+            is_only_member: self.members().iter().all(|listed| listed.node == self.id()),
+            quarantined_for: quarantined_since.map(|since| since.elapsed()),
+            is_log_replicated: logs.any(|log| log.matched == log.last),
+            has_quorum: self.heartbeats.has_quorum(self.quorum_timeout()),
+        }
+    }
+
+    /// Ends this leadership without a transfer. The node stops serving at once: openraft may wait for a hanging disk,
+    /// and clients must not wait with it.
+    pub(crate) async fn give_up(&self, leadership: LeaderId, reason: Reason) {
+        let state = &self.leadership_state;
+        if matches!(reason, Reason::Unreachable | Reason::Stalled) {
+            tracing::warn!(term = leadership.term, "{reason}: resigning");
+            return state.resign(leadership);
+        }
+        tracing::warn!(term = leadership.term, "{reason}: stepping down");
+        // A vote for no node in the next term.
+        let vote = Vote::new(leadership.term + 1, 0);
+        if reason == Reason::DirectoryGone {
+            // openraft cannot store the vote. The followers elect another leader when the heartbeats have ended.
+            state.record_vote(vote.leader_id.into());
+            self.raft.runtime_config().heartbeat(false);
+            return self.heartbeats.update(None, Vec::new(), &BTreeSet::new());
+        }
+        state.resign(leadership);
+        // Greater than any log id, so that openraft cannot refuse the vote because its own log is newer.
+        let last_log_id = Some(LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX));
+        // openraft refuses the vote while its lease lasts.
+        loop {
+            match self.raft.vote(VoteRequest::new(vote, last_log_id)).await {
+                Ok(response) if response.vote >= vote => return,
+                response => tracing::debug!(?response, "step-down not complete yet"),
+            }
+            sleep(self.timing.heartbeat).await;
+        }
     }
 }

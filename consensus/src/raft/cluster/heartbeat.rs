@@ -6,9 +6,7 @@
 //! round serves any number of reads.
 //!
 //! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`) or
-//! it has [resigned](super::handover), and asks a follower to take over. It steps down after 1.5 election timeouts
-//! without a quorum: it moves to the next term and votes for no node there. When its data directory is gone, it stops
-//! for good.
+//! it has [resigned](super::handover).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,16 +14,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
-use openraft::{CommittedLeaderId, LogId, ServerState, Vote};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{LogId, ServerState, Vote};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Cluster;
 use super::rpc::{MemberEntry, RaftResponse};
-use crate::clock;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
@@ -100,7 +97,12 @@ impl Heartbeats {
     }
 
     /// Updates the leadership, the voters and the peers. A new leadership begins without any acknowledgement.
-    fn update(&self, leadership: Option<LeaderId>, voters: Vec<BTreeSet<u64>>, peers: &BTreeSet<u64>) {
+    pub(super) fn update(
+        &self,
+        leadership: Option<LeaderId>,
+        voters: Vec<BTreeSet<u64>>,
+        peers: &BTreeSet<u64>,
+    ) {
         let mut state = self.state.lock();
         let now = Instant::now();
         if state.leadership != leadership {
@@ -248,123 +250,14 @@ impl Cluster {
     }
 
     /// Whether this leader may keep its followers from electing another one.
-    fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
+    pub(super) fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
         self.heartbeats.is_disk_live(leadership, self.disk_timeout())
             && !self.leadership_state.has_resigned(leadership)
     }
 
-    /// Gives up leadership without openraft, which would have to store a vote first. The followers elect
-    /// another leader when the heartbeats have ended.
-    fn abandon_leadership(&self, leadership: LeaderId) {
-        tracing::warn!(term = leadership.term, "the data directory is gone: stepping down");
-        self.leadership_state.record_vote(LeaderId { term: leadership.term + 1, node: 0 });
-        self.raft.runtime_config().heartbeat(false);
-        self.heartbeats.update(None, Vec::new(), &BTreeSet::new());
-    }
-
-    /// Gives up leadership without a transfer target: this node votes for no node in the next term. openraft
-    /// refuses that vote while its lease lasts, so this retries until it succeeds or is cancelled.
-    pub(crate) async fn step_down(&self, leadership: LeaderId, why: &'static str) {
-        tracing::warn!(term = leadership.term, "{why}: stepping down");
-        // openraft may wait for a hanging disk, and clients must not wait with it.
-        self.leadership_state.resign(leadership);
-        let vote = Vote::new(leadership.term + 1, 0);
-        // Greater than any log id, so that openraft cannot refuse the vote because its own log is newer.
-        let last_log_id = Some(LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX));
-        loop {
-            match self.raft.vote(VoteRequest::new(vote, last_log_id)).await {
-                Ok(response) if response.vote >= vote => return,
-                Ok(response) => tracing::debug!(vote = %response.vote, "step-down not complete yet"),
-                Err(error) => tracing::debug!(%error, "step-down not complete yet"),
-            }
-            sleep(self.timing.heartbeat).await;
-        }
-    }
-
-    /// Keeps one heartbeat task per peer while this node leads. Runs until the node stops.
-    pub(super) async fn lead(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
-        let mut tasks = BTreeMap::new();
-        let mut logged = None;
-        // Since when this node has been leader with a diverged state.
-        let mut quarantined_since = None;
-        let mut stepping_down = None;
-        let mut ticks = clock::ticks(self.timing.heartbeat);
-        loop {
-            let current = metrics.borrow_and_update().clone();
-            let leadership =
-                leads(current.state, &current.vote).then_some(LeaderId::from(current.vote.leader_id));
-            if logged != Some((current.current_leader, current.vote.leader_id.term)) {
-                logged = Some((current.current_leader, current.vote.leader_id.term));
-                self.log_leader_change(current.current_leader, current.vote.leader_id.term);
-            }
-            self.update_heartbeats(&mut tasks, leadership, current.membership_config.membership());
-            if leadership.is_none() {
-                quarantined_since = None;
-            }
-            // A leader that has begun to step down has resigned, so it must finish even if the members change.
-            stepping_down.take_if(|(ending, _): &mut (LeaderId, AbortOnDrop)| Some(*ending) != leadership);
-            let mut takeover_request = None;
-            loop {
-                tokio::select! {
-                    changed = metrics.changed() => match changed {
-                        Ok(()) => break,
-                        Err(_gone) => return,
-                    },
-                    _ = ticks.tick() => {
-                        let Some(leadership) = leadership else { continue };
-                        // The only member goes on answering reads, as a standalone node does.
-                        if self.log_store.dir().is_gone() && !tasks.is_empty() {
-                            return self.abandon_leadership(leadership);
-                        }
-                        if self.leadership_state.may_write().is_some() {
-                            self.snapshot_receiver.abandon();
-                            // A serving leader has applied everything acknowledged before its term.
-                            self.leadership_state.record_commit_index(self.leadership_state.applied_index());
-                        }
-                        self.check_disk_liveness(leadership);
-                        if self.may_send_heartbeats(leadership) {
-                            takeover_request = None;
-                        } else if takeover_request.is_none() {
-                            let this = self.clone();
-                            let request = async move { this.request_other_leader(leadership).await };
-                            takeover_request = Some(AbortOnDrop(tokio::spawn(request)));
-                        }
-                        let why = if self.is_quarantined() {
-                            let since = *quarantined_since.get_or_insert_with(Instant::now);
-                            self.can_step_down(since).then_some("the state of this node diverged")
-                        } else if self.heartbeats.has_quorum(self.quorum_timeout()) {
-                            None
-                        } else {
-                            Some("no quorum")
-                        };
-                        if let Some(why) = why.filter(|_| stepping_down.is_none()) {
-                            let this = self.clone();
-                            let step_down = async move { this.step_down(leadership, why).await };
-                            stepping_down = Some((leadership, AbortOnDrop(tokio::spawn(step_down))));
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    fn log_leader_change(&self, leader: Option<u64>, term: u64) {
-        // A restored state comes with a vote for the node 0, which does not exist.
-        let leader = leader.filter(|leader| *leader != 0);
-        let member = leader.and_then(|id| self.member(id));
-        match (leader, member) {
-            (Some(leader), _) if leader == self.id() => tracing::info!(term, "became leader"),
-            (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
-            // The membership that lists the leader has not arrived yet.
-            (Some(leader), None) => tracing::info!(term, leader, "following leader"),
-            (None, _) => tracing::info!(term, "no leader"),
-        }
-    }
-
     /// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
     /// openraft does not respond while a large entry is written, but the log makes progress then.
-    fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
+    pub(super) fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
         self.heartbeats.record_disk_liveness(leadership, self.log_store.last_progress().into());
         let this = self.clone();
         self.raft.external_request(move |state| {
@@ -433,7 +326,7 @@ impl Cluster {
     }
 
     /// Keeps one of the `tasks` for each other member while this node leads.
-    fn update_heartbeats(
+    pub(super) fn update_heartbeats(
         self: &Arc<Self>,
         tasks: &mut BTreeMap<(LeaderId, u64, Peer), AbortOnDrop>,
         leadership: Option<LeaderId>,

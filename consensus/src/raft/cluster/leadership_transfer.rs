@@ -7,23 +7,21 @@
 //! a planned change of leader leaves no write with an unknown outcome. New writes wait for the end of the
 //! transfer and are then redirected to the new leader.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use openraft::Vote;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Cluster;
 use super::error::{ClusterError, RpcError};
 use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
-use crate::leadership::LeaderId;
+use super::verdict::{starts_election, target_rank};
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::raft_status::matched;
 use crate::readiness::Obstacle;
 use crate::transport::PeerCall;
-
-/// A quarantined leader keeps its leadership for at most this many maximum election timeouts, so that another
-/// node can get its log.
-const STEP_DOWN_AFTER: u32 = 5;
 
 /// How long a transfer target may take to get the log, and again to become leader.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(3);
@@ -66,7 +64,7 @@ impl Cluster {
     /// Transfers leadership to a voter that the operator has chosen, unless that voter would hand the
     /// leadership back at once.
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
-        if self.reason_not_to_lead().is_none()
+        if self.condition().reason_not_to_lead().is_none()
             && !self.is_reported_ready(target)
             && !self.is_unresponsive(target, self.timing.election_min)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
@@ -83,72 +81,18 @@ impl Cluster {
         self.drained.store(drained, Ordering::Release);
     }
 
-    pub(super) fn is_drained(&self) -> bool {
-        self.drained.load(Ordering::Acquire)
-    }
-
-    /// The other voters as transfer targets, best first: those that respond now, are ready, and have the longest log.
+    /// The other voters as transfer targets, best first.
     pub(super) fn transfer_targets(&self) -> Vec<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let own = self.id();
-        let response_timeout = self.timing.heartbeat * HEARTBEATS_MISSED;
-        let voters = metrics.membership_config.membership().voter_ids().filter(|node| *node != own);
-        let mut targets: Vec<_> = voters.collect();
-        targets.sort_by_key(|node| {
-            (
-                self.is_unresponsive(*node, response_timeout),
-                !self.is_reported_ready(*node),
-                std::cmp::Reverse(matched(&metrics, *node)),
-            )
+        let mut targets = Vec::from_iter(self.voters_without(&[self.id()]));
+        targets.sort_by_cached_key(|&node| {
+            let matched = matched(&self.raft.metrics().borrow(), node);
+            target_rank(self.responds(node), self.is_reported_ready(node), matched)
         });
         targets
     }
 
-    /// Whether this leader, quarantined since `since`, can step down: a responsive voter has its whole log,
-    /// or the time of [`STEP_DOWN_AFTER`] is over.
-    pub(super) fn can_step_down(&self, since: Instant) -> bool {
-        let response_timeout = self.timing.heartbeat * HEARTBEATS_MISSED;
-        let mut targets = self
-            .transfer_targets()
-            .into_iter()
-            .filter(|target| !self.is_unresponsive(*target, response_timeout));
-        since.elapsed() >= self.timing.election_max * STEP_DOWN_AFTER
-            || targets.any(|target| {
-                let positions = self.log_positions(target);
-                positions.matched == positions.last
-            })
-    }
-
-    /// Asks another node to take over from a leader that has stopped its heartbeats, because it waits for its disk or
-    /// has resigned. The others would notice by themselves, but later. Runs until it is dropped.
-    pub(super) async fn request_other_leader(&self, leadership: LeaderId) {
-        if !self.leadership_state.has_resigned(leadership) {
-            tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
-        }
-        // Read before the wait: the voters withdraw these reports once the heartbeats have stopped.
-        let disconnected = self.disconnected_quorum();
-        // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
-        // the heartbeat.
-        let lease = self.timing.lease() + self.timing.heartbeat / 4;
-        let due = || self.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
-        while let Some(due) = due().filter(|due| *due > Instant::now()) {
-            sleep_until(due).await;
-        }
-        let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
-        let mut targets = self.transfer_targets();
-        if let Some(quorum) = disconnected
-            && !has_fault!(self.leadership_state, UnreachableSuccessor)
-        {
-            targets.retain(|node| quorum.contains(node));
-        }
-        let targets: Vec<_> = targets.into_iter().filter_map(|node| self.member(node)).collect();
-        // Try the voters in turn: the best-ranked target may be unable to lead too.
-        for target in targets.iter().cycle() {
-            let answer = self.delegate(target, &request).await;
-            tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
-            sleep(self.timing.election_min * self.disk_speed.peer_factor()).await;
-        }
+    pub(super) fn responds(&self, node: u64) -> bool {
+        !self.is_unresponsive(node, self.timing.heartbeat * HEARTBEATS_MISSED)
     }
 
     pub(super) fn is_unresponsive(&self, node: u64, response_timeout: Duration) -> bool {
@@ -267,6 +211,21 @@ impl Cluster {
             applied: metrics.last_applied.map(|id| id.index),
             matched: matched(&metrics, target).map(|id| id.index),
         }
+    }
+
+    /// Starts an election at the request of the leader with this vote.
+    pub(super) fn handle_timeout_now(self: &Arc<Self>, vote: Vote<u64>) -> Result<(), ClusterError> {
+        let rejected = |reason: &str| ClusterError::Rejected(reason.to_owned());
+        if let Some(reason) = self.condition().reason_to_refuse_transfer() {
+            return Err(rejected(reason));
+        }
+        let now = self.raft.metrics().borrow().clone();
+        let is_old_term = vote.leader_id.term < now.current_term;
+        if starts_election(is_old_term, now.current_leader, self.id()).map_err(rejected)? {
+            let this = self.clone();
+            tokio::spawn(async move { this.run_election().await });
+        }
+        Ok(())
     }
 }
 

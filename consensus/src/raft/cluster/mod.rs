@@ -81,10 +81,12 @@ mod append_queue;
 mod applied_everywhere;
 mod bootstrap;
 pub(crate) mod commit_notifier;
+mod condition;
 mod departure;
 mod disk_speed;
 mod election;
 pub(crate) mod error;
+mod follower;
 mod forwarding;
 mod handover;
 mod heartbeat;
@@ -106,6 +108,7 @@ mod state_check;
 mod state_repair;
 pub(crate) mod time_sync;
 mod upgrade;
+mod verdict;
 pub(crate) mod vote_round;
 mod voter_contact;
 mod voter_health;
@@ -116,6 +119,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::{LogId, StoredMembership};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::{AbortHandle, JoinSet};
@@ -123,15 +127,15 @@ use tokio::task::{AbortHandle, JoinSet};
 pub use self::append_queue::AppendQueue;
 use self::disk_speed::DiskSpeed;
 use self::error::{ClusterError, RpcError};
+use self::follower::{Heartbeat, PENDING_MAX};
 use self::forwarding::Forwarding;
 use self::heartbeat::{Heartbeats, leads};
-use self::reachability::{Link, Reachability};
+use self::reachability::Link;
 use self::read_round::ReadRounds;
 use self::rpc::{
     ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, Reports, decode, encode,
 };
 pub use self::rpc_handler::RpcHandler;
-use self::rpc_handler::{Heartbeat, PENDING_MAX};
 use self::snapshot_transfer::SnapshotReceiver;
 use self::voter_contact::VoterContacts;
 use crate::config::{ClusterConfig, Origin, Timing};
@@ -170,10 +174,11 @@ pub(crate) struct Cluster {
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
     disk_speed: DiskSpeed,
-    reachability: Reachability,
+    /// The leader that this node knew when its last poll began, and the result.
+    polled_link: Mutex<(Option<u64>, Link)>,
     voter_contacts: VoterContacts,
     /// The latest reports of the other voters to this leader. Voters that did not respond are absent.
-    voter_reports: parking_lot::Mutex<Reports>,
+    voter_reports: Mutex<Reports>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -187,14 +192,14 @@ pub(crate) struct Cluster {
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     /// See [`NodeInfo::departure`].
-    departure: parking_lot::Mutex<Option<Departure>>,
+    departure: Mutex<Option<Departure>>,
     forwarding: Forwarding,
     /// See [`NodeInfo::called_by`].
     survivor: OnceLock<String>,
     /// See [`NodeInfo::has_founding_file`].
     has_founding_file: AtomicBool,
     /// See [`NodeInfo::fill`].
-    fill: parking_lot::Mutex<Option<Fill>>,
+    fill: Mutex<Option<Fill>>,
     /// See [`NodeInfo::is_short_of_space`].
     is_short_of_space: AtomicBool,
     /// See [`NodeInfo::archive`].
@@ -229,11 +234,11 @@ impl Cluster {
             disk_speed: DiskSpeed::new(timing.election_min),
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
-            reachability: Reachability::default(),
+            polled_link: Mutex::default(),
             voter_contacts: VoterContacts::default(),
-            voter_reports: parking_lot::Mutex::default(),
+            voter_reports: Mutex::default(),
             has_founding_file: AtomicBool::new(false),
-            fill: parking_lot::Mutex::default(),
+            fill: Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
@@ -242,7 +247,7 @@ impl Cluster {
             snapshot_receiver: SnapshotReceiver::default(),
             repair_lock: Arc::default(),
             drained: AtomicBool::new(false),
-            departure: parking_lot::Mutex::default(),
+            departure: Mutex::default(),
             forwarding: Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
             acked_heartbeats,
@@ -600,7 +605,7 @@ impl Cluster {
             restores_chosen: self.restores_chosen(),
             called_by: self.survivor(),
             has_founding_file: self.has_founding_file.load(Ordering::Acquire),
-            reason_not_to_lead: self.reason_not_to_lead().map(str::to_owned),
+            reason_not_to_lead: self.condition().reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.has_bad_disk(identity.node.get()),
             is_leader_unreachable: self.link() == Link::LeaderUnreachable,
             timeout_factor: Some(self.disk_speed.own_factor()),

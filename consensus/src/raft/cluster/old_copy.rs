@@ -18,7 +18,7 @@ use vaylix_engine::{DataDir, StorageError, vote};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::Cluster;
-use super::rpc_handler::AppendResult;
+use super::follower::AppendResult;
 use crate::error::StartError;
 use crate::fatal::{exit_for_restart, refuse_data};
 use crate::raft::TypeConfig;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -35,13 +34,30 @@ pub(super) enum Link {
     Unknown,
 }
 
-/// The result of the last poll, and the leader that this node knew when the poll began.
-#[derive(Default)]
-pub(super) struct Reachability(Mutex<(Option<u64>, Link)>);
+impl Link {
+    fn with_leader(responds: bool, sends_heartbeats: bool, reaches_quorum: bool) -> Self {
+        match (responds, sends_heartbeats, reaches_quorum) {
+            // The election timeout deals with a leader that sends nothing either.
+            (true, _, _) | (_, false, _) => Self::Works,
+            (false, true, true) => Self::LeaderUnreachable,
+            (false, true, false) => Self::CutOff,
+        }
+    }
+
+    /// A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
+    /// leader only until their quorum timeout, which is shorter than the limit for a stall.
+    fn without_leader(reports: &Reports) -> Self {
+        if reports.values().any(|info| info.leader.is_some()) {
+            Self::LeaderElsewhere
+        } else {
+            Self::NoLeader
+        }
+    }
+}
 
 impl Cluster {
     pub(super) fn link(&self) -> Link {
-        let (polled_leader, link) = *self.reachability.0.lock();
+        let (polled_leader, link) = *self.polled_link.lock();
         match self.leader() {
             leader if leader == polled_leader => link,
             Some(_) => Link::Works,
@@ -58,9 +74,10 @@ impl Cluster {
             let link = match leader {
                 Some(leader) if leader == self.id() => Link::Works,
                 Some(leader) => self.check_leader(leader).await,
-                None => self.look_for_leader().await,
+                None if self.leadership_state.is_removed() => Link::NoLeader,
+                None => Link::without_leader(&self.poll_others().await),
             };
-            *self.reachability.0.lock() = (leader, link);
+            *self.polled_link.lock() = (leader, link);
         }
     }
 
@@ -75,28 +92,12 @@ impl Cluster {
         // One failure proves nothing: this process may have been frozen, or the leader may have just restarted.
         sleep_until(begun + timing.election_max).await;
         let repeated = Instant::now();
-        let reports = self.poll(self.voters_without(&[self.id()]), timing.election_min).await;
+        let reports = self.poll_others().await;
         sleep_until(repeated + timing.heartbeat * 2).await;
-        // The election timeout deals with a leader that sends nothing either.
-        if reports.contains_key(&leader) || self.contact().last() < repeated + timing.heartbeat / 2 {
-            return Link::Works;
-        }
+        let responds = reports.contains_key(&leader);
+        let sends = self.contact().last() >= repeated + timing.heartbeat / 2;
         let reached = reports.into_keys().chain([self.id()]).collect();
-        if self.is_quorum(&reached) { Link::LeaderUnreachable } else { Link::CutOff }
-    }
-
-    async fn look_for_leader(self: &Arc<Self>) -> Link {
-        if self.leadership_state.is_removed() {
-            return Link::NoLeader;
-        }
-        let reports = self.poll(self.voters_without(&[self.id()]), self.timing.election_min).await;
-        // A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
-        // leader only until their quorum timeout, which is shorter than the limit for a stall.
-        if reports.values().any(|info| info.leader.is_some()) {
-            Link::LeaderElsewhere
-        } else {
-            Link::NoLeader
-        }
+        Link::with_leader(responds, sends, self.is_quorum(&reached))
     }
 
     /// The reports of those nodes that respond within this time.
@@ -122,5 +123,42 @@ impl Cluster {
         }
         self.disk_speed.record_peers(reports.values());
         reports
+    }
+
+    async fn poll_others(self: &Arc<Self>) -> Reports {
+        self.poll(self.voters_without(&[self.id()]), self.timing.election_min).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_is_blamed_only_if_it_still_sends_and_a_quorum_responds() {
+        for (responds, sends, with_quorum, without_quorum) in [
+            (true, true, Link::Works, Link::Works),
+            (true, false, Link::Works, Link::Works),
+            (false, false, Link::Works, Link::Works),
+            (false, true, Link::LeaderUnreachable, Link::CutOff),
+        ] {
+            let links = [true, false].map(|quorum| Link::with_leader(responds, sends, quorum));
+            assert_eq!(links, [with_quorum, without_quorum], "responds: {responds}, sends: {sends}");
+        }
+    }
+
+    #[test]
+    fn one_report_of_a_leader_is_enough() {
+        for (leaders, expected) in [
+            (&[][..], Link::NoLeader),
+            (&[None, None], Link::NoLeader),
+            (&[None, Some(7)], Link::LeaderElsewhere),
+        ] {
+            let mut reports = Reports::new();
+            for (node, leader) in (2..).zip(leaders) {
+                reports.entry(node).or_default().leader = *leader;
+            }
+            assert_eq!(Link::without_leader(&reports), expected, "{leaders:?}");
+        }
     }
 }

@@ -116,6 +116,17 @@ impl Cluster {
             }
         }
     }
+
+    /// The state digest at the last digest checkpoint, for the leader.
+    pub(super) fn report_digest(&self) -> ClusterResponse {
+        match self.applied_state.quarantine.mark() {
+            _ if self.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
+            Some(mark) => {
+                ClusterResponse::Mark { at: mark.at.get(), digest: mark.digest.as_bytes().to_vec() }
+            }
+            None => ClusterResponse::Rejected("no digest checkpoint applied yet".to_owned()),
+        }
+    }
 }
 
 /// The number of voters per digest.

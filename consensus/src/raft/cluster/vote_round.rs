@@ -29,6 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Cluster;
 use super::error::RpcError;
 use super::rpc::{MemberEntry, RaftResponse, VoteRpc};
+use super::verdict::Reason;
 use crate::leadership::LeaderId;
 use crate::raft::Member;
 use crate::raft::membership::is_quorum;
@@ -117,7 +118,7 @@ impl Cluster {
         // openraft ignores the trigger while it leads, and it may have won an older election during this round.
         if self.raft.with_raft_state(move |state| *state.vote_ref() < vote).await? {
             let leadership = LeaderId { term: vote.leader_id.term, node: own };
-            self.step_down(leadership, "its voters have voted in a later term").await;
+            self.give_up(leadership, Reason::LaterTerm).await;
         }
         Ok(())
     }

@@ -8,26 +8,21 @@
 //! Findings of a verification affect neither answer. A running node does not need those files, and a finding can last
 //! until an operator acts.
 
+use std::sync::atomic::Ordering;
+
 use super::Cluster;
+use super::condition::Condition;
 use super::rpc::NodeInfo;
 use crate::readiness::{self, Obstacle};
 
-/// The reason of a quarantined node not to lead.
-pub(super) const STATE_DIVERGED: &str = "state_diverged";
-
 impl Cluster {
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        readiness::obstacle(&self.log_store.wal().stats(), &self.applied_state)
-    }
-
-    /// Why this node cannot serve.
-    pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
-        if self.is_quarantined() {
-            Some(STATE_DIVERGED)
-        } else if self.is_drained() {
-            Some("drained")
-        } else {
-            self.obstacle().map(Obstacle::name)
+    pub(super) fn condition(&self) -> Condition {
+        Condition {
+            obstacle: readiness::obstacle(&self.log_store.wal().stats(), &self.applied_state),
+            is_stalled: self.leadership_state.readiness.is_stalled(),
+            is_drained: self.drained.load(Ordering::Acquire),
+            is_quarantined: self.is_quarantined(),
+            lacks_entries: self.lacks_committed_entries(self.last_log()),
         }
     }
 
@@ -39,7 +34,7 @@ impl Cluster {
     /// Whether a member, which may be this node, is known to be unable to store entries.
     pub(super) fn has_bad_disk(&self, node: u64) -> bool {
         if node == self.id() {
-            return self.obstacle().is_some_and(Obstacle::is_of_disk);
+            return self.condition().obstacle.is_some_and(Obstacle::is_of_disk);
         }
         self.voter_reports.lock().get(&node).is_some_and(|info| !info.can_store_entries())
     }

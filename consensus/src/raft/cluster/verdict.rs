@@ -1,0 +1,172 @@
+//! The decisions about leadership, as functions of facts. Nothing here waits or reads a clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::LogId;
+use tokio::time::Instant;
+
+use super::rpc::{Departure, NodeInfo, Reports};
+use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::raft::Member;
+use crate::raft::membership::is_quorum;
+
+/// A quarantined leader stays for at most this many maximum election timeouts, so that another node can get its log.
+const STEP_DOWN_AFTER: u32 = 5;
+/// A voter is current if it has applied all but this many of the committed entries.
+const SUCCESSOR_LAG: u64 = 2 * WINDOW_ENTRIES_MAX as u64;
+
+pub(super) struct Timer {
+    /// The last message from a leader, or a later vote for another node.
+    pub(super) began: Instant,
+    pub(super) last_contact: Instant,
+    pub(super) last_attempt: Instant,
+    /// When this node found that the leader's process had exited.
+    pub(super) lost_at: Option<Instant>,
+    /// How many followers stand for election before this one after such an exit.
+    pub(super) rank: u32,
+    pub(super) disk_factor: u32,
+}
+
+impl Timer {
+    /// When the node may become a candidate.
+    pub(super) fn due(&self, election_timeout: Duration, heartbeat: Duration) -> Instant {
+        debug_assert!(self.disk_factor >= 1, "a slow disk never shortens a timeout");
+        // The candidate that this node has voted for syncs its first entry before its first heartbeat.
+        let factor = if self.began > self.last_contact { self.disk_factor } else { 1 };
+        let due = (self.began + election_timeout * factor).max(self.last_attempt + election_timeout);
+        let Some(lost_at) = self.lost_at.filter(|lost_at| self.began < *lost_at) else { return due };
+        let turn = heartbeat / 2;
+        due.min((lost_at + turn * self.rank).max(self.last_attempt + turn))
+    }
+}
+
+/// Whether a node without a leader grants a pre-vote. A candidate that is no longer a voter either knows so or has a
+/// shorter log. A new voter that this node does not know yet has a longer log.
+pub(super) fn grants_pre_vote(
+    candidate: Option<LogId<u64>>,
+    own: Option<LogId<u64>>,
+    is_voter: bool,
+) -> bool {
+    candidate > own || (candidate == own && is_voter)
+}
+
+/// Whether `TimeoutNow` starts an election on a node that may lead, or why it is refused.
+pub(super) fn starts_election(
+    is_old_term: bool,
+    leader: Option<u64>,
+    own: u64,
+) -> Result<bool, &'static str> {
+    match leader.filter(|_| is_old_term) {
+        // Without a leader, the newer term may come from an election that this node started itself.
+        None => Ok(true),
+        // The sender repeats its request until it learns that this node has won.
+        Some(leader) if leader == own => Ok(false),
+        Some(_) => Err("stale term"),
+    }
+}
+
+/// Sorts transfer targets best first: those that respond now, are ready, and have the longest log.
+pub(super) fn target_rank(responds: bool, is_ready: bool, matched: Option<LogId<u64>>) -> impl Ord {
+    Reverse((responds, is_ready, matched))
+}
+
+/// Why a leader gives up without a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Reason {
+    #[error("a quorum cannot connect to this leader")]
+    Unreachable,
+    #[error("this leader is stalled")]
+    Stalled,
+    #[error("the data directory is gone")]
+    DirectoryGone,
+    #[error("the state of this node diverged")]
+    Diverged,
+    #[error("no quorum")]
+    NoQuorum,
+    #[error("its voters have voted in a later term")]
+    LaterTerm,
+}
+
+/// What a leader knows at each heartbeat.
+pub(super) struct Tick {
+    pub(super) is_directory_gone: bool,
+    pub(super) is_only_member: bool,
+    pub(super) quarantined_for: Option<Duration>,
+    /// Whether a responsive voter has the whole log.
+    pub(super) is_log_replicated: bool,
+    pub(super) has_quorum: bool,
+}
+
+impl Tick {
+    pub(super) fn reason_to_step_down(&self, election_max: Duration) -> Option<Reason> {
+        // The only member keeps serving reads, as a standalone node does.
+        if self.is_directory_gone && !self.is_only_member {
+            Some(Reason::DirectoryGone)
+        } else if let Some(time) = self.quarantined_for {
+            (self.is_log_replicated || time >= election_max * STEP_DOWN_AFTER).then_some(Reason::Diverged)
+        } else {
+            (!self.has_quorum).then_some(Reason::NoQuorum)
+        }
+    }
+}
+
+/// What a leader knows after it has polled the other voters.
+pub(super) struct Survey {
+    pub(super) own: NodeInfo,
+    pub(super) reports: Reports,
+    pub(super) membership: openraft::Membership<u64, Member>,
+    pub(super) applied: u64,
+    pub(super) committed: u64,
+    pub(super) is_stalled: bool,
+    pub(super) is_applying_costly_entry: bool,
+}
+
+impl Survey {
+    /// The voters that match `filter` and can store entries, with enough margin for a leader to risk an election.
+    /// `None` unless they are a quorum.
+    fn electors(&self, filter: impl Fn(&NodeInfo) -> bool) -> Option<BTreeSet<u64>> {
+        debug_assert!(!self.reports.contains_key(&self.own.node), "a leader does not poll itself");
+        let counts = |info: &&NodeInfo| {
+            // Releases up to 0.13 report neither their disk nor this index. They store the same log as this node.
+            let known = if info.applied_index.is_some() { info } else { &self.own };
+            filter(info) && known.can_store_entries() && !known.is_short_of_space
+        };
+        let nodes = self.reports.values().chain([&self.own]).filter(counts).map(|info| info.node).collect();
+        is_quorum(&self.membership, &nodes).then_some(nodes)
+    }
+
+    /// The voters that cannot connect to this leader, if they can elect another one among themselves.
+    pub(super) fn disconnected_quorum(&self) -> Option<BTreeSet<u64>> {
+        let own = self.own.node;
+        self.electors(|info| info.node != own && info.is_leader_unreachable && info.leader == Some(own))
+    }
+
+    /// A leader resigns if it cannot serve its clients, and the other voters could.
+    pub(super) fn reason_to_resign(&self) -> Option<Reason> {
+        if self.disconnected_quorum().is_some() {
+            return Some(Reason::Unreachable);
+        }
+        // After a restart of the cluster all nodes replay their logs, and none would be a better leader yet.
+        let current = self.applied.max(self.committed.saturating_sub(SUCCESSOR_LAG));
+        // A costly entry takes long on every node, so only a node that is past it is better.
+        let current = Some(current + u64::from(self.is_applying_costly_entry));
+        let others = self.electors(|info| info.node != self.own.node)?;
+        let mut better =
+            self.reports.values().filter(|info| info.can_serve() && info.applied_index >= current);
+        (self.is_stalled && better.any(|info| others.contains(&info.node))).then_some(Reason::Stalled)
+    }
+
+    pub(super) fn reason_to_hand_over(&self, target: u64) -> Option<&str> {
+        let electors = self.electors(|_| true)?;
+        let target =
+            self.reports.get(&target).filter(|info| info.can_serve() && electors.contains(&target))?;
+        // This is no reason not to lead: a node that waits can still take over from one that is not ready.
+        let leaves_first = self.own.departure == Some(Departure::Waiting) && target.departure.is_none();
+        self.own.reason_not_to_lead.as_deref().or(leaves_first.then_some("shutting_down"))
+    }
+}
+
+#[cfg(test)]
+mod tests;
