@@ -6,7 +6,7 @@
 
 mod append_state;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ use crate::raft::applied_state::AppliedState;
 use crate::raft::cluster::commit_notifier::{CommitNotifier, PeerCommitIndex};
 use crate::raft::cluster::rpc::{RaftResponse, VoteRpc, encode};
 use crate::raft::cluster::snapshot_transfer::send_snapshot;
+use crate::raft::cluster::table::PeerTable;
 use crate::raft::cluster::vote_round::VoteResponses;
 use crate::raft::{Member, TypeConfig, codec};
 use crate::transport::{Peer, PeerCall, PeerTransport};
@@ -79,8 +80,7 @@ pub(crate) struct PeerReplicators {
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) votes: Arc<VoteResponses>,
     replicators: Mutex<BTreeMap<Peer, Arc<PeerReplicator>>>,
-    /// The peers that accept several appends in flight.
-    windowed: Mutex<HashSet<u64>>,
+    pub(crate) table: Arc<PeerTable>,
 }
 
 /// Replicates the log to one peer.
@@ -114,22 +114,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl PeerReplicators {
     pub(crate) fn new(transport: Arc<dyn PeerTransport>, applied_state: Arc<AppliedState>) -> Self {
-        let (appends, commit_notifier, votes, replicators, windowed) = Default::default();
-        Self { transport, appends, commit_notifier, applied_state, votes, replicators, windowed }
-    }
-
-    /// Whether `node` accepts several appends in flight, as it reported on its last connection.
-    pub(crate) fn takes_window(&self, node: u64) -> bool {
-        self.windowed.lock().contains(&node)
-    }
-
-    pub(crate) fn set_takes_window(&self, node: u64, takes_window: bool) {
-        let mut windowed = self.windowed.lock();
-        if takes_window {
-            windowed.insert(node);
-        } else {
-            windowed.remove(&node);
-        }
+        let (appends, commit_notifier, votes, replicators, table) = Default::default();
+        Self { transport, appends, commit_notifier, applied_state, votes, replicators, table }
     }
 
     fn replicator_for(&self, node: u64, member: &Member) -> Arc<PeerReplicator> {
@@ -176,7 +162,7 @@ impl PeerReplicators {
         // sync.
         let is_ahead = committed < codec::record_id(&previous).index;
         let is_ready = |replicator: &&Arc<PeerReplicator>| {
-            let takes_window = |node: NodeId| is_ahead && self.takes_window(node.get());
+            let takes_window = |node: NodeId| is_ahead && self.table.takes_window(node.get());
             let window = if replicator.peer.node.is_some_and(takes_window) { WINDOW_ENTRIES_MAX } else { 1 };
             replicator.append_state.lock().accepts_next(vote, previous, window)
         };

@@ -78,14 +78,6 @@ impl Cluster {
         }
     }
 
-    /// Whether a member, which may be this node, is known to have been asked to shut down.
-    pub(super) fn is_stopping(&self, node: u64) -> bool {
-        if node == self.id() {
-            return self.departure.lock().is_some();
-        }
-        self.voter_reports.lock().get(&node).is_some_and(|info| info.departure.is_some())
-    }
-
     fn set_departure(&self, departure: Departure) {
         *self.departure.lock() = Some(departure);
     }

@@ -101,7 +101,7 @@ impl Cluster {
         while !is_quorum(&membership, &granted) {
             let Some(joined) = calls.join_next().await else { return false };
             let Ok((node, response)) = joined else { continue };
-            self.voter_contacts.record(leader_contact, node, response.is_ok());
+            self.table.record_pre_vote(leader_contact, node, response.is_ok());
             match response {
                 Ok(is_granted) => granted.extend(is_granted.then_some(node)),
                 Err(error) => tracing::debug!(node, %error, "pre-vote request failed"),

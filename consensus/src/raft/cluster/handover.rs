@@ -35,22 +35,14 @@ use crate::{clock, host};
 const FREE_BYTES_MIN: u64 = 4 << 20;
 
 impl Cluster {
-    /// The number of cluster secrets that `node` is known to accept. `node` may be this node.
-    pub(super) fn secret_count(&self, node: u64) -> Option<usize> {
-        if node == self.id() {
-            return self.peers.transport.secret_count();
-        }
-        self.voter_reports.lock().get(&node)?.secret_count
-    }
-
     /// Polls the voters that respond to this node's heartbeats. A follower sends none, so it gets no reports.
     async fn poll_voters(self: &Arc<Self>) {
         self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
         let mut voters = self.voters();
-        voters.retain(|voter| !self.is_unresponsive(voter.node, self.quorum_timeout()));
+        voters.retain(|voter| self.table.responds(voter.node, self.quorum_timeout()));
         let reports = self.query_all(voters).await;
         self.disk_speed.record_peers(reports.values());
-        *self.voter_reports.lock() = reports;
+        self.table.set_reports(reports);
     }
 
     /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
@@ -75,7 +67,7 @@ impl Cluster {
     fn survey(&self) -> Option<Survey> {
         Some(Survey {
             own: self.node_info(),
-            reports: self.voter_reports.lock().clone(),
+            reports: self.table.reports(),
             membership: self.newest_membership().membership().clone(),
             applied: self.leadership_state.applied_index(),
             committed: self.commit_index(),

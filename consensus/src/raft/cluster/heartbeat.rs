@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Cluster;
 use super::rpc::{MemberEntry, RaftResponse};
+use super::table::PeerTable;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
@@ -33,6 +34,7 @@ use crate::transport::{Peer, PeerCall};
 #[derive(Default)]
 pub(crate) struct Heartbeats {
     state: Mutex<HeartbeatState>,
+    peer_table: Arc<PeerTable>,
     newest_read_id: watch::Sender<u64>,
     /// The newest read id for which a majority has confirmed the leadership.
     confirmed: watch::Sender<ReadConfirmation>,
@@ -65,13 +67,15 @@ struct PeerHeartbeat {
     read_id: u64,
     /// When the last heartbeat that the peer has acknowledged was sent.
     last_ack: Instant,
-    /// When the peer's last acknowledgement arrived.
-    last_response: Instant,
     /// How long the last heartbeats to the peer took.
     round_trip: RecentMinimum,
 }
 
 impl Heartbeats {
+    pub(super) fn new(peer_table: Arc<PeerTable>) -> Self {
+        Self { peer_table, ..Self::default() }
+    }
+
     /// Whether a majority has answered heartbeats within this time.
     pub(crate) fn has_quorum(&self, within: Duration) -> bool {
         let state = self.state.lock();
@@ -79,11 +83,6 @@ impl Heartbeats {
         let Some(LeaderId { node: own, .. }) = state.leadership else { return false };
         let last_ack = |id| if id == own { Some(now) } else { Some(state.peers.get(&id)?.last_ack) };
         state.quorum_of(last_ack).is_some_and(|last_ack| now.duration_since(last_ack) < within)
-    }
-
-    /// Time since a member's last response; `None` for a node that gets no heartbeats.
-    pub(crate) fn since_last_response(&self, node: u64) -> Option<Duration> {
-        self.state.lock().peers.get(&node).map(|peer| peer.last_response.elapsed())
     }
 
     /// How long this node has been leader without a break; `None` if it is not.
@@ -105,22 +104,23 @@ impl Heartbeats {
     ) {
         let mut state = self.state.lock();
         let now = Instant::now();
+        for (node, _) in state.peers.extract_if(.., |node, _| !peers.contains(node)) {
+            self.peer_table.set_last_response(node, None);
+        }
         if state.leadership != leadership {
+            let leader_since = leadership.map(|_| now);
             *state = HeartbeatState {
                 leadership,
-                leader_since: leadership.map(|_| now),
-                disk_liveness: leadership.map(|_| now),
-                ..HeartbeatState::default()
+                leader_since,
+                disk_liveness: leader_since,
+                ..Default::default()
             };
         }
         state.voters = voters;
-        state.peers.retain(|node, _| peers.contains(node));
         for node in peers {
-            state.peers.entry(*node).or_insert(PeerHeartbeat {
-                read_id: 0,
-                last_ack: now,
-                last_response: now,
-                round_trip: RecentMinimum::default(),
+            state.peers.entry(*node).or_insert_with(|| {
+                self.peer_table.set_last_response(*node, Some(now));
+                PeerHeartbeat { read_id: 0, last_ack: now, round_trip: RecentMinimum::default() }
             });
         }
     }
@@ -145,7 +145,7 @@ impl Heartbeats {
         if let Some(peer) = state.peers.get_mut(&node) {
             peer.read_id = peer.read_id.max(read_id);
             peer.last_ack = peer.last_ack.max(sent);
-            peer.last_response = Instant::now();
+            self.peer_table.set_last_response(node, Some(Instant::now()));
             peer.round_trip.record(sent.elapsed());
         }
         let read_id = state.quorum_of(|id| {
@@ -229,7 +229,7 @@ impl Cluster {
         let state = self.heartbeats.state.lock();
         let own = state.leadership?.node;
         let round_trip = |node| match state.peers.get(&node) {
-            Some(peer) if self.peers.takes_window(node) => peer.round_trip.get(),
+            Some(peer) if self.table.takes_window(node) => peer.round_trip.get(),
             _ => (node == own).then_some(Duration::ZERO),
         };
         state.quorum_of(|node| round_trip(node).map(Reverse)).map(|Reverse(time)| time)

@@ -66,7 +66,7 @@ impl Cluster {
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.condition().reason_not_to_lead().is_none()
             && !self.is_reported_ready(target)
-            && !self.is_unresponsive(target, self.timing.election_min)
+            && self.table.responds(target, self.timing.election_min)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
             // A new voter learns a moment later than the leader that its promotion is committed.
             && reason != Obstacle::NoVote.name()
@@ -92,11 +92,7 @@ impl Cluster {
     }
 
     pub(super) fn responds(&self, node: u64) -> bool {
-        !self.is_unresponsive(node, self.timing.heartbeat * HEARTBEATS_MISSED)
-    }
-
-    pub(super) fn is_unresponsive(&self, node: u64, response_timeout: Duration) -> bool {
-        self.heartbeats.since_last_response(node).is_none_or(|elapsed| elapsed > response_timeout)
+        self.table.responds(node, self.timing.heartbeat * HEARTBEATS_MISSED)
     }
 
     pub(super) async fn transfer_to(&self, target: u64) -> Result<(), ClusterError> {
@@ -106,7 +102,7 @@ impl Cluster {
         if target == own {
             return Ok(());
         }
-        if self.is_unresponsive(target, self.timing.election_min) {
+        if !self.table.responds(target, self.timing.election_min) {
             return Err(ClusterError::Unresponsive(listed.member.name));
         }
         if timeout(TRANSFER_TIME_MAX, self.wait_until_nearly_caught_up(target)).await.is_err() {

@@ -150,7 +150,7 @@ impl Cluster {
 
     /// Whether this leader has had no response from another member for a while.
     fn is_silent(&self, node: u64) -> bool {
-        self.heartbeats.since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
+        self.table.since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
     }
 
     /// Checks that none of these ids of the member `name` still responds.

@@ -106,11 +106,11 @@ pub(crate) mod snapshot_transfer;
 mod stall;
 mod state_check;
 mod state_repair;
+pub(crate) mod table;
 pub(crate) mod time_sync;
 mod upgrade;
 mod verdict;
 pub(crate) mod vote_round;
-mod voter_contact;
 mod voter_health;
 
 use std::collections::BTreeSet;
@@ -132,12 +132,10 @@ use self::forwarding::Forwarding;
 use self::heartbeat::{Heartbeats, leads};
 use self::reachability::Link;
 use self::read_round::ReadRounds;
-use self::rpc::{
-    ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, Reports, decode, encode,
-};
+use self::rpc::{ClusterRequest, ClusterResponse, Departure, MemberEntry, NodeInfo, Reports, decode, encode};
 pub use self::rpc_handler::RpcHandler;
 use self::snapshot_transfer::SnapshotReceiver;
-use self::voter_contact::VoterContacts;
+use self::table::PeerTable;
 use crate::config::{ClusterConfig, Origin, Timing};
 use crate::error::LeaderHint;
 use crate::fatal::no_panic_in_task;
@@ -156,7 +154,7 @@ use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
 use crate::raft::{Member, Raft, codec};
 use crate::status::{ClusterStatus, Fill, ListedMember, MemberStatus, PeerCounts, Phase, Role};
 use crate::transport::{NodeIdentity, Peer, PeerCall};
-use crate::{BoxFuture, clock, host};
+use crate::{BoxFuture, host};
 
 /// A follower that is more than this many entries behind is reported as catching up.
 const PHASE_LAG_ENTRIES: u64 = 1_000;
@@ -176,9 +174,7 @@ pub(crate) struct Cluster {
     disk_speed: DiskSpeed,
     /// The leader that this node knew when its last poll began, and the result.
     polled_link: Mutex<(Option<u64>, Link)>,
-    voter_contacts: VoterContacts,
-    /// The latest reports of the other voters to this leader. Voters that did not respond are absent.
-    voter_reports: Mutex<Reports>,
+    table: Arc<PeerTable>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -235,13 +231,12 @@ impl Cluster {
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
             polled_link: Mutex::default(),
-            voter_contacts: VoterContacts::default(),
-            voter_reports: Mutex::default(),
+            table: node.peers.table.clone(),
             has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
             election_lock: tokio::sync::Mutex::default(),
-            heartbeats: Heartbeats::default(),
+            heartbeats: Heartbeats::new(node.peers.table.clone()),
             confirmations: ReadRounds::default(),
             catch_ups: ReadRounds::default(),
             snapshot_receiver: SnapshotReceiver::default(),
@@ -297,20 +292,23 @@ impl Cluster {
         } else {
             Phase::Streaming
         };
-        let member = |listed: &MemberProgress| MemberStatus {
-            node: NodeId::new(listed.node).unwrap_or(self.log_store.identity().node),
-            name: listed.member.name_or_id(listed.node),
-            address: listed.member.addr.clone(),
-            voter: listed.voter,
-            matched_index: listed.matched_index,
-            has_bad_disk: self.has_bad_disk(listed.node),
-            is_stopping: self.is_stopping(listed.node),
-            secret_count: self.secret_count(listed.node),
-            snapshot_transfer: self.applied_state.sent_snapshots.progress(listed.node),
-            since_last_contact: match self.leader() {
-                Some(_) => self.heartbeats.since_last_response(listed.node),
-                None => self.voter_contacts.elapsed(self.contact().last(), listed.node),
-            },
+        let member = |listed: &MemberProgress| {
+            let contact = self.member_contact(listed, status.last_index);
+            MemberStatus {
+                node: NodeId::new(listed.node).unwrap_or(self.log_store.identity().node),
+                name: listed.member.name_or_id(listed.node),
+                address: listed.member.addr.clone(),
+                voter: listed.voter,
+                matched_index: listed.matched_index,
+                has_bad_disk: contact.has_bad_disk,
+                is_stopping: contact.is_stopping,
+                secret_count: contact.secret_count,
+                snapshot_transfer: self.applied_state.sent_snapshots.progress(listed.node),
+                since_last_contact: match self.leader() {
+                    Some(_) => self.table.since_last_response(listed.node),
+                    None => self.table.since_pre_vote(self.contact().last(), listed.node),
+                },
+            }
         };
         ClusterStatus {
             members: status.members.iter().map(member).collect(),
@@ -544,27 +542,6 @@ impl Cluster {
         codec::record_index(last_log) < self.commit_index()
     }
 
-    /// The progress and last contact of all members; empty unless this node leads.
-    fn member_contacts(&self) -> Vec<MemberContact> {
-        let status = raft_status::current_status(&self.raft);
-        if status.role != Role::Leader {
-            return Vec::new();
-        }
-        let contact = |member: &MemberProgress| {
-            let is_self = member.node == self.id();
-            let since_last_contact = self.heartbeats.since_last_response(member.node).filter(|_| !is_self);
-            MemberContact {
-                node: member.node,
-                matched: if is_self { Some(status.last_index) } else { member.matched_index },
-                since_last_contact_ms: since_last_contact.map(clock::millis),
-                has_bad_disk: self.has_bad_disk(member.node),
-                is_stopping: self.is_stopping(member.node),
-                secret_count: self.secret_count(member.node),
-            }
-        };
-        status.members.iter().map(contact).collect()
-    }
-
     /// Whether this node has a log or has ever voted.
     pub(crate) fn is_initialized(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -586,6 +563,8 @@ impl Cluster {
 
     fn node_info(&self) -> NodeInfo {
         let identity = self.log_store.identity();
+        let status = raft_status::current_status(&self.raft);
+        let led = status.members.iter().filter(|_| status.role == Role::Leader);
         let log_time = &self.leadership_state.log_time;
         NodeInfo {
             name: self.config.name.clone(),
@@ -596,7 +575,7 @@ impl Cluster {
             leader: self.leader(),
             members: self.members(),
             admin: self.config.admin_address.clone(),
-            heard: self.member_contacts(),
+            heard: led.map(|member| self.member_contact(member, status.last_index)).collect(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(host::wall_ms()),
             forwards: self.executes_forwarded(),
@@ -606,15 +585,15 @@ impl Cluster {
             called_by: self.survivor(),
             has_founding_file: self.has_founding_file.load(Ordering::Acquire),
             reason_not_to_lead: self.condition().reason_not_to_lead().map(str::to_owned),
-            has_bad_disk: self.has_bad_disk(identity.node.get()),
+            has_bad_disk: self.has_bad_disk(),
             is_leader_unreachable: self.link() == Link::LeaderUnreachable,
             timeout_factor: Some(self.disk_speed.own_factor()),
-            secret_count: self.secret_count(identity.node.get()),
+            secret_count: self.peers.transport.secret_count(),
             is_short_of_space: self.is_short_of_space.load(Ordering::Acquire),
             fill: *self.fill.lock(),
             applied_index: Some(self.applied_state.applied_record_index()),
             is_catching_up: !self.leadership_state.is_caught_up(),
-            departure: *self.departure.lock(),
+            departure: self.departure(),
             archive: self.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

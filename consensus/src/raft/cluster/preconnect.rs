@@ -28,7 +28,7 @@ impl Cluster {
             opening.retain(|_, task: &mut AbortOnDrop| !task.0.is_finished());
             for listed in others {
                 // Every release that takes several appends at a time also has a channel for forwarded requests.
-                let may_forward = self.peers.takes_window(listed.node);
+                let may_forward = self.table.takes_window(listed.node);
                 opening.entry(listed.peer()).or_insert_with_key(|peer| {
                     let (this, peer) = (self.clone(), peer.clone());
                     AbortOnDrop(tokio::spawn(async move {

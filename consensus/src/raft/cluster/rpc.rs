@@ -330,7 +330,7 @@ impl NodeInfo {
 }
 
 /// The reports of the nodes that have responded, by node id.
-pub(super) type Reports = BTreeMap<u64, NodeInfo>;
+pub(crate) type Reports = BTreeMap<u64, NodeInfo>;
 
 #[cfg(test)]
 mod tests;

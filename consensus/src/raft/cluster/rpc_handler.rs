@@ -44,7 +44,7 @@ impl RpcHandler {
         self.identity().check_same_cluster(callee)?;
         check_node_id(callee, wanted)?;
         if let Some(wanted) = wanted {
-            self.0.peers.set_takes_window(wanted.get(), callee.takes_window);
+            self.0.table.set_takes_window(wanted.get(), callee.takes_window);
         }
         Ok(())
     }

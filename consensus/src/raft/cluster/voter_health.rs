@@ -12,7 +12,9 @@ use std::sync::atomic::Ordering;
 
 use super::Cluster;
 use super::condition::Condition;
-use super::rpc::NodeInfo;
+use super::rpc::{Departure, MemberContact};
+use crate::clock;
+use crate::raft::raft_status::MemberProgress;
 use crate::readiness::{self, Obstacle};
 
 impl Cluster {
@@ -28,14 +30,29 @@ impl Cluster {
 
     /// Whether another voter has told this leader that it can serve.
     pub(super) fn is_reported_ready(&self, node: u64) -> bool {
-        self.voter_reports.lock().get(&node).is_some_and(NodeInfo::can_serve)
+        self.table.report(node).is_some_and(|info| info.can_serve())
     }
 
-    /// Whether a member, which may be this node, is known to be unable to store entries.
-    pub(super) fn has_bad_disk(&self, node: u64) -> bool {
-        if node == self.id() {
-            return self.condition().obstacle.is_some_and(Obstacle::is_of_disk);
-        }
-        self.voter_reports.lock().get(&node).is_some_and(|info| !info.can_store_entries())
+    pub(super) fn has_bad_disk(&self) -> bool {
+        self.condition().obstacle.is_some_and(Obstacle::is_of_disk)
+    }
+
+    /// What this node knows of a member, which may be this node itself.
+    pub(super) fn member_contact(&self, member: &MemberProgress, last_index: u64) -> MemberContact {
+        let node = member.node;
+        let is_own = node == self.id();
+        let (has_bad_disk, departure, secret_count) = match self.table.report(node) {
+            _ if is_own => (self.has_bad_disk(), self.departure(), self.peers.transport.secret_count()),
+            Some(info) => (!info.can_store_entries(), info.departure, info.secret_count),
+            None => (false, None, None),
+        };
+        let matched = if is_own { Some(last_index) } else { member.matched_index };
+        let since_last_contact_ms = self.table.since_last_response(node).map(clock::millis);
+        let is_stopping = departure.is_some();
+        MemberContact { node, matched, since_last_contact_ms, has_bad_disk, is_stopping, secret_count }
+    }
+
+    pub(super) fn departure(&self) -> Option<Departure> {
+        *self.departure.lock()
     }
 }

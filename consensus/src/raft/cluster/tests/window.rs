@@ -183,10 +183,10 @@ async fn no_entry_follows_a_costly_one() {
 #[tokio::test]
 async fn a_follower_of_an_earlier_release_gets_one_message_at_a_time() {
     let trio = start_apart().await;
-    let peers = trio.rpc_handler(0).0.peers.clone();
+    let table = trio.rpc_handler(0).0.table.clone();
     trio.node(2).inject(Fault::EarlierRelease);
     let id = trio.node(2).identity().node.get();
-    until("the leader knows", || (!peers.takes_window(id)).then_some(())).await;
+    until("the leader knows", || (!table.takes_window(id)).then_some(())).await;
     trio.most_appends_in_flight(2);
     let pending = fill(&trio, 4).await;
     trio.heal();
