@@ -489,14 +489,14 @@ impl Node {
     /// Whether this node is a cluster member and not the leader.
     #[must_use]
     pub fn is_follower(&self) -> bool {
-        self.0.cluster.as_ref().is_some_and(|cluster| !cluster.is_elected())
+        self.0.cluster.as_ref().is_some_and(|cluster| !cluster.local.is_elected())
     }
 
     /// The leader, as far as this node knows.
     #[must_use]
     pub fn leader(&self) -> Option<LeaderHint> {
         match &self.0.cluster {
-            Some(cluster) => cluster.leader_hint(),
+            Some(cluster) => cluster.local.leader_hint(),
             None => raft::raft_status::leader_hint_of(&self.0.node.raft),
         }
     }
@@ -626,7 +626,7 @@ impl Node {
     /// Whether this node of a cluster has a log, or has ever voted.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
-        self.0.cluster.as_ref().is_some_and(|cluster| cluster.is_initialized())
+        self.0.cluster.as_ref().is_some_and(|cluster| cluster.local.is_initialized())
     }
 
     /// Whether this node of a cluster has no log yet, and is not meant to restore one.
@@ -746,7 +746,7 @@ impl Node {
     /// [`MembershipError`] on a leader and on a standalone node.
     pub fn pause_replication(&self) -> Result<(), MembershipError> {
         let cluster = self.cluster()?;
-        if cluster.is_elected() {
+        if cluster.local.is_elected() {
             return Err(MembershipError::Refused(
                 "the leader cannot pause: transfer leadership first".to_owned(),
             ));
@@ -812,7 +812,7 @@ impl Node {
         let applied_index = inner.node.applied_state.applied_record_index();
         let mut wal = inner.node.wal.stats();
         wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
-        let commit_index = inner.cluster.as_ref().map_or(0, |cluster| cluster.commit_index());
+        let commit_index = inner.cluster.as_ref().map_or(0, |cluster| cluster.local.commit_index());
         // Copied first: a guard in the struct literal would be held during the wait for the keyring, and the
         // worker needs these locks.
         let (batches, sweeps) = (*inner.node.batches.lock(), *inner.node.sweeps.lock());
@@ -824,7 +824,10 @@ impl Node {
             role: if wal.is_directory_gone && !self.is_leader() { Role::Follower } else { status.role },
             obstacle: readiness::obstacle(&wal, &inner.node.applied_state),
             term: status.term,
-            leader: inner.cluster.as_ref().map_or(status.leader, |cluster| cluster.leader_id()),
+            leader: inner
+                .cluster
+                .as_ref()
+                .map_or(status.leader, |cluster| cluster.local.leader().and_then(NodeId::new)),
             leader_changes: inner.node.leadership_state.leader_changes(),
             voters: status.voters,
             membership_index: status.membership_index,

@@ -405,7 +405,9 @@ impl Worker {
     }
 
     fn not_leader(&self) -> ProposeError {
-        ProposeError::NotLeader { leader: self.member.as_ref().and_then(|cluster| cluster.leader_hint()) }
+        ProposeError::NotLeader {
+            leader: self.member.as_ref().and_then(|cluster| cluster.local.leader_hint()),
+        }
     }
 
     /// How long callers wait for the disk and for other nodes.

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
     pub(crate) async fn members_behind(self: &Arc<Self>) -> Vec<String> {
-        let index = self.applied_state.applied_record_index();
+        let index = self.local.applied_state.applied_record_index();
         self.announce_commit();
         let mut waits = JoinSet::new();
         for listed in self.members() {
@@ -37,7 +37,7 @@ impl Cluster {
 
     /// A member of release 0.13 does not report its applied index. Its match index is used instead.
     async fn applied_index_of(&self, node: u64) -> Option<u64> {
-        let stored = || codec::record_index(matched(&self.raft.metrics().borrow(), node));
+        let stored = || codec::record_index(matched(&self.local.raft.metrics().borrow(), node));
         Some(self.query_member(node).await?.applied_index.unwrap_or_else(stored))
     }
 }

@@ -51,7 +51,7 @@ impl Cluster {
     pub(super) async fn maintain(self: Arc<Self>) {
         let mut rounds = 0_u32;
         let mut logged = None;
-        while !self.is_initialized() {
+        while !self.local.is_initialized() {
             if let Err(obstacle) = self.discover().await
                 && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
             {
@@ -76,7 +76,7 @@ impl Cluster {
             if let Err(obstacle) = self.reconcile_membership().await {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
             }
-            self.applied_state.expire_outgoing_snapshot();
+            self.local.applied_state.expire_outgoing_snapshot();
             self.snapshot_receiver.expire().await;
             let next_round = Instant::now() + RECONCILE_INTERVAL;
             self.call_founders(next_round).await;
@@ -87,7 +87,7 @@ impl Cluster {
     /// Calls the seeds until this time, while this node is the only member. A survivor that was
     /// restored as a cluster of one has no other reason to call the founders.
     async fn call_founders(self: &Arc<Self>, until: Instant) {
-        let config = &self.config;
+        let config = &self.local.config;
         let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
         while has_other_seeds && self.is_seed() && self.members().len() == 1 && Instant::now() < until {
             // An unreachable seed must not delay the next call to the others.
@@ -98,14 +98,14 @@ impl Cluster {
 
     /// Whether the founding file of this node exists. The other seeds get this answer too.
     async fn look_for_founding_file(&self) -> Result<bool, ClusterError> {
-        let Some(file) = self.config.founding_file.clone() else { return Ok(false) };
+        let Some(file) = self.local.config.founding_file.clone() else { return Ok(false) };
         let exists = host::blocking(move || allows_bootstrap(&file)).await.map_err(ClusterError::failed)?;
         self.has_founding_file.store(exists, Ordering::Release);
         Ok(exists)
     }
 
     async fn delete_founding_file(&self) {
-        let Some(file) = self.config.founding_file.clone() else { return };
+        let Some(file) = self.local.config.founding_file.clone() else { return };
         // A read-only file system refuses even the deletion of a file that it does not have.
         let delete = move || {
             if allows_bootstrap(&file)
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     fn is_seed(&self) -> bool {
-        self.config.seeds.iter().any(|seed| seed.name == self.config.name)
+        self.local.config.seeds.iter().any(|seed| seed.name == self.local.config.name)
     }
 
     /// Makes sure that a node that is the only member according to its data, but has seeds, does not use the data directory
@@ -133,7 +133,7 @@ impl Cluster {
     /// # Errors
     /// What a seed of another cluster answers. Seeds that do not respond are ignored.
     pub(crate) async fn check_foreign_cluster(self: &Arc<Self>) -> Result<(), StartError> {
-        let is_alone = matches!(&self.members()[..], [only] if only.node == self.id());
+        let is_alone = matches!(&self.members()[..], [only] if only.node == self.local.id());
         if !is_alone || !self.is_seed() {
             return Ok(());
         }
@@ -154,15 +154,15 @@ impl Cluster {
     /// cluster has never had a key exits if the survivor's cluster has a member at this address: the seeds
     /// founded a second cluster before the survivor reached them.
     pub(super) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
-        let is_seed = self.config.seeds.iter().any(|seed| seed.name == caller.name);
-        if is_seed || caller.cluster().is_none_or(|other| other == self.log_store.identity().cluster) {
+        let is_seed = self.local.config.seeds.iter().any(|seed| seed.name == caller.name);
+        if is_seed || caller.cluster().is_none_or(|other| other == self.local.log_store.identity().cluster) {
             return;
         }
-        if !self.is_initialized() {
+        if !self.local.is_initialized() {
             self.survivor.get_or_init(|| caller.name.clone());
         } else if wanted.is_some()
-            && self.leadership_state.is_caught_up()
-            && self.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
+            && self.local.leadership_state.is_caught_up()
+            && self.local.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
         {
             let survivor = &caller.name;
             refuse_data(&format!(
@@ -176,8 +176,8 @@ impl Cluster {
 
     /// A node that is known to have data of a cluster, although this one may have no log.
     pub(super) fn survivor(&self) -> Option<String> {
-        if self.applied_state.repairs.status().has_files_set_aside {
-            return Some(self.config.name.clone());
+        if self.local.applied_state.repairs.status().has_files_set_aside {
+            return Some(self.local.config.name.clone());
         }
         self.survivor.get().cloned()
     }
@@ -197,7 +197,7 @@ impl Cluster {
                 expected: name.to_owned(),
             });
         }
-        if cluster != ClusterId::NONE && cluster != self.log_store.identity().cluster {
+        if cluster != ClusterId::NONE && cluster != self.local.log_store.identity().cluster {
             return Err(ClusterError::OtherCluster { address, cluster });
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Cluster {
     /// Asks all other seeds for their identity.
     fn query_seeds(self: &Arc<Self>, timeout: Duration) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
         let mut responses = JoinSet::new();
-        let others = self.config.seeds.iter().filter(|seed| seed.name != self.config.name);
+        let others = self.local.config.seeds.iter().filter(|seed| seed.name != self.local.config.name);
         for seed in others {
             let (this, seed) = (self.clone(), seed.clone());
             responses.spawn(async move {
@@ -219,23 +219,26 @@ impl Cluster {
 
     /// Checks whether this node was removed. Members do not call a removed node, so no message says so.
     async fn check_removed(&self) {
-        let hears_leader =
-            self.contact().since_last_contact().is_some_and(|elapsed| elapsed < self.quorum_timeout());
-        let is_removed = if hears_leader || self.is_elected() {
+        let hears_leader = self
+            .local
+            .contact()
+            .since_last_contact()
+            .is_some_and(|elapsed| elapsed < self.local.quorum_timeout());
+        let is_removed = if hears_leader || self.local.is_elected() {
             false
         } else {
             // Without a leader the membership does not change.
             let Some(is_member) = self.is_member().await else { return };
             !is_member
         };
-        if !self.leadership_state.set_removed(is_removed) {
+        if !self.local.leadership_state.set_removed(is_removed) {
             return;
         }
         if is_removed {
             tracing::warn!(
                 "this node was removed from its cluster: stop it, or add it again with `vaylixctl member add {} {}`",
-                self.config.name,
-                self.config.address
+                self.local.config.name,
+                self.local.config.address
             );
         } else {
             tracing::info!("this node is a cluster member again");
@@ -244,7 +247,7 @@ impl Cluster {
 
     /// Whether the current leader lists this node as a member; `None` if no leader is found.
     async fn is_member(&self) -> Option<bool> {
-        let own = self.id();
+        let own = self.local.id();
         let query = async |peer: Peer| self.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
         for known in self.members().into_iter().filter(|listed| listed.node != own) {
             let Some(found) = query(known.peer()).await else { continue };
@@ -263,7 +266,7 @@ impl Cluster {
     /// A node that has lost its disk and is not a voter yet asks again to
     /// replace its old id, because an earlier leader may have left the replacement unfinished.
     async fn reconcile_membership(self: &Arc<Self>) -> Result<(), ClusterError> {
-        if self.leadership_state.may_write().is_some() {
+        if self.local.leadership_state.may_write().is_some() {
             self.update_own_address().await?;
             // A change in progress on this node finishes by itself.
             if let Ok(_guard) = self.membership_lock.try_lock() {
@@ -272,12 +275,12 @@ impl Cluster {
             return self.remove_replaced_id().await;
         }
         let members = self.members();
-        let own = self.id();
+        let own = self.local.id();
         let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
         let is_replacing = members
             .iter()
-            .any(|listed| listed.node != own && listed.voter && listed.member.name == self.config.name);
-        if self.config.joins && !is_voter && !is_replacing && self.member(own).is_some() {
+            .any(|listed| listed.node != own && listed.voter && listed.member.name == self.local.config.name);
+        if self.local.config.joins && !is_voter && !is_replacing && self.member(own).is_some() {
             // The leader that has added this node may have failed before giving it a vote.
             return self.ask_to_join(&self.listed_leader()?).await;
         }
@@ -287,7 +290,7 @@ impl Cluster {
         }
         if let Ok(leader) = self.listed_leader() {
             return self
-                .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: self.as_member() })
+                .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: self.local.as_member() })
                 .await;
         }
         // The entry that added this node may be lost, and then the next leader never calls it.
@@ -299,7 +302,7 @@ impl Cluster {
     /// One round of the discovery. Fails with the reason why this node has no cluster yet.
     async fn discover(self: &Arc<Self>) -> Result<(), ClusterError> {
         let has_founding_file = self.look_for_founding_file().await?;
-        let seeds = &self.config.seeds;
+        let seeds = &self.local.config.seeds;
         let mut responses = self.query_seeds(PEER_REQUEST_TIME_MAX);
         let mut present = Vec::new();
         let mut absent = Vec::new();
@@ -309,7 +312,7 @@ impl Cluster {
                 (seed, Err(error)) => absent.push((seed, error)),
             }
         }
-        if self.is_initialized() {
+        if self.local.is_initialized() {
             return Ok(());
         }
         if let Some(with_log) =
@@ -322,8 +325,10 @@ impl Cluster {
                 rejoined => rejoined,
             };
         }
-        if self.applied_state.repairs.status().has_files_set_aside {
-            return Err(ClusterError::FilesSetAside(self.log_store.dir().damaged().display().to_string()));
+        if self.local.applied_state.repairs.status().has_files_set_aside {
+            return Err(ClusterError::FilesSetAside(
+                self.local.log_store.dir().damaged().display().to_string(),
+            ));
         }
         let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
         if let Some(survivor) = called_by.chain(self.survivor.get().cloned()).min()
@@ -337,7 +342,7 @@ impl Cluster {
             return Err(ClusterError::SeedAbsent { name, address, error });
         }
         if seeds.is_empty() {
-            let Member { name, addr: address, .. } = self.as_member();
+            let Member { name, addr: address, .. } = self.local.as_member();
             return Err(ClusterError::NoSeeds { name, address });
         }
         if !self.is_seed() {
@@ -349,12 +354,12 @@ impl Cluster {
         let is_wanted = has_founding_file
             || self.restores()
             || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
-            || has_fault!(self.leadership_state, FoundingFileIgnored);
-        if !is_wanted && let Some(file) = &self.config.founding_file {
+            || has_fault!(self.local.leadership_state, FoundingFileIgnored);
+        if !is_wanted && let Some(file) = &self.local.config.founding_file {
             return Err(ClusterError::NoFoundingFile(file.display().to_string()));
         }
         let first = seeds.iter().map(|seed| &seed.name).min();
-        if first != Some(&self.config.name) {
+        if first != Some(&self.local.config.name) {
             return Err(ClusterError::NotFirstSeed);
         }
         if let Some((seed, _)) = present.iter().find(|(_, info)| info.restores && !self.restores()) {
@@ -371,7 +376,7 @@ impl Cluster {
     /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
     fn check_seed(&self, seed: &Seed, info: &NodeInfo) -> Result<(), ClusterError> {
         self.check_identity(&seed.name, &seed.address, info)?;
-        let own: Vec<_> = self.config.seeds.iter().map(|seed| (&seed.name, &seed.address)).collect();
+        let own: Vec<_> = self.local.config.seeds.iter().map(|seed| (&seed.name, &seed.address)).collect();
         let theirs: Vec<_> = info.seeds.iter().map(|(name, address)| (name, address)).collect();
         if own != theirs {
             let (theirs, own) = (format!("{theirs:?}"), format!("{own:?}"));
@@ -381,8 +386,9 @@ impl Cluster {
     }
 
     async fn initialize_cluster(&self, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
-        let own = Member { founding_level: Some(self.supported_level().get()), ..self.as_member() };
-        let mut members = BTreeMap::from([(self.id(), own)]);
+        let own =
+            Member { founding_level: Some(self.local.supported_level().get()), ..self.local.as_member() };
+        let mut members = BTreeMap::from([(self.local.id(), own)]);
         for (seed, info) in others {
             members.insert(
                 info.node,
@@ -393,13 +399,13 @@ impl Cluster {
             return Err(ClusterError::SameId);
         }
         let state = origin::ask(self.origin.as_ref()).await;
-        let log_store = self.log_store.clone();
+        let log_store = self.local.log_store.clone();
         let adopted = host::blocking(move || {
             let id = ClusterId::generate().map_err(ClusterError::failed)?;
             log_store.adopt_cluster_id(id).map_err(ClusterError::failed)
         });
         let id = adopted.await.map_err(ClusterError::failed)??;
-        let formed = origin::form(&self.raft, &self.applied_state, members, state).await;
+        let formed = origin::form(&self.local.raft, &self.local.applied_state, members, state).await;
         if let Err(error) = formed {
             tracing::error!(%error, "cannot bootstrap the cluster; will retry");
             sleep(FORM_RETRY_INTERVAL).await;
@@ -411,20 +417,20 @@ impl Cluster {
 
     /// Asks the leader to add this node under its new id, if it was a member that has lost its disk.
     async fn rejoin(&self, present: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
-        let name = &self.config.name;
+        let name = &self.local.config.name;
         let known = present.iter().map(|(_, info)| info).filter(|info| !info.members.is_empty());
-        let own = self.id();
+        let own = self.local.id();
         let mut is_listed = false;
         for info in known {
             if info.members.iter().any(|listed| listed.node == own) {
                 return Err(ClusterError::WaitingForLog);
             }
             let namesakes = info.members.iter().filter(|listed| listed.member.name == *name);
-            let namesake = namesakes.max_by_key(|listed| listed.member.addr == self.config.address);
+            let namesake = namesakes.max_by_key(|listed| listed.member.addr == self.local.config.address);
             is_listed |= namesake.is_some();
             // A node that was meant as a further one must not take the vote of a member that is down.
-            if let Some(other) = namesake.filter(|other| other.member.addr != self.config.address)
-                && self.config.joins
+            if let Some(other) = namesake.filter(|other| other.member.addr != self.local.config.address)
+                && self.local.config.joins
             {
                 return Err(ClusterError::NameTaken {
                     name: name.clone(),
@@ -432,23 +438,23 @@ impl Cluster {
                 });
             }
             let Some(leader) = info.leader_entry() else { continue };
-            if !is_listed && self.config.joins {
+            if !is_listed && self.local.config.joins {
                 return self.ask_to_join(leader).await;
             }
             if !is_listed {
                 continue;
             }
-            let request = ClusterRequest::Rejoin { node: own, member: self.as_member() };
+            let request = ClusterRequest::Rejoin { node: own, member: self.local.as_member() };
             let rejoined = self.delegate(leader, &request).await;
             return rejoined.map_err(|reason| ClusterError::NotRejoined {
                 leader: leader.member.name.clone(),
                 reason: Box::new(reason),
             });
         }
-        let Member { name, addr: address, .. } = self.as_member();
+        let Member { name, addr: address, .. } = self.local.as_member();
         Err(if is_listed {
             ClusterError::KnownUnderOtherId(name)
-        } else if self.config.joins {
+        } else if self.local.config.joins {
             ClusterError::NoLeader
         } else {
             ClusterError::NotAdded { name, address }
@@ -456,9 +462,9 @@ impl Cluster {
     }
 
     async fn ask_to_join(&self, leader: &MemberEntry) -> Result<(), ClusterError> {
-        let request = ClusterRequest::Join { node: self.id(), member: self.as_member() };
+        let request = ClusterRequest::Join { node: self.local.id(), member: self.local.as_member() };
         self.delegate(leader, &request).await.map_err(|reason| {
-            let Member { name, addr: address, .. } = self.as_member();
+            let Member { name, addr: address, .. } = self.local.as_member();
             ClusterError::NotJoined {
                 leader: leader.member.name.clone(),
                 reason: Box::new(reason),

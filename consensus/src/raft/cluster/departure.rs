@@ -84,9 +84,9 @@ impl Cluster {
 
     async fn query_verdict(self: &Arc<Self>) -> Verdict {
         // A removed node still has the membership from before its removal.
-        let members = if self.leadership_state.is_removed() { Vec::new() } else { self.members() };
+        let members = if self.local.leadership_state.is_removed() { Vec::new() } else { self.members() };
         let reports = self.query_all(members.clone()).await;
-        decide(self.id(), &members, &reports, |nodes| self.is_quorum(nodes))
+        decide(self.local.id(), &members, &reports, |nodes| self.is_quorum(nodes))
     }
 }
 

@@ -105,8 +105,8 @@ impl Cluster {
     }
 
     async fn update_factor(&self) {
-        let wal = self.log_store.wal();
-        let mut ticks = clock::ticks(self.timing.heartbeat);
+        let wal = self.local.log_store.wal();
+        let mut ticks = clock::ticks(self.local.timing.heartbeat);
         let mut measured = 0;
         let mut measured_at = Instant::now();
         loop {
@@ -125,17 +125,17 @@ impl Cluster {
     async fn warn_of_slow_syncs(&self) {
         let mut ticks = clock::ticks(CHECK_INTERVAL);
         let mut warned_at = None::<Instant>;
-        let mut before = self.log_store.sync_times();
+        let mut before = self.local.log_store.sync_times();
         loop {
             ticks.tick().await;
-            let now = self.log_store.sync_times();
+            let now = self.local.log_store.sync_times();
             let syncs = now.len() - before.len();
             if syncs < SYNCS_MIN {
                 continue;
             }
             let average = Duration::from_micros((now.sum() - before.sum()) / syncs);
             before = now;
-            let slow_disk = find_slow_disk(average, self.timing.election_min);
+            let slow_disk = find_slow_disk(average, self.local.timing.election_min);
             *self.disk_speed.slow_disk.lock() = slow_disk;
             match slow_disk {
                 Some(SlowDisk { sync_time, election_timeout_min }) => {

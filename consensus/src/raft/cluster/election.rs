@@ -24,15 +24,15 @@ use crate::raft::membership::is_quorum;
 impl Cluster {
     /// Starts an election whenever one is due. Runs until the node stops.
     pub(super) async fn run_election_timer(self: Arc<Self>) {
-        let state = &self.leadership_state;
+        let state = &self.local.leadership_state;
         let mut last_attempt = Instant::now();
         // When this node was last leader, or started.
         let mut last_led = last_attempt;
         let mut lacked_entries = false;
         loop {
-            let election_timeout = random_election_timeout(self.timing);
-            let mut loss = self.contact().loss.subscribe();
-            while let due = self.timer(last_attempt).due(election_timeout, self.timing.heartbeat)
+            let election_timeout = random_election_timeout(self.local.timing);
+            let mut loss = self.local.contact().loss.subscribe();
+            while let due = self.timer(last_attempt).due(election_timeout, self.local.timing.heartbeat)
                 && due > Instant::now()
             {
                 tokio::select! {
@@ -41,15 +41,15 @@ impl Cluster {
                 }
             }
             last_attempt = Instant::now();
-            if self.is_elected() {
+            if self.local.is_elected() {
                 last_led = last_attempt;
                 continue;
             }
-            if self.raft.server_metrics().borrow().state == ServerState::Shutdown {
+            if self.local.raft.server_metrics().borrow().state == ServerState::Shutdown {
                 return;
             }
-            let is_voter = self.member(self.id()).is_some_and(|own| own.voter);
-            if !is_voter || self.log_store.dir().is_gone() {
+            let is_voter = self.member(self.local.id()).is_some_and(|own| own.voter);
+            if !is_voter || self.local.log_store.dir().is_gone() {
                 continue;
             }
             let condition = self.condition();
@@ -60,13 +60,13 @@ impl Cluster {
                 );
             }
             lacked_entries = condition.lacks_entries;
-            let without_leader = self.contact().last().max(last_led).elapsed();
-            let delay = condition.candidate_after().map(|timeouts| self.timing.election_max * timeouts);
+            let without_leader = self.local.contact().last().max(last_led).elapsed();
+            let delay = condition.candidate_after().map(|timeouts| self.local.timing.election_max * timeouts);
             if delay.is_none_or(|delay| without_leader < delay)
                 || state.are_writes_paused()
                 || !state.is_serving()
             {
-                sleep(self.timing.heartbeat).await;
+                sleep(self.local.timing.heartbeat).await;
                 continue;
             }
             let voted_before = state.last_vote();
@@ -74,7 +74,8 @@ impl Cluster {
             // storing that vote. An election in the next term would depose that candidate, and the two nodes
             // would keep deposing each other.
             let is_still_due = || {
-                state.last_vote() == voted_before && self.contact().election_timeout_began() <= last_attempt
+                state.last_vote() == voted_before
+                    && self.local.contact().election_timeout_began() <= last_attempt
             };
             if self.run_pre_vote().await && is_still_due() {
                 tracing::info!("no leader, and this node won the pre-vote: starting an election");
@@ -94,10 +95,10 @@ impl Cluster {
     /// Runs a pre-vote: whether a majority would vote for this node.
     async fn run_pre_vote(self: &Arc<Self>) -> bool {
         let Some((_, membership)) = self.raft_state().await else { return false };
-        let leader_contact = self.contact().last();
-        let request = VoteRpc::PreVote { node: self.id(), last_log: self.last_log() };
-        let mut calls = self.call_voters::<bool>(&membership, &request, self.timing.election_min);
-        let mut granted = BTreeSet::from([self.id()]);
+        let leader_contact = self.local.contact().last();
+        let request = VoteRpc::PreVote { node: self.local.id(), last_log: self.local.last_log() };
+        let mut calls = self.call_voters::<bool>(&membership, &request, self.local.timing.election_min);
+        let mut granted = BTreeSet::from([self.local.id()]);
         while !is_quorum(&membership, &granted) {
             let Some(joined) = calls.join_next().await else { return false };
             let Ok((node, response)) = joined else { continue };
@@ -111,13 +112,13 @@ impl Cluster {
     }
 
     fn timer(&self, last_attempt: Instant) -> Timer {
-        let candidates = self.voters_without(self.current_leader().as_slice());
+        let candidates = self.voters_without(self.local.current_leader().as_slice());
         Timer {
-            began: self.contact().election_timeout_began(),
-            last_contact: self.contact().last(),
+            began: self.local.contact().election_timeout_began(),
+            last_contact: self.local.contact().last(),
             last_attempt,
-            lost_at: self.contact().lost_at(),
-            rank: u32::try_from(candidates.range(..self.id()).count()).unwrap_or(u32::MAX),
+            lost_at: self.local.contact().lost_at(),
+            rank: u32::try_from(candidates.range(..self.local.id()).count()).unwrap_or(u32::MAX),
             disk_factor: self.disk_speed.common_factor(),
         }
     }
@@ -127,42 +128,42 @@ impl Cluster {
         request: VoteRequest<u64>,
     ) -> Result<VoteResponse<u64>, RaftError<u64>> {
         // A follower votes for no other node during its leader's lease. A leader may vote for the target of a transfer.
-        if self.lacks_committed_entries(request.last_log_id)
-            || !self.is_elected() && self.has_heard_leader_within(self.timing.lease()).await
+        if self.local.lacks_committed_entries(request.last_log_id)
+            || !self.local.is_elected() && self.has_heard_leader_within(self.local.timing.lease()).await
         {
-            let vote = self.raft.metrics().borrow().vote;
-            return Ok(VoteResponse::new(vote, self.last_log(), false));
+            let vote = self.local.raft.metrics().borrow().vote;
+            return Ok(VoteResponse::new(vote, self.local.last_log(), false));
         }
         let begun = Instant::now();
-        let response = self.raft.vote(request).await?;
+        let response = self.local.raft.vote(request).await?;
         if response.vote_granted {
             self.disk_speed.record_vote(begun.elapsed());
-            self.contact().record_vote();
+            self.local.contact().record_vote();
         }
         Ok(response)
     }
 
     async fn has_heard_leader_within(&self, time: Duration) -> bool {
-        self.contact().since_last_contact().is_some_and(|elapsed| elapsed < time)
+        self.local.contact().since_last_contact().is_some_and(|elapsed| elapsed < time)
             && !self.is_leader_lost().await
     }
 
     /// Whether this node would vote for the candidate `node` now.
     pub(super) async fn handle_pre_vote(&self, node: u64, last_log: Option<LogId<u64>>) -> bool {
-        let election_min = self.timing.election_min;
-        if self.lacks_committed_entries(last_log)
+        let election_min = self.local.timing.election_min;
+        if self.local.lacks_committed_entries(last_log)
             || self.has_heard_leader_within(election_min).await
-            || self.is_elected() && self.heartbeats.has_quorum(election_min)
+            || self.local.is_elected() && self.heartbeats.has_quorum(election_min)
         {
             return false;
         }
-        let query = self.raft.with_raft_state(move |state| {
+        let query = self.local.raft.with_raft_state(move |state| {
             let is_voter = state.membership_state.effective().membership().voter_ids().any(|id| id == node);
             (is_voter, state.server_state)
         });
         // A node whose openraft does not respond could not vote either.
         let Ok(Ok((is_voter, state))) = timeout(election_min, query).await else { return false };
-        state != ServerState::Shutdown && grants_pre_vote(last_log, self.last_log(), is_voter)
+        state != ServerState::Shutdown && grants_pre_vote(last_log, self.local.last_log(), is_voter)
     }
 }
 

@@ -25,23 +25,23 @@ impl Cluster {
     pub(super) async fn handle_heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
         self.check_history(&heartbeat)?;
         let leader = LeaderId::from(heartbeat.vote.leader_id);
-        if self.leadership_state.last_vote() == Some(leader) {
-            self.contact().record();
+        if self.local.leadership_state.last_vote() == Some(leader) {
+            self.local.contact().record();
             self.update_commit_index(heartbeat.leader_commit);
             // If the previous heartbeat is still waiting, this one adds nothing.
             drop(self.acked_heartbeats.try_send(heartbeat));
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
         }
-        if let Some(own) = self.leadership_state.may_write().filter(|own| *own < leader) {
+        if let Some(own) = self.local.leadership_state.may_write().filter(|own| *own < leader) {
             // openraft learns of the successor only when its disk responds.
-            self.leadership_state.resign(own);
+            self.local.leadership_state.resign(own);
         }
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;
-        let answer = self.raft.append_entries(heartbeat).await;
+        let answer = self.local.raft.append_entries(heartbeat).await;
         self.check_heartbeat_answer(&answer);
         if matches!(answer, Ok(AppendEntriesResponse::Success)) {
-            self.contact().record();
+            self.local.contact().record();
             self.update_commit_index(committed);
         }
         Ok(encode(&answer))
@@ -52,10 +52,10 @@ impl Cluster {
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult, ErrorReply> {
         self.check_history(&request)?;
-        if request.vote.leader_id.term >= self.raft.metrics().borrow().current_term {
-            self.contact().record();
+        if request.vote.leader_id.term >= self.local.raft.metrics().borrow().current_term {
+            self.local.contact().record();
         }
-        self.leadership_state.advance_commit_index(codec::record_index(request.leader_commit));
+        self.local.leadership_state.advance_commit_index(codec::record_index(request.leader_commit));
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
         self.check_repeated_entries(&request.entries).await;
@@ -63,7 +63,7 @@ impl Cluster {
         let last = request.entries.last().map(|entry| entry.log_id);
         // Call openraft even if no entry is left: the request has the commit index, and the leader has to
         // learn of a conflict.
-        let answer = match (self.raft.append_entries(request).await, shortage) {
+        let answer = match (self.local.raft.append_entries(request).await, shortage) {
             (Ok(AppendEntriesResponse::Success), Some(shortage)) => {
                 // If no entry fitted, return an error: the leader then backs off before it resends the
                 // entries.
@@ -74,7 +74,7 @@ impl Cluster {
             (answer, _) => answer,
         };
         if last.is_some() && matches!(answer, Ok(AppendEntriesResponse::Success)) {
-            self.applied_state.forget_lack_of_snapshot_space();
+            self.local.applied_state.forget_lack_of_snapshot_space();
             self.snapshot_receiver.abandon();
         }
         Ok(answer)
@@ -91,7 +91,7 @@ impl Cluster {
     /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
     pub(super) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<Heartbeat>) {
         while let Some(heartbeat) = heartbeats.recv().await {
-            let answer = self.raft.append_entries(heartbeat).await;
+            let answer = self.local.raft.append_entries(heartbeat).await;
             self.check_heartbeat_answer(&answer);
             if let Err(error) = answer {
                 tracing::debug!(%error, "openraft rejected a heartbeat");

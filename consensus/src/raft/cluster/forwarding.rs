@@ -43,7 +43,7 @@ impl Cluster {
     /// Asks the leader, which may be this node. Asks its successor if it is replaced before it answers.
     async fn query_current_leader(&self) -> Option<NodeInfo> {
         for _ in 0..LEADERS_ASKED_MAX {
-            let leader = self.leader()?;
+            let leader = self.local.leader()?;
             tokio::select! {
                 biased;
                 info = self.query_member(leader) => return info,
@@ -55,23 +55,24 @@ impl Cluster {
 
     /// Returns when this node follows another leader or leads itself.
     pub(super) async fn wait_until_replaced(&self, leader: u64) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.local.raft.server_metrics();
         // A node that has stopped follows no leader.
         drop(metrics.wait_for(|now| now.current_leader.is_some_and(|current| current != leader)).await);
     }
 
     /// Whether this node follows `leader`, and has had one of its last heartbeats.
     fn hears(&self, leader: u64) -> bool {
-        let is_recent = |silence| silence < self.timing.heartbeat * HEARTBEATS_MISSED_MAX;
-        self.current_leader() == Some(leader) && self.contact().since_last_contact().is_some_and(is_recent)
+        let is_recent = |silence| silence < self.local.timing.heartbeat * HEARTBEATS_MISSED_MAX;
+        self.local.current_leader() == Some(leader)
+            && self.local.contact().since_last_contact().is_some_and(is_recent)
     }
 
     /// The leader, if it is another node that executes forwarded requests. The answer is cached for the term.
     /// A silent leader is asked again, because a request to a leader that hangs would have an unknown
     /// outcome.
     pub(crate) async fn forward_target(&self) -> Option<ForwardTarget> {
-        let leader = self.leader()?;
-        let current_term = || self.raft.server_metrics().borrow().vote.leader_id.term;
+        let leader = self.local.leader()?;
+        let current_term = || self.local.raft.server_metrics().borrow().vote.leader_id.term;
         let term = current_term();
         let known = self.forwarding.target.lock().clone();
         if let Some((known_term, target)) = known
@@ -81,7 +82,7 @@ impl Cluster {
             return Some(target);
         }
         let info = self.query_current_leader().await?;
-        if info.node == self.id() {
+        if info.node == self.local.id() {
             self.wait_until_taken_over().await;
             return None;
         }
@@ -93,11 +94,11 @@ impl Cluster {
 
     /// A node that has just been elected refuses writes until it has applied its first entry.
     async fn wait_until_taken_over(&self) {
-        let leadership_state = &self.leadership_state;
+        let leadership_state = &self.local.leadership_state;
         if leadership_state.is_taking_over() {
             let mut leadership = leadership_state.watch_leadership();
             // After this time the client gets the refusal.
-            drop(timeout(self.timing.election_min, leadership.wait_for(Option::is_some)).await);
+            drop(timeout(self.local.timing.election_min, leadership.wait_for(Option::is_some)).await);
         }
     }
 
@@ -116,7 +117,7 @@ impl Cluster {
     ) -> Result<Bytes, Unreachable> {
         let response = tokio::select! {
             biased;
-            response = self.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
+            response = self.local.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
             never = self.probe(&leader.peer) => match never {},
             () = self.wait_until_gone(leader) => Err(Unreachable::new("the leader has changed")),
         };
@@ -137,7 +138,7 @@ impl Cluster {
             self.member(node.get()).ok_or_else(|| Unreachable::new("the node is not a member"))?.peer();
         tokio::select! {
             biased;
-            response = self.peers.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
+            response = self.local.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
             never = self.probe(&peer) => match never {},
         }
     }
@@ -148,17 +149,17 @@ impl Cluster {
     async fn wait_until_gone(&self, leader: &ForwardTarget) {
         if let Some(node) = leader.peer.node {
             while self.hears(node.get()) {
-                sleep(self.timing.heartbeat).await;
+                sleep(self.local.timing.heartbeat).await;
             }
             // Missing heartbeats prove nothing: with five voters or slow disks, a transfer takes as long as an
             // election. The query runs meanwhile, so that it does not delay a failover.
             let replaced = async {
-                sleep(self.timing.election_min / 2).await;
+                sleep(self.local.timing.election_min / 2).await;
                 self.wait_until_replaced(node.get()).await;
             };
             tokio::select! {
                 biased;
-                Ok(_) = self.query(&leader.peer, self.quorum_timeout()) => {}
+                Ok(_) = self.query(&leader.peer, self.local.quorum_timeout()) => {}
                 () = replaced => return,
             }
         }
@@ -169,8 +170,8 @@ impl Cluster {
     /// a peer when a query gets no answer, and a follower sends no other query.
     async fn probe(&self, peer: &Peer) -> Infallible {
         loop {
-            sleep(self.timing.election_min).await;
-            if let Err(error) = self.query(peer, self.quorum_timeout()).await {
+            sleep(self.local.timing.election_min).await;
+            if let Err(error) = self.query(peer, self.local.quorum_timeout()).await {
                 tracing::debug!(%error, "the peer stopped responding during a forwarded request");
             }
         }
@@ -179,7 +180,7 @@ impl Cluster {
     /// Sends the commit index to the followers now instead of with the next entry, because a follower waits
     /// for it.
     pub(crate) fn announce_commit(self: &Arc<Self>) {
-        let index = self.applied_state.applied_record_index();
+        let index = self.local.applied_state.applied_record_index();
         // Many callers share one entry, so announce each index only once.
         if self.forwarding.announced_index.fetch_max(index, Ordering::Relaxed) >= index {
             return;
@@ -187,7 +188,7 @@ impl Cluster {
         let this = self.clone();
         tokio::spawn(async move {
             // Heartbeats take the commit index from openraft's metrics, which follow the state with a delay.
-            let mut metrics = this.raft.metrics();
+            let mut metrics = this.local.raft.metrics();
             if metrics.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index).await.is_ok()
                 && let Err(error) = this.confirm_by_heartbeats().await
             {

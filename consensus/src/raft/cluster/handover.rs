@@ -24,7 +24,7 @@ use openraft::{CommittedLeaderId, LogId, Vote};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Cluster;
-use super::heartbeat::{AbortOnDrop, leads};
+use super::local::{AbortOnDrop, leads};
 use super::rpc::ClusterRequest;
 use super::verdict::{Reason, Survey, Tick};
 use crate::leadership::LeaderId;
@@ -39,7 +39,7 @@ impl Cluster {
     async fn poll_voters(self: &Arc<Self>) {
         self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
         let mut voters = self.voters();
-        voters.retain(|voter| self.table.responds(voter.node, self.quorum_timeout()));
+        voters.retain(|voter| self.table.responds(voter.node, self.local.quorum_timeout()));
         let reports = self.query_all(voters).await;
         self.disk_speed.record_peers(reports.values());
         self.table.set_reports(reports);
@@ -47,8 +47,8 @@ impl Cluster {
 
     /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
     pub(super) async fn run_handover(self: Arc<Self>) {
-        let state = &self.leadership_state;
-        let mut ticks = clock::ticks(self.timing.election_min);
+        let state = &self.local.leadership_state;
+        let mut ticks = clock::ticks(self.local.timing.election_min);
         loop {
             ticks.tick().await;
             self.poll_voters().await;
@@ -69,27 +69,27 @@ impl Cluster {
             own: self.node_info(),
             reports: self.table.reports(),
             membership: self.newest_membership().membership().clone(),
-            applied: self.leadership_state.applied_index(),
-            committed: self.commit_index(),
-            is_stalled: self.leadership_state.readiness.is_stalled(),
-            is_applying_costly_entry: self.applied_state.is_applying_costly_entry(),
+            applied: self.local.leadership_state.applied_index(),
+            committed: self.local.commit_index(),
+            is_stalled: self.local.leadership_state.readiness.is_stalled(),
+            is_applying_costly_entry: self.local.applied_state.is_applying_costly_entry(),
         })
     }
 
     /// A file system that does not tell its space counts as having enough.
     async fn measure_space(&self) -> bool {
-        if has_fault!(self.leadership_state, FindingBlocksFailover)
-            && self.applied_state.repairs.status().history_findings > 0
+        if has_fault!(self.local.leadership_state, FindingBlocksFailover)
+            && self.local.applied_state.repairs.status().history_findings > 0
         {
             return true;
         }
-        let dir = self.log_store.dir().clone();
+        let dir = self.local.log_store.dir().clone();
         let space = host::blocking(move || dir.space()).await;
         matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
     }
 
     async fn hand_over(&self) {
-        let state = &self.leadership_state;
+        let state = &self.local.leadership_state;
         for target in self.transfer_targets() {
             // Writes are paused while another transfer is in progress.
             if !state.holds_leadership() || state.are_writes_paused() {
@@ -108,14 +108,14 @@ impl Cluster {
 
     /// Sends heartbeats while this node leads, and steps down when it must. Runs until the node stops.
     pub(super) async fn lead(self: Arc<Self>) {
-        let state = &self.leadership_state;
-        let mut metrics = self.raft.server_metrics();
+        let state = &self.local.leadership_state;
+        let mut metrics = self.local.raft.server_metrics();
         let mut tasks = BTreeMap::new();
         let mut logged = None;
         // Since when this node has been leader with a diverged state.
         let mut quarantined_since = None;
         let mut stepping_down = None;
-        let mut ticks = clock::ticks(self.timing.heartbeat);
+        let mut ticks = clock::ticks(self.local.timing.heartbeat);
         loop {
             let current = metrics.borrow_and_update().clone();
             let leadership =
@@ -139,8 +139,8 @@ impl Cluster {
                 }
                 let Some(leadership) = leadership else { continue };
                 let since =
-                    self.is_quarantined().then(|| *quarantined_since.get_or_insert_with(Instant::now));
-                let reason = self.tick(since).reason_to_step_down(self.timing.election_max);
+                    self.local.is_quarantined().then(|| *quarantined_since.get_or_insert_with(Instant::now));
+                let reason = self.tick(since).reason_to_step_down(self.local.timing.election_max);
                 if let Some(reason @ Reason::DirectoryGone) = reason {
                     return self.give_up(leadership, reason).await;
                 }
@@ -170,7 +170,7 @@ impl Cluster {
         let leader = leader.filter(|leader| *leader != 0);
         let member = leader.and_then(|id| self.member(id));
         match (leader, member) {
-            (Some(leader), _) if leader == self.id() => tracing::info!(term, "became leader"),
+            (Some(leader), _) if leader == self.local.id() => tracing::info!(term, "became leader"),
             (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
             // The membership that lists the leader has not arrived yet.
             (Some(leader), None) => tracing::info!(term, leader, "following leader"),
@@ -181,14 +181,14 @@ impl Cluster {
     /// Asks another node to take over from a leader that has stopped its heartbeats, because it waits for its disk or
     /// has resigned. The others would notice by themselves, but later. Runs until it is dropped.
     async fn request_other_leader(self: Arc<Self>, leadership: LeaderId) {
-        if !self.leadership_state.has_resigned(leadership) {
+        if !self.local.leadership_state.has_resigned(leadership) {
             tracing::warn!(term = leadership.term, "disk unresponsive: requesting leadership transfer");
         }
         // Read before the wait: the voters withdraw these reports once the heartbeats have stopped.
         let disconnected = self.survey().and_then(|survey| survey.disconnected_quorum());
         // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
         // the heartbeat.
-        let lease = self.timing.lease() + self.timing.heartbeat / 4;
+        let lease = self.local.timing.lease() + self.local.timing.heartbeat / 4;
         let due = || self.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
         while let Some(due) = due().filter(|due| *due > Instant::now()) {
             sleep_until(due).await;
@@ -196,7 +196,7 @@ impl Cluster {
         let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
         let mut targets = self.transfer_targets();
         if let Some(quorum) = disconnected
-            && !has_fault!(self.leadership_state, UnreachableSuccessor)
+            && !has_fault!(self.local.leadership_state, UnreachableSuccessor)
         {
             targets.retain(|node| quorum.contains(node));
         }
@@ -205,7 +205,7 @@ impl Cluster {
         for target in targets.iter().cycle() {
             let answer = self.delegate(target, &request).await;
             tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
-            sleep(self.timing.election_min * self.disk_speed.peer_factor()).await;
+            sleep(self.local.timing.election_min * self.disk_speed.peer_factor()).await;
         }
     }
 
@@ -213,18 +213,18 @@ impl Cluster {
         let responsive = self.voters().into_iter().filter(|voter| self.responds(voter.node));
         let mut logs = responsive.map(|voter| self.log_positions(voter.node));
         Tick {
-            is_directory_gone: self.log_store.dir().is_gone(),
-            is_only_member: self.members().iter().all(|listed| listed.node == self.id()),
+            is_directory_gone: self.local.log_store.dir().is_gone(),
+            is_only_member: self.members().iter().all(|listed| listed.node == self.local.id()),
             quarantined_for: quarantined_since.map(|since| since.elapsed()),
             is_log_replicated: logs.any(|log| log.matched == log.last),
-            has_quorum: self.heartbeats.has_quorum(self.quorum_timeout()),
+            has_quorum: self.heartbeats.has_quorum(self.local.quorum_timeout()),
         }
     }
 
     /// Ends this leadership without a transfer. The node stops serving at once: openraft may wait for a hanging disk,
     /// and clients must not wait with it.
     pub(crate) async fn give_up(&self, leadership: LeaderId, reason: Reason) {
-        let state = &self.leadership_state;
+        let state = &self.local.leadership_state;
         if matches!(reason, Reason::Unreachable | Reason::Stalled) {
             tracing::warn!(term = leadership.term, "{reason}: resigning");
             return state.resign(leadership);
@@ -235,7 +235,7 @@ impl Cluster {
         if reason == Reason::DirectoryGone {
             // openraft cannot store the vote. The followers elect another leader when the heartbeats have ended.
             state.record_vote(vote.leader_id.into());
-            self.raft.runtime_config().heartbeat(false);
+            self.local.raft.runtime_config().heartbeat(false);
             return self.heartbeats.update(None, Vec::new(), &BTreeSet::new());
         }
         state.resign(leadership);
@@ -243,11 +243,11 @@ impl Cluster {
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX));
         // openraft refuses the vote while its lease lasts.
         loop {
-            match self.raft.vote(VoteRequest::new(vote, last_log_id)).await {
+            match self.local.raft.vote(VoteRequest::new(vote, last_log_id)).await {
                 Ok(response) if response.vote >= vote => return,
                 response => tracing::debug!(?response, "step-down not complete yet"),
             }
-            sleep(self.timing.heartbeat).await;
+            sleep(self.local.timing.heartbeat).await;
         }
     }
 }

@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{LogId, ServerState, Vote};
+use openraft::{LogId, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Cluster;
+use super::local::{AbortOnDrop, leads};
 use super::rpc::{MemberEntry, RaftResponse};
 use super::table::PeerTable;
 use crate::error::ReadError;
@@ -179,8 +179,8 @@ impl Cluster {
     /// Returns the read index, when a majority has confirmed after the call that this node leads. Before the call, no
     /// node has applied an entry after that index.
     pub(super) async fn confirm_by_heartbeats(&self) -> Result<u64, ReadError> {
-        let Some(leadership) = self.wait_for_leadership().await else { return Err(self.not_leader()) };
-        let state = &self.leadership_state;
+        let Some(leadership) = self.wait_for_leadership().await else { return Err(self.local.not_leader()) };
+        let state = &self.local.leadership_state;
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         if state.are_reads_open() || has_fault!(state, ReadsUnconfirmed) {
@@ -196,21 +196,21 @@ impl Cluster {
             confirmed.leadership == Some(leadership) && confirmed.read_id >= read_id
         };
         tokio::select! {
-            done = timeout(self.quorum_timeout(), confirmed.wait_for(is_confirmed)) => {
+            done = timeout(self.local.quorum_timeout(), confirmed.wait_for(is_confirmed)) => {
                 if done.is_err() {
                     return Err(ReadError::Unconfirmed);
                 }
             }
-            () = self.leadership_state.wait_until_lost(leadership) => {}
+            () = self.local.leadership_state.wait_until_lost(leadership) => {}
         }
-        if state.may_write() == Some(leadership) { Ok(index) } else { Err(self.not_leader()) }
+        if state.may_write() == Some(leadership) { Ok(index) } else { Err(self.local.not_leader()) }
     }
 
     /// The leadership of this node. A new leader first waits until it has applied an entry of its own term.
     async fn wait_for_leadership(&self) -> Option<LeaderId> {
-        if self.leadership_state.may_write().is_none() && self.leadership_state.is_taking_over() {
-            let mut leadership = self.leadership_state.watch_leadership();
-            let mut metrics = self.raft.server_metrics();
+        if self.local.leadership_state.may_write().is_none() && self.local.leadership_state.is_taking_over() {
+            let mut leadership = self.local.leadership_state.watch_leadership();
+            let mut metrics = self.local.raft.server_metrics();
             let known = async {
                 tokio::select! {
                     _ = leadership.wait_for(Option::is_some) => {}
@@ -218,9 +218,9 @@ impl Cluster {
                 }
             };
             // `may_write` has the result, whether or not the wait timed out.
-            _ = timeout(self.quorum_timeout(), known).await;
+            _ = timeout(self.local.quorum_timeout(), known).await;
         }
-        self.leadership_state.may_write()
+        self.local.leadership_state.may_write()
     }
 
     /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without
@@ -237,30 +237,21 @@ impl Cluster {
 
     /// Whether a majority has answered one of the last two heartbeats.
     pub(crate) fn has_recent_quorum(&self) -> bool {
-        self.heartbeats.has_quorum(2 * self.timing.heartbeat)
-    }
-
-    /// How long a leader may go without responses of a majority.
-    pub(super) fn quorum_timeout(&self) -> Duration {
-        self.timing.election_max * 3 / 2
-    }
-
-    pub(crate) fn not_leader(&self) -> ReadError {
-        ReadError::NotLeader { leader: self.leader_hint() }
+        self.heartbeats.has_quorum(2 * self.local.timing.heartbeat)
     }
 
     /// Whether this leader may keep its followers from electing another one.
     pub(super) fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
         self.heartbeats.is_disk_live(leadership, self.disk_timeout())
-            && !self.leadership_state.has_resigned(leadership)
+            && !self.local.leadership_state.has_resigned(leadership)
     }
 
     /// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
     /// openraft does not respond while a large entry is written, but the log makes progress then.
     pub(super) fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
-        self.heartbeats.record_disk_liveness(leadership, self.log_store.last_progress().into());
+        self.heartbeats.record_disk_liveness(leadership, self.local.log_store.last_progress().into());
         let this = self.clone();
-        self.raft.external_request(move |state| {
+        self.local.raft.external_request(move |state| {
             if leads(state.server_state, state.vote_ref())
                 && state.vote_ref().leader_id.term == leadership.term
             {
@@ -272,14 +263,14 @@ impl Cluster {
     /// Sends heartbeats to one peer until the task is aborted.
     async fn heartbeat_loop(self: Arc<Self>, leadership: LeaderId, node: u64, peer: Peer) {
         let mut newest_read_id = self.heartbeats.newest_read_id.subscribe();
-        let peer_commit = self.peers.commit_notifier.of(node);
+        let peer_commit = self.replicators.commit_notifier.of(node);
         loop {
             let read_id = *newest_read_id.borrow_and_update();
             let sent = Instant::now();
             if self.may_send_heartbeats(leadership) {
                 self.heartbeats.state.lock().last_sent = Some(sent);
                 let (matched, committed) = {
-                    let metrics = self.raft.metrics();
+                    let metrics = self.local.raft.metrics();
                     let metrics = metrics.borrow();
                     let is_current =
                         metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
@@ -288,7 +279,7 @@ impl Cluster {
                     // That holds only once the leader has applied an entry of its own term. Until then, the
                     // leader may have applied no more than its last snapshot.
                     let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
-                    let is_faulty = has_fault!(self.leadership_state, UncommittedAnnounced);
+                    let is_faulty = has_fault!(self.local.leadership_state, UncommittedAnnounced);
                     (matched, if is_faulty { matched } else { metrics.last_applied }.filter(is_own))
                 };
                 peer_commit.mark_sent(codec::record_index(committed));
@@ -298,12 +289,12 @@ impl Cluster {
                     entries: Vec::new(),
                     leader_commit: committed,
                 };
-                let call = self.call(&peer, PeerCall::Heartbeat, &request, self.timing.election_max);
+                let call = self.call(&peer, PeerCall::Heartbeat, &request, self.local.timing.election_max);
                 match call.await {
                     Ok(RaftResponse::Ok(AppendEntriesResponse::<u64>::HigherVote(_))) => {
                         // openraft must learn of the higher vote too. Its own heartbeat will get the same
                         // response.
-                        if self.raft.trigger().heartbeat().await.is_err() {
+                        if self.local.raft.trigger().heartbeat().await.is_err() {
                             return;
                         }
                     }
@@ -312,13 +303,13 @@ impl Cluster {
                         tracing::debug!(node, ?failure, "heartbeat failed");
                         self.heartbeats.failed.fetch_add(1, Ordering::Relaxed);
                         // A read that waits must not make this task spin.
-                        sleep_until(sent + self.timing.heartbeat).await;
+                        sleep_until(sent + self.local.timing.heartbeat).await;
                         continue;
                     }
                 }
             }
             tokio::select! {
-                () = sleep_until(sent + self.timing.heartbeat) => {}
+                () = sleep_until(sent + self.local.timing.heartbeat) => {}
                 changed = newest_read_id.changed() => if changed.is_err() { return },
                 () = peer_commit.wait_until_due() => {}
             }
@@ -332,7 +323,7 @@ impl Cluster {
         leadership: Option<LeaderId>,
         membership: &openraft::Membership<u64, Member>,
     ) {
-        let others = MemberEntry::list(membership).into_iter().filter(|to| to.node != self.id());
+        let others = MemberEntry::list(membership).into_iter().filter(|to| to.node != self.local.id());
         let wanted: Vec<_> = others.filter_map(|to| Some((leadership?, to.node, to.peer()))).collect();
         let nodes = wanted.iter().map(|(_, node, _)| *node).collect();
         self.heartbeats.update(leadership, membership.get_joint_config().clone(), &nodes);
@@ -344,22 +335,6 @@ impl Cluster {
             });
         }
     }
-}
-
-/// A task that ends when this is dropped.
-pub(super) struct AbortOnDrop(pub(super) JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// Whether openraft leads in the term of its vote. The server state alone is not enough: a leader that learns
-/// of its own candidacy in a later term adopts that vote and stays in the leader state, although no majority
-/// has elected it in that term.
-pub(super) fn leads(state: ServerState, vote: &Vote<u64>) -> bool {
-    state == ServerState::Leader && vote.committed
 }
 
 #[cfg(test)]

@@ -26,26 +26,26 @@ const REFUSALS_MAX: u32 = 5;
 impl Cluster {
     /// Starts a check of the leader if the closed connection came from it.
     pub(super) fn peer_disconnected(&self, node: u64) {
-        if self.current_leader() == Some(node) {
+        if self.local.current_leader() == Some(node) {
             self.leader_disconnected.notify_one();
         }
     }
 
     /// Whether the leader is lost. Waits briefly for a check that is in progress.
     pub(super) async fn is_leader_lost(&self) -> bool {
-        let mut loss = self.contact().loss.subscribe();
+        let mut loss = self.local.contact().loss.subscribe();
         let checked = loss.wait_for(|loss| *loss != Loss::Suspected);
         // After the timeout the result is "not lost".
-        drop(timeout(self.timing.heartbeat * 2, checked).await);
-        self.contact().lost_at().is_some()
+        drop(timeout(self.local.timing.heartbeat * 2, checked).await);
+        self.local.contact().lost_at().is_some()
     }
 
     /// Checks the leader whenever a connection from it has ended. Runs until the node stops.
     pub(super) async fn detect_leader_loss(self: Arc<Self>) {
-        let loss = &self.contact().loss;
+        let loss = &self.local.contact().loss;
         loop {
             self.leader_disconnected.notified().await;
-            let leader = self.current_leader();
+            let leader = self.local.current_leader();
             loop {
                 loss.send_replace(Loss::Suspected);
                 if !self.has_leader_exited().await {
@@ -55,10 +55,10 @@ impl Cluster {
                 let lost_at = Instant::now();
                 loss.send_replace(Loss::Confirmed(lost_at));
                 // On a busy machine, the leader's last messages may arrive even now. Check again if one does.
-                while self.current_leader() == leader && self.contact().last() < lost_at {
-                    sleep(self.timing.heartbeat).await;
+                while self.local.current_leader() == leader && self.local.contact().last() < lost_at {
+                    sleep(self.local.timing.heartbeat).await;
                 }
-                if self.current_leader() != leader {
+                if self.local.current_leader() != leader {
                     break;
                 }
             }
@@ -66,27 +66,27 @@ impl Cluster {
     }
 
     async fn has_leader_exited(&self) -> bool {
-        let leader = self.current_leader().filter(|leader| *leader != self.id());
+        let leader = self.local.current_leader().filter(|leader| *leader != self.local.id());
         let Some(listed) = leader.and_then(|leader| self.member(leader)) else {
             return false;
         };
         let peer = listed.peer();
         let mut connects = 0;
         for _ in 0..REFUSALS_MAX {
-            while !self.peers.transport.is_refused(&peer).await {
+            while !self.local.transport.is_refused(&peer).await {
                 connects += 1;
                 if connects == CONNECTS_MAX {
                     return false;
                 }
-                sleep(self.timing.heartbeat / 10).await;
+                sleep(self.local.timing.heartbeat / 10).await;
             }
             // Messages that the leader sent before it ended may have arrived up to this time.
             let refused_at = Instant::now();
-            sleep_until(refused_at + self.timing.heartbeat).await;
-            if self.current_leader() != leader {
+            sleep_until(refused_at + self.local.timing.heartbeat).await;
+            if self.local.current_leader() != leader {
                 return false;
             }
-            if self.contact().last() < refused_at {
+            if self.local.contact().last() < refused_at {
                 tracing::info!(leader = %listed.member.name, "the leader's process has exited");
                 return true;
             }

@@ -45,7 +45,7 @@ impl Cluster {
         let name = |node| self.member(node).map(|listed| listed.member.name).unwrap_or_default();
         let mut why = ClusterError::NoOtherVoter;
         for target in self.transfer_targets() {
-            if !self.is_elected() {
+            if !self.local.is_elected() {
                 break;
             }
             match self.transfer_to(target).await {
@@ -53,7 +53,7 @@ impl Cluster {
                 Err(error) => why = error,
             }
         }
-        if self.is_elected() { Err(why) } else { Ok(self.leader().map(name).unwrap_or_default()) }
+        if self.local.is_elected() { Err(why) } else { Ok(self.local.leader().map(name).unwrap_or_default()) }
     }
 
     /// Transfers leadership to the voter called `name`.
@@ -66,7 +66,7 @@ impl Cluster {
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.condition().reason_not_to_lead().is_none()
             && !self.is_reported_ready(target)
-            && self.table.responds(target, self.timing.election_min)
+            && self.table.responds(target, self.local.timing.election_min)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
             // A new voter learns a moment later than the leader that its promotion is committed.
             && reason != Obstacle::NoVote.name()
@@ -83,26 +83,26 @@ impl Cluster {
 
     /// The other voters as transfer targets, best first.
     pub(super) fn transfer_targets(&self) -> Vec<u64> {
-        let mut targets = Vec::from_iter(self.voters_without(&[self.id()]));
+        let mut targets = Vec::from_iter(self.voters_without(&[self.local.id()]));
         targets.sort_by_cached_key(|&node| {
-            let matched = matched(&self.raft.metrics().borrow(), node);
+            let matched = matched(&self.local.raft.metrics().borrow(), node);
             target_rank(self.responds(node), self.is_reported_ready(node), matched)
         });
         targets
     }
 
     pub(super) fn responds(&self, node: u64) -> bool {
-        self.table.responds(node, self.timing.heartbeat * HEARTBEATS_MISSED)
+        self.table.responds(node, self.local.timing.heartbeat * HEARTBEATS_MISSED)
     }
 
     pub(super) async fn transfer_to(&self, target: u64) -> Result<(), ClusterError> {
-        let own = self.id();
-        let leadership = self.leadership()?;
+        let own = self.local.id();
+        let leadership = self.local.leadership()?;
         let listed = self.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
         if target == own {
             return Ok(());
         }
-        if !self.table.responds(target, self.timing.election_min) {
+        if !self.table.responds(target, self.local.timing.election_min) {
             return Err(ClusterError::Unresponsive(listed.member.name));
         }
         if timeout(TRANSFER_TIME_MAX, self.wait_until_nearly_caught_up(target)).await.is_err() {
@@ -111,31 +111,33 @@ impl Cluster {
         // The transfer target needs the vote of this node. openraft refuses it while the leadership is younger than the
         // lease, because it counts the election as contact with a leader.
         if let Some(age) = self.heartbeats.leadership_age() {
-            sleep(self.timing.raft_lease().saturating_sub(age)).await;
+            sleep(self.local.timing.raft_lease().saturating_sub(age)).await;
         }
         // This also keeps this node from becoming a candidate against the transfer target.
-        let _write_pause = self.leadership_state.pause_writes();
+        let _write_pause = self.local.leadership_state.pause_writes();
         if timeout(FINAL_CATCH_UP_TIME_MAX, self.wait_for_whole_log(target)).await.is_err() {
             return Err(ClusterError::FallingBehind(listed.member.name));
         }
         let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
         let at = listed.peer();
         let begun = Instant::now();
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.local.raft.server_metrics();
         // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
-        let election_time = self.timing.lease() + self.vote_timeout();
+        let election_time = self.local.timing.lease() + self.vote_timeout();
         let mut may_have_arrived = false;
-        while begun.elapsed() < TRANSFER_TIME_MAX || !self.is_elected() && begun.elapsed() < election_time {
+        while begun.elapsed() < TRANSFER_TIME_MAX
+            || !self.local.is_elected() && begun.elapsed() < election_time
+        {
             let to = listed.member.name.clone();
             // Writes are paused, so this request has a shorter timeout than others.
-            let response = self.call(&at, PeerCall::Ask, &request, self.timing.election_max).await;
+            let response = self.call(&at, PeerCall::Ask, &request, self.local.timing.election_max).await;
             may_have_arrived |= !matches!(&response, Err(RpcError::Unreachable(error)) if error.is_unsent);
             let failure = match response {
                 Ok(ClusterResponse::Done) => None,
                 Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
                 Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
                 // The connection may date from before a restart of the target. Asking twice does no harm.
-                Err(_) if begun.elapsed() < self.timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
+                Err(_) if begun.elapsed() < self.local.timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
@@ -145,13 +147,13 @@ impl Cluster {
             // A target that an earlier request has made leader refuses the next one. So once this node has lost its
             // leadership, only the election decides the result.
             if let Some(failure) = failure
-                && self.is_elected()
+                && self.local.is_elected()
             {
                 return Err(failure);
             }
             let new_leader =
                 metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
-            match timeout(self.timing.election_min / 2, new_leader).await {
+            match timeout(self.local.timing.election_min / 2, new_leader).await {
                 Ok(Ok(elected)) if elected.current_leader == Some(target) => {
                     tracing::info!(to = %listed.member.name, "leadership transferred");
                     return Ok(());
@@ -181,10 +183,10 @@ impl Cluster {
     /// Returns when the transfer target has the whole log, and all of it is applied here. Never returns
     /// on a node that stops.
     async fn wait_for_whole_log(&self, target: u64) {
-        self.leadership_state.wait_for_allowed_entries().await;
+        self.local.leadership_state.wait_for_allowed_entries().await;
         // openraft works in order, so the metrics that it reports after this call include those entries.
-        let mut metrics = self.raft.metrics();
-        let marked = self.raft.with_raft_state(move |_| {
+        let mut metrics = self.local.raft.metrics();
+        let marked = self.local.raft.with_raft_state(move |_| {
             metrics.mark_unchanged();
             metrics
         });
@@ -200,7 +202,7 @@ impl Cluster {
     }
 
     pub(super) fn log_positions(&self, target: u64) -> LogPositions {
-        let metrics = self.raft.metrics();
+        let metrics = self.local.raft.metrics();
         let metrics = metrics.borrow();
         LogPositions {
             last: metrics.last_log_index,
@@ -215,9 +217,9 @@ impl Cluster {
         if let Some(reason) = self.condition().reason_to_refuse_transfer() {
             return Err(rejected(reason));
         }
-        let now = self.raft.metrics().borrow().clone();
+        let now = self.local.raft.metrics().borrow().clone();
         let is_old_term = vote.leader_id.term < now.current_term;
-        if starts_election(is_old_term, now.current_leader, self.id()).map_err(rejected)? {
+        if starts_election(is_old_term, now.current_leader, self.local.id()).map_err(rejected)? {
             let this = self.clone();
             tokio::spawn(async move { this.run_election().await });
         }

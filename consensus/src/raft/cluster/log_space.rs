@@ -21,7 +21,7 @@ impl Cluster {
         &self,
         request: &mut AppendEntriesRequest<TypeConfig>,
     ) -> Option<StorageError> {
-        let wal = self.log_store.wal();
+        let wal = self.local.log_store.wal();
         let last = wal.last_id().map_or(0, |last| last.index);
         let previous = codec::record_index(request.prev_log_id);
         // After a gap openraft takes no entry.
@@ -49,12 +49,12 @@ impl Cluster {
 
     /// Whether a snapshot is about to free space. The snapshot may need the log's reserve to do so.
     fn can_free_space(&self) -> bool {
-        let (wal, applied_state) = (self.log_store.wal(), &self.applied_state);
+        let (wal, applied_state) = (self.local.log_store.wal(), &self.local.applied_state);
         let (covered, taken_ms) =
             applied_state.stored().map_or((0, 0), |stored| (stored.record_index(), stored.info.time_ms));
         let has_failed =
             applied_state.snapshot_counts().last_failed_ms.is_some_and(|failed_ms| failed_ms > taken_ms);
-        let committed = self.commit_index().min(wal.last_id().map_or(0, |last| last.index));
+        let committed = self.local.commit_index().min(wal.last_id().map_or(0, |last| last.index));
         let is_purge_due = wal.purged().map_or(0, |purged| purged.index) < covered.max(committed);
         !has_failed && is_purge_due && wal.stats().size_bytes >= LOG_BYTES_MIN
     }

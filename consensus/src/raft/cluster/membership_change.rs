@@ -78,14 +78,15 @@ impl Cluster {
     /// Why the removal was refused or not finished.
     pub(crate) async fn remove(&self, name: &str) -> Result<(), ClusterError> {
         // The id that works goes last: the removal of the others may need its vote.
-        let works =
-            |listed: &MemberEntry| (listed.node == self.id(), !self.is_silent(listed.node), listed.voter);
+        let works = |listed: &MemberEntry| {
+            (listed.node == self.local.id(), !self.is_silent(listed.node), listed.voter)
+        };
         let listed = self.members_named(name).into_iter().max_by_key(works);
         let listed = listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))?;
         for namesake in self.namesakes(name, listed.node) {
             self.remove_node(namesake).await?;
         }
-        if listed.node != self.id() {
+        if listed.node != self.local.id() {
             return self.remove_node(listed.node).await;
         }
         let guard = self.lock_membership().await?;
@@ -93,7 +94,7 @@ impl Cluster {
         drop(guard);
         let deadline = Instant::now() + SUCCESSOR_TIME_MAX;
         loop {
-            let refusal = match self.leader() {
+            let refusal = match self.local.leader() {
                 Some(leader) if leader == listed.node => {
                     self.transfer_leadership().await?;
                     ClusterError::LeadsAgain
@@ -112,12 +113,12 @@ impl Cluster {
 
     /// Asks the leader to transfer its leadership to this node.
     pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
-        self.ask_leader(&ClusterRequest::TransferLeadership { to: self.id() }).await
+        self.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
     pub(super) async fn update_own_address(&self) -> Result<(), ClusterError> {
-        let (own, wanted) = (self.id(), self.as_member());
+        let (own, wanted) = (self.local.id(), self.local.as_member());
         let [only] = &self.members()[..] else { return Ok(()) };
         if only.node == own && only.member.has_same_name_and_address(&wanted) {
             return Ok(());
@@ -132,7 +133,7 @@ impl Cluster {
             let replaced = self.namesakes(name, voter.node).into_iter().find(|node| self.is_silent(*node));
             // A new leader counts every member as responsive at first, so the voter has to answer a query.
             if let Some(replaced) = replaced
-                && !has_fault!(self.leadership_state, NamesakeKept)
+                && !has_fault!(self.local.leadership_state, NamesakeKept)
                 && self.query_member(voter.node).await.is_some()
             {
                 self.remove_node(replaced).await?;
@@ -166,7 +167,7 @@ impl Cluster {
     pub(super) async fn finish_joint_config(&self) -> Result<(), ClusterError> {
         let newest = self.newest_membership();
         let [_, .., wanted] = &newest.membership().get_joint_config()[..] else { return Ok(()) };
-        if !wanted.contains(&self.id()) {
+        if !wanted.contains(&self.local.id()) {
             self.transfer_leadership().await?;
             return Err(ClusterError::InterruptedChange);
         }
@@ -220,7 +221,7 @@ impl Cluster {
                 return Ok(());
             }
             let last = last.unwrap_or(0);
-            if !self.is_elected() {
+            if !self.local.is_elected() {
                 return Err(ClusterError::LeadershipLost);
             }
             if Instant::now() >= deadline {
@@ -237,11 +238,11 @@ impl Cluster {
         change: ChangeMembers<u64, Member>,
         retain: bool,
     ) -> Result<(), ClusterError> {
-        let leadership = self.leadership()?;
+        let leadership = self.local.leadership()?;
         let written = tokio::select! {
-            written = self.raft.change_membership(change, retain) => written,
+            written = self.local.raft.change_membership(change, retain) => written,
             // After a loss of leadership openraft may never report the outcome.
-            () = self.leadership_state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
+            () = self.local.leadership_state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
         };
         match written {
             Ok(_) => Ok(()),
@@ -257,7 +258,7 @@ impl Cluster {
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
         }
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.local.raft.metrics();
         let before = metrics.borrow().last_log_index;
         let written_count = |metrics: &RaftMetrics<u64, Member>| {
             remaining.iter().filter(|voter| matched(metrics, **voter).map(|id| id.index) > before).count()
@@ -272,17 +273,17 @@ impl Cluster {
             Ok(written) => written.map(drop),
             Err(_elapsed) => Err(ClusterError::NoQuorumLeft {
                 remaining: remaining.len(),
-                writing: written_count(&self.raft.metrics().borrow()),
+                writing: written_count(&self.local.raft.metrics().borrow()),
             }),
         }
     }
 
     /// Removes a member. Only the leader can do that, and not to itself.
     pub(super) async fn remove_node(&self, node: u64) -> Result<(), ClusterError> {
-        if node == self.id() {
+        if node == self.local.id() {
             return Err(ClusterError::RemovesItself);
         }
-        self.leadership()?;
+        self.local.leadership()?;
         let _guard = self.lock_membership().await?;
         let Some(listed) = self.member(node) else {
             return Ok(());
@@ -298,7 +299,7 @@ impl Cluster {
 
     /// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
     pub(super) async fn admit(&self, node: u64, member: Member) -> Result<(), ClusterError> {
-        self.leadership()?;
+        self.local.leadership()?;
         let _guard = self.lock_membership().await?;
         let found = self.query_node_info(&member.addr).await?;
         self.check_identity(&member.name, &member.addr, &found)?;
@@ -312,7 +313,7 @@ impl Cluster {
         // A host that has lost its disk and returns under another name would count as two voters, one of them
         // down for good.
         let is_down = |other: &MemberEntry| {
-            other.node != self.id() && (other.member.addr == member.addr || self.is_silent(other.node))
+            other.node != self.local.id() && (other.member.addr == member.addr || self.is_silent(other.node))
         };
         if self.member(node).is_none()
             && let Some(down) = self.members().into_iter().filter(|other| other.voter).find(is_down)
@@ -325,7 +326,7 @@ impl Cluster {
 
     /// Replaces all other members of the same name, whose disks are lost, with `node`.
     pub(crate) async fn replace(&self, node: u64, member: Member) -> Result<(), ClusterError> {
-        self.leadership()?;
+        self.local.leadership()?;
         let _guard = self.lock_membership().await?;
         let mut former = self.namesakes(&member.name, node);
         if former.is_empty() {
@@ -334,7 +335,7 @@ impl Cluster {
             let is_done = self.member(node).is_some_and(is_done);
             return if is_done { Ok(()) } else { Err(ClusterError::UnknownMember(member.name)) };
         }
-        if has_fault!(self.leadership_state, NamesakeKept) {
+        if has_fault!(self.local.leadership_state, NamesakeKept) {
             former.truncate(1);
         }
         self.ensure_silent(&member.name, &former)?;

@@ -1,38 +1,7 @@
 //! What a node does as a cluster member, beyond what openraft does.
 //!
-//! | Module | Job |
-//! |---|---|
-//! | `rpc_handler` | answers RPCs of other nodes |
-//! | `append_queue` | a follower syncs the appends that wait together |
-//! | `heartbeat` | heartbeats, which confirm reads; stepping down without a quorum |
-//! | `read_index` | linearizable reads |
-//! | `read_round` | reads that arrive together share their messages |
-//! | `forwarding` | a follower forwards the requests of its clients to the leader |
-//! | `applied_everywhere` | finds the members that have not applied what the leader has |
-//! | `commit_notifier` | notifies followers of the commit index |
-//! | `election` | election timeout and pre-vote |
-//! | `bootstrap` | bootstrap and discovery of the cluster |
-//! | `membership_change` | membership changes |
-//! | `leadership_transfer` | leadership transfer |
-//! | `voter_health` | whether a voter can store entries, and whether it can serve |
-//! | `handover` | a leader that is not ready hands over to a voter that is |
-//! | `departure` | a node that is asked to shut down waits while the quorum needs it |
-//! | `stall` | a node that is behind and applies nothing sends its clients to other nodes |
-//! | `reachability` | a follower checks that it can connect to its leader |
-//! | `old_copy` | a node on an old copy of its data exits |
-//! | `rejoin` | a node that cannot start on its files sets them aside, if a leader agrees |
-//! | `snapshot_transfer` | snapshot transfer |
-//! | `disk_speed` | extends the timeouts that wait for slow disks |
-//! | `log_space` | a follower takes only the entries that its disk has space for |
-//! | `leader_loss` | notices that the process of the leader has ended |
-//! | `preconnect` | opens connections to other voters early |
-//! | `state_check` | compares the states of the nodes |
-//! | `state_repair` | repairs a diverged state from the leader |
-//! | `time_sync` | learns the time of the log, and keeps it in step with the leader's |
-//! | `vote_round` | asks for votes before openraft starts an election |
-//! | `voter_contact` | records which voters answer while there is no leader |
-//! | `rpc` | requests and responses |
-//! | `upgrade` | the feature level: which members support the next one, and the switch to it |
+//! [`Cluster`] constructs the components, which `ARCHITECTURE.md` lists, and assembles their reports. [`RpcHandler`]
+//! dispatches the requests of other nodes to them.
 //!
 //! # Why it is safe
 //! Safety is Raft's, and openraft implements it; this module decides *when* openraft acts. It relies on these rules:
@@ -92,6 +61,7 @@ mod handover;
 mod heartbeat;
 mod leader_loss;
 mod leadership_transfer;
+mod local;
 mod log_space;
 mod membership_change;
 pub(crate) mod old_copy;
@@ -129,7 +99,8 @@ use self::disk_speed::DiskSpeed;
 use self::error::{ClusterError, RpcError};
 use self::follower::{Heartbeat, PENDING_MAX};
 use self::forwarding::Forwarding;
-use self::heartbeat::{Heartbeats, leads};
+use self::heartbeat::Heartbeats;
+use self::local::Local;
 use self::reachability::Link;
 use self::read_round::ReadRounds;
 use self::rpc::{ClusterRequest, ClusterResponse, Departure, MemberEntry, NodeInfo, Reports, decode, encode};
@@ -137,23 +108,17 @@ pub use self::rpc_handler::RpcHandler;
 use self::snapshot_transfer::SnapshotReceiver;
 use self::table::PeerTable;
 use crate::config::{ClusterConfig, Origin, Timing};
-use crate::error::LeaderHint;
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
-use crate::leader_contact::LeaderContact;
-use crate::leadership::{LeaderId, LeadershipState, RaftView};
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::log_time::LogTime;
 use crate::parts::Parts;
-use crate::queue::Queue;
-use crate::raft::applied_state::AppliedState;
-use crate::raft::log_store::LogStore;
 use crate::raft::membership::is_quorum;
 use crate::raft::network::PeerReplicators;
 use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
-use crate::raft::{Member, Raft, codec};
+use crate::raft::{Member, codec};
 use crate::status::{ClusterStatus, Fill, ListedMember, MemberStatus, PeerCounts, Phase, Role};
-use crate::transport::{NodeIdentity, Peer, PeerCall};
+use crate::transport::{Peer, PeerCall};
 use crate::{BoxFuture, host};
 
 /// A follower that is more than this many entries behind is reported as catching up.
@@ -161,14 +126,9 @@ const PHASE_LAG_ENTRIES: u64 = 1_000;
 
 /// This node as a cluster member.
 pub(crate) struct Cluster {
-    pub(crate) config: ClusterConfig,
-    pub(crate) timing: Timing,
+    pub(crate) local: Arc<Local>,
     origin: Option<Origin>,
-    pub(crate) raft: Raft,
-    pub(crate) applied_state: Arc<AppliedState>,
-    pub(crate) leadership_state: Arc<LeadershipState>,
-    log_store: LogStore,
-    peers: Arc<PeerReplicators>,
+    replicators: Arc<PeerReplicators>,
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
     disk_speed: DiskSpeed,
@@ -184,7 +144,6 @@ pub(crate) struct Cluster {
     snapshot_receiver: SnapshotReceiver,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
-    queue: Arc<Queue>,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     /// See [`NodeInfo::departure`].
@@ -216,16 +175,11 @@ impl Cluster {
         origin: Option<Origin>,
     ) -> (Arc<Self>, Vec<AbortHandle>) {
         let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
+        let local = Local::new(node, config, timing);
         let cluster = Arc::new(Self {
-            config,
-            timing,
+            local,
             origin,
-            raft: node.raft.clone(),
-            applied_state: node.applied_state.clone(),
-            leadership_state: node.leadership_state.clone(),
-            log_store: node.log_store.clone(),
-            peers: node.peers.clone(),
-            queue: node.queue.clone(),
+            replicators: node.peers.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
             disk_speed: DiskSpeed::new(timing.election_min),
             survivor: OnceLock::new(),
@@ -248,8 +202,8 @@ impl Cluster {
             acked_heartbeats,
             pending_permits: tokio::sync::Semaphore::new(PENDING_MAX),
         });
-        cluster.leadership_state.set_raft_view(cluster.raft_view());
-        cluster.peers.transport.set_handler(cluster.rpc_handler());
+        cluster.local.leadership_state.set_raft_view(cluster.local.raft_view());
+        cluster.local.transport.set_handler(cluster.rpc_handler());
         let tasks = vec![
             spawn("heartbeat task", cluster.clone().lead()),
             spawn("connection task", cluster.clone().keep_connections_open()),
@@ -274,19 +228,19 @@ impl Cluster {
     }
 
     pub(crate) fn status(&self, status: &RaftStatus) -> ClusterStatus {
-        let is_leader = self.leadership_state.holds_leadership() || status.role == Role::Leader;
-        let since_leader_contact = self.contact().since_last_contact().filter(|_| !is_leader);
+        let is_leader = self.local.leadership_state.holds_leadership() || status.role == Role::Leader;
+        let since_leader_contact = self.local.contact().since_last_contact().filter(|_| !is_leader);
         let is_stale = status.leader.is_none()
-            || since_leader_contact.is_some_and(|elapsed| elapsed > self.quorum_timeout());
-        let known = status.last_index.max(self.commit_index());
-        let phase = if !self.is_initialized() {
+            || since_leader_contact.is_some_and(|elapsed| elapsed > self.local.quorum_timeout());
+        let known = status.last_index.max(self.local.commit_index());
+        let phase = if !self.local.is_initialized() {
             Phase::Bootstrap
         } else if is_leader {
             Phase::Streaming
         } else if is_stale {
             Phase::Stale
-        } else if !self.leadership_state.is_caught_up()
-            || known > self.applied_state.applied_record_index() + PHASE_LAG_ENTRIES
+        } else if !self.local.leadership_state.is_caught_up()
+            || known > self.local.applied_state.applied_record_index() + PHASE_LAG_ENTRIES
         {
             Phase::CatchingUp
         } else {
@@ -295,7 +249,7 @@ impl Cluster {
         let member = |listed: &MemberProgress| {
             let contact = self.member_contact(listed, status.last_index);
             MemberStatus {
-                node: NodeId::new(listed.node).unwrap_or(self.log_store.identity().node),
+                node: NodeId::new(listed.node).unwrap_or(self.local.log_store.identity().node),
                 name: listed.member.name_or_id(listed.node),
                 address: listed.member.addr.clone(),
                 voter: listed.voter,
@@ -303,34 +257,34 @@ impl Cluster {
                 has_bad_disk: contact.has_bad_disk,
                 is_stopping: contact.is_stopping,
                 secret_count: contact.secret_count,
-                snapshot_transfer: self.applied_state.sent_snapshots.progress(listed.node),
-                since_last_contact: match self.leader() {
+                snapshot_transfer: self.local.applied_state.sent_snapshots.progress(listed.node),
+                since_last_contact: match self.local.leader() {
                     Some(_) => self.table.since_last_response(listed.node),
-                    None => self.table.since_pre_vote(self.contact().last(), listed.node),
+                    None => self.table.since_pre_vote(self.local.contact().last(), listed.node),
                 },
             }
         };
         ClusterStatus {
             members: status.members.iter().map(member).collect(),
             phase,
-            is_caught_up: self.leadership_state.is_caught_up(),
-            has_quorum: self.leadership_state.holds_leadership()
-                && self.heartbeats.has_quorum(self.quorum_timeout()),
+            is_caught_up: self.local.leadership_state.is_caught_up(),
+            has_quorum: self.local.leadership_state.holds_leadership()
+                && self.heartbeats.has_quorum(self.local.quorum_timeout()),
             since_leader_contact,
-            is_leader_silent: self.current_leader().is_some() && self.leader().is_none(),
+            is_leader_silent: self.local.current_leader().is_some() && self.local.leader().is_none(),
             calls: PeerCounts {
                 heartbeats_failed: self.heartbeats.failed.load(Ordering::Relaxed),
-                appends_failed: self.peers.appends.failed.load(Ordering::Relaxed),
-                append_times: self.peers.appends.answered.get(),
-                connections: self.peers.transport.connections(),
+                appends_failed: self.replicators.appends.failed.load(Ordering::Relaxed),
+                append_times: self.replicators.appends.answered.get(),
+                connections: self.local.transport.connections(),
             },
             incoming_bytes: self.snapshot_receiver.bytes(),
-            is_stalled: self.leadership_state.readiness.is_stalled(),
-            is_quarantined: self.is_quarantined(),
-            is_removed: self.leadership_state.is_removed(),
+            is_stalled: self.local.leadership_state.readiness.is_stalled(),
+            is_quarantined: self.local.is_quarantined(),
+            is_removed: self.local.leadership_state.is_removed(),
             slow_disk: self.disk_speed.slow_disk(),
-            is_paused: self.applied_state.apply_pause.is_active(),
-            agreement: self.applied_state.quarantine.counts(),
+            is_paused: self.local.applied_state.apply_pause.is_active(),
+            agreement: self.local.applied_state.quarantine.counts(),
         }
     }
 
@@ -338,25 +292,6 @@ impl Cluster {
     /// at shutdown.
     pub(crate) async fn refuse_snapshots(&self) -> impl Send {
         self.snapshot_receiver.close().await
-    }
-
-    fn id(&self) -> u64 {
-        self.log_store.identity().node.get()
-    }
-
-    pub(crate) fn identity(&self) -> NodeIdentity {
-        #[cfg_attr(not(test), expect(unused_mut, reason = "tests change it"))]
-        let mut identity = NodeIdentity::new(&self.config.name, self.log_store.identity());
-        #[cfg(test)]
-        if self.supported_level() < vaylix_engine::FeatureLevel::LATEST {
-            identity.takes_window = false;
-        }
-        identity
-    }
-
-    /// The entry that the membership should have for this node.
-    fn as_member(&self) -> Member {
-        Member::new(&self.config.name, &self.config.address)
     }
 
     pub(crate) fn set_fill(&self, fill: Fill) {
@@ -373,7 +308,7 @@ impl Cluster {
                 voter,
             })
         };
-        let mut changes = self.raft.server_metrics();
+        let mut changes = self.local.raft.server_metrics();
         loop {
             let members: Vec<_> = self.members().into_iter().filter_map(listed).collect();
             if known != Some(&members) {
@@ -385,7 +320,7 @@ impl Cluster {
 
     /// The newest membership that this node has.
     fn newest_membership(&self) -> Arc<StoredMembership<u64, Member>> {
-        self.raft.server_metrics().borrow().membership_config.clone()
+        self.local.raft.server_metrics().borrow().membership_config.clone()
     }
 
     fn members(&self) -> Vec<MemberEntry> {
@@ -418,83 +353,29 @@ impl Cluster {
 
     /// How long this node waits for its own disk before it leaves leadership to another node.
     fn disk_timeout(&self) -> Duration {
-        self.timing.election_min * self.disk_speed.common_factor()
+        self.local.timing.election_min * self.disk_speed.common_factor()
     }
 
     /// How long a candidate waits for votes, which it and the voters have to store.
     fn vote_timeout(&self) -> Duration {
-        self.timing.election_max * self.disk_speed.highest_factor()
-    }
-
-    /// The leader that this node follows, even if it may be gone.
-    fn current_leader(&self) -> Option<u64> {
-        self.raft.server_metrics().borrow().current_leader
-    }
-
-    /// See [`LeadershipState::who_leads`].
-    pub(crate) fn leader(&self) -> Option<u64> {
-        self.leadership_state.who_leads()
-    }
-
-    fn contact(&self) -> &LeaderContact {
-        &self.leadership_state.contact
-    }
-
-    fn raft_view(&self) -> RaftView {
-        let (followed, state) = (self.raft.server_metrics(), self.raft.server_metrics());
-        let dir = self.log_store.dir().clone();
-        RaftView {
-            // Without its directory, openraft cannot store that another node leads.
-            followed_leader: Box::new(move || followed.borrow().current_leader.filter(|_| !dir.is_gone())),
-            is_elected: Box::new(move || {
-                let metrics = state.borrow();
-                leads(metrics.state, &metrics.vote)
-            }),
-            quorum_timeout: self.quorum_timeout(),
-        }
-    }
-
-    /// The id of the leader, by [`LeadershipState::who_leads`].
-    pub(crate) fn leader_id(&self) -> Option<NodeId> {
-        self.leader().and_then(NodeId::new)
-    }
-
-    /// The leader's id, name and address, for redirecting clients.
-    pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
-        let leader = self.leader()?;
-        raft_status::leader_hint_of(&self.raft).filter(|hint| hint.node.get() == leader)
-    }
-
-    /// Whether a majority has elected this node. It may still lack what was acknowledged before, see
-    /// [`LeadershipState::may_write`].
-    pub(crate) fn is_elected(&self) -> bool {
-        self.leadership_state.is_elected()
-    }
-
-    /// The leadership under which this node may write.
-    fn leadership(&self) -> Result<LeaderId, ClusterError> {
-        self.leadership_state.may_write().ok_or(ClusterError::NotLeader)
-    }
-
-    pub(crate) fn is_quarantined(&self) -> bool {
-        self.leadership_state.is_quarantined()
+        self.local.timing.election_max * self.disk_speed.highest_factor()
     }
 
     /// Returns when this former leader has caught up with its successor, or one minimum election timeout
     /// after it stepped down.
     pub(crate) async fn wait_until_caught_up_after_step_down(&self) {
-        let mut stale_since = self.leadership_state.watch_stale_since();
+        let mut stale_since = self.local.leadership_state.watch_stale_since();
         let since = *stale_since.borrow();
         if let Some(since) = since {
             let known = stale_since.wait_for(Option::is_none);
-            drop(tokio::time::timeout_at(since + self.timing.election_min, known).await);
+            drop(tokio::time::timeout_at(since + self.local.timing.election_min, known).await);
         }
     }
 
     /// After every loss of leadership, catches up with the next leader, so that this node may answer reads again.
     async fn catch_up_after_step_down(self: Arc<Self>) {
-        let mut stale_since = self.leadership_state.watch_stale_since();
-        let mut metrics = self.raft.server_metrics();
+        let mut stale_since = self.local.leadership_state.watch_stale_since();
+        let mut metrics = self.local.raft.server_metrics();
         loop {
             let since = match stale_since.wait_for(Option::is_some).await {
                 Ok(since) => since.expect("that was waited for"),
@@ -503,14 +384,14 @@ impl Cluster {
             metrics.mark_unchanged();
             let Ok(index) = self.ask_read_index().await else {
                 // There may be no leader yet.
-                let changed = tokio::time::timeout(self.timing.heartbeat, metrics.changed()).await;
+                let changed = tokio::time::timeout(self.local.timing.heartbeat, metrics.changed()).await;
                 if matches!(changed, Ok(Err(_gone))) {
                     return;
                 }
                 continue;
             };
             tokio::select! {
-                () = self.leadership_state.wait_until_applied(index) => self.leadership_state.record_catch_up(since),
+                () = self.local.leadership_state.wait_until_applied(index) => self.local.leadership_state.record_catch_up(since),
                 _ = stale_since.wait_for(|now| *now != Some(since)) => {}
             }
         }
@@ -519,38 +400,13 @@ impl Cluster {
     /// Records a commit index that a leader reported.
     fn update_commit_index(&self, committed: Option<LogId<u64>>) {
         if committed.is_some() {
-            self.leadership_state.record_commit_index(codec::record_index(committed));
-            self.leadership_state.advance_commit_index(codec::record_index(committed));
+            self.local.leadership_state.record_commit_index(codec::record_index(committed));
+            self.local.leadership_state.advance_commit_index(codec::record_index(committed));
         }
     }
 
-    fn last_log(&self) -> Option<openraft::LogId<u64>> {
-        self.raft.data_metrics().borrow().last_log
-    }
-
-    /// See [`LeadershipState::commit_index`].
-    pub(crate) fn commit_index(&self) -> u64 {
-        self.leadership_state.commit_index()
-    }
-
-    /// Whether a log that ends here lacks an entry that this node knows to be committed.
-    ///
-    /// A majority had the entry on disk, so no node is elected without it unless one of that majority has lost it. This
-    /// check keeps a node with an old copy of its data from helping to lose acknowledged entries, as long as one voter
-    /// remembers the commit index.
-    fn lacks_committed_entries(&self, last_log: Option<openraft::LogId<u64>>) -> bool {
-        codec::record_index(last_log) < self.commit_index()
-    }
-
-    /// Whether this node has a log or has ever voted.
-    pub(crate) fn is_initialized(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
-    }
-
     pub(crate) fn is_newcomer(&self) -> bool {
-        !self.is_initialized() && !self.restores()
+        !self.local.is_initialized() && !self.restores()
     }
 
     fn restores_chosen(&self) -> bool {
@@ -562,19 +418,25 @@ impl Cluster {
     }
 
     fn node_info(&self) -> NodeInfo {
-        let identity = self.log_store.identity();
-        let status = raft_status::current_status(&self.raft);
+        let identity = self.local.log_store.identity();
+        let status = raft_status::current_status(&self.local.raft);
         let led = status.members.iter().filter(|_| status.role == Role::Leader);
-        let log_time = &self.leadership_state.log_time;
+        let log_time = &self.local.leadership_state.log_time;
         NodeInfo {
-            name: self.config.name.clone(),
+            name: self.local.config.name.clone(),
             node: identity.node.get(),
             cluster: identity.cluster.to_bytes(),
-            initialized: self.is_initialized(),
-            seeds: self.config.seeds.iter().map(|seed| (seed.name.clone(), seed.address.clone())).collect(),
-            leader: self.leader(),
+            initialized: self.local.is_initialized(),
+            seeds: self
+                .local
+                .config
+                .seeds
+                .iter()
+                .map(|seed| (seed.name.clone(), seed.address.clone()))
+                .collect(),
+            leader: self.local.leader(),
             members: self.members(),
-            admin: self.config.admin_address.clone(),
+            admin: self.local.config.admin_address.clone(),
             heard: led.map(|member| self.member_contact(member, status.last_index)).collect(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(host::wall_ms()),
@@ -588,14 +450,14 @@ impl Cluster {
             has_bad_disk: self.has_bad_disk(),
             is_leader_unreachable: self.link() == Link::LeaderUnreachable,
             timeout_factor: Some(self.disk_speed.own_factor()),
-            secret_count: self.peers.transport.secret_count(),
+            secret_count: self.local.transport.secret_count(),
             is_short_of_space: self.is_short_of_space.load(Ordering::Acquire),
             fill: *self.fill.lock(),
-            applied_index: Some(self.applied_state.applied_record_index()),
-            is_catching_up: !self.leadership_state.is_caught_up(),
+            applied_index: Some(self.local.applied_state.applied_record_index()),
+            is_catching_up: !self.local.leadership_state.is_caught_up(),
             departure: self.departure(),
             archive: self.archive.get().cloned(),
-            level: self.supported_level().get(),
+            level: self.local.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }
     }
@@ -608,7 +470,7 @@ impl Cluster {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        let answer = self.peers.transport.call(peer, call, encode(request), timeout).await;
+        let answer = self.local.transport.call(peer, call, encode(request), timeout).await;
         decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 
@@ -623,7 +485,7 @@ impl Cluster {
 
     /// The leader in the membership of this node.
     fn listed_leader(&self) -> Result<MemberEntry, ClusterError> {
-        self.member(self.leader().ok_or(ClusterError::NoLeader)?).ok_or(ClusterError::LeaderNotMember)
+        self.member(self.local.leader().ok_or(ClusterError::NoLeader)?).ok_or(ClusterError::LeaderNotMember)
     }
 
     /// Asks a node for its identity and what it knows of the cluster.
@@ -639,10 +501,10 @@ impl Cluster {
     /// The [`NodeInfo`] of a member, which may be this node; `None` without an answer within the quorum
     /// timeout.
     async fn query_member(&self, node: u64) -> Option<NodeInfo> {
-        if node == self.id() {
+        if node == self.local.id() {
             return Some(self.node_info());
         }
-        self.query(&self.member(node)?.peer(), self.quorum_timeout()).await.ok()
+        self.query(&self.member(node)?.peer(), self.local.quorum_timeout()).await.ok()
     }
 
     pub(crate) fn announce_archive(&self, location: &str) {

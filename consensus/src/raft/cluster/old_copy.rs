@@ -39,7 +39,7 @@ impl Cluster {
     /// # Errors
     /// `SRV-030` if only uncommitted entries differ. That proves nothing: the sender may have been deposed.
     pub(crate) fn check_history(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ErrorReply> {
-        let state = &self.leadership_state;
+        let state = &self.local.leadership_state;
         let Some(own) = self.last_committed() else { return Ok(()) };
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let mut named = request.leader_commit.into_iter().chain(request.prev_log_id).chain(entries);
@@ -63,7 +63,8 @@ impl Cluster {
         let committed = self.last_committed();
         let repeated = &entries[..entries.partition_point(|entry| Some(entry.log_id) <= committed)];
         let Some((first, last)) = repeated.first().zip(repeated.last()) else { return };
-        let stored = match self.log_store.read_entries(first.log_id.index, last.log_id.index + 1).await {
+        let stored = match self.local.log_store.read_entries(first.log_id.index, last.log_id.index + 1).await
+        {
             Ok(stored) => stored,
             Err(error) => {
                 return tracing::debug!(%error, "cannot compare entries that the leader has sent again");
@@ -92,8 +93,8 @@ impl Cluster {
 
     /// The entry up to which openraft takes this node's log for the leader's, without comparing them.
     fn last_committed(&self) -> Option<LogId<u64>> {
-        let applied = self.raft.data_metrics().borrow().last_applied;
-        applied.max(self.log_store.committed())
+        let applied = self.local.raft.data_metrics().borrow().last_applied;
+        applied.max(self.local.log_store.committed())
     }
 
     /// Checks openraft's answer to a heartbeat. The heartbeat names the last entry that the leader knows to be on
@@ -104,12 +105,12 @@ impl Cluster {
             return;
         }
         // This blocks the thread for one sync, which no longer matters.
-        let retired = self.log_store.retire();
+        let retired = self.local.log_store.retire();
         if let Err(error) = &retired {
             tracing::error!(%error, "cannot mark the data directory: do not start the node on it again");
             refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));
         }
-        if self.config.rejoins_after_damage {
+        if self.local.config.rejoins_after_damage {
             exit_for_restart(&format!("SRV-030 {OLD_COPY}. At its next start, the node asks to rejoin"));
         }
         refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Cluster;
-use super::heartbeat::AbortOnDrop;
+use super::local::AbortOnDrop;
 use crate::clock;
 
 impl Cluster {
     /// Opens missing connections. Runs until the node stops.
     pub(super) async fn keep_connections_open(self: Arc<Self>) {
-        let mut ticks = clock::ticks(self.timing.election_min);
+        let mut ticks = clock::ticks(self.local.timing.election_min);
         let mut opening = BTreeMap::new();
         loop {
             ticks.tick().await;
             let (own, others): (Vec<_>, Vec<_>) =
-                self.voters().into_iter().partition(|listed| listed.node == self.id());
+                self.voters().into_iter().partition(|listed| listed.node == self.local.id());
             // A node without a vote needs no connections of its own: the leader connects to it.
             if own.is_empty() {
                 continue;
@@ -32,7 +32,7 @@ impl Cluster {
                 opening.entry(listed.peer()).or_insert_with_key(|peer| {
                     let (this, peer) = (self.clone(), peer.clone());
                     AbortOnDrop(tokio::spawn(async move {
-                        this.peers.transport.preconnect(&peer, may_forward).await
+                        this.local.transport.preconnect(&peer, may_forward).await
                     }))
                 });
             }

@@ -58,7 +58,7 @@ impl Link {
 impl Cluster {
     pub(super) fn link(&self) -> Link {
         let (polled_leader, link) = *self.polled_link.lock();
-        match self.leader() {
+        match self.local.leader() {
             leader if leader == polled_leader => link,
             Some(_) => Link::Works,
             None => Link::Unknown,
@@ -67,14 +67,14 @@ impl Cluster {
 
     /// Runs until the node stops.
     pub(super) async fn poll_link(self: Arc<Self>) {
-        let mut ticks = clock::ticks(self.timing.election_min);
+        let mut ticks = clock::ticks(self.local.timing.election_min);
         loop {
             ticks.tick().await;
-            let leader = self.leader();
+            let leader = self.local.leader();
             let link = match leader {
-                Some(leader) if leader == self.id() => Link::Works,
+                Some(leader) if leader == self.local.id() => Link::Works,
                 Some(leader) => self.check_leader(leader).await,
-                None if self.leadership_state.is_removed() => Link::NoLeader,
+                None if self.local.leadership_state.is_removed() => Link::NoLeader,
                 None => Link::without_leader(&self.poll_others().await),
             };
             *self.polled_link.lock() = (leader, link);
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     async fn check_leader(self: &Arc<Self>, leader: u64) -> Link {
-        let timing = self.timing;
+        let timing = self.local.timing;
         let begun = Instant::now();
         // A new member hears from its leader before it knows the leader's address.
         if self.member(leader).is_none() || !self.poll([leader].into(), timing.election_max).await.is_empty()
@@ -95,8 +95,8 @@ impl Cluster {
         let reports = self.poll_others().await;
         sleep_until(repeated + timing.heartbeat * 2).await;
         let responds = reports.contains_key(&leader);
-        let sends = self.contact().last() >= repeated + timing.heartbeat / 2;
-        let reached = reports.into_keys().chain([self.id()]).collect();
+        let sends = self.local.contact().last() >= repeated + timing.heartbeat / 2;
+        let reached = reports.into_keys().chain([self.local.id()]).collect();
         Link::with_leader(responds, sends, self.is_quorum(&reached))
     }
 
@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     async fn poll_others(self: &Arc<Self>) -> Reports {
-        self.poll(self.voters_without(&[self.id()]), self.timing.election_min).await
+        self.poll(self.voters_without(&[self.local.id()]), self.local.timing.election_min).await
     }
 }
 

@@ -38,29 +38,30 @@ impl Cluster {
         ClusterRequest::deserialize(&mut parts).ok()?;
         let vote = Vote::<u64>::deserialize(&mut parts).ok()?;
         let caller = caller?.get();
-        let state = &self.leadership_state;
+        let state = &self.local.leadership_state;
         let is_confirmed = state.may_write() == Some(LeaderId::from(vote.leader_id))
-            && self.is_quorum(&BTreeSet::from([self.id(), caller]));
+            && self.is_quorum(&BTreeSet::from([self.local.id(), caller]));
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         // Otherwise the follower needs a heartbeat anyway, to apply that index without delay.
-        let is_announced = self.peers.commit_notifier.of(caller).is_sent(index);
+        let is_announced = self.replicators.commit_notifier.of(caller).is_sent(index);
         (is_confirmed && is_announced).then_some(index)
     }
 
     /// Asks the leader for its read index.
     pub(super) async fn ask_read_index(&self) -> Result<u64, ReadError> {
-        let leader = self.leader().filter(|id| *id != self.id());
+        let leader = self.local.leader().filter(|id| *id != self.local.id());
         let leader = leader.and_then(|id| self.member(id));
-        let Some(leader) = leader else { return Err(self.not_leader()) };
+        let Some(leader) = leader else { return Err(self.local.not_leader()) };
         let at = leader.peer();
-        let vote = self.leadership_state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
+        let vote =
+            self.local.leadership_state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
         let request = [encode(&ClusterRequest::ReadIndex), vote].concat().into();
         let answer = tokio::select! {
             biased;
-            answer = self.peers.transport.call(&at, PeerCall::Ask, request, self.quorum_timeout()) => answer,
+            answer = self.local.transport.call(&at, PeerCall::Ask, request, self.local.quorum_timeout()) => answer,
             // A frozen leader never answers, and later reads wait for this round.
-            () = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
+            () = self.wait_until_replaced(leader.node) => return Err(self.local.not_leader()),
         };
         match answer.map(|answer| decode(&answer)) {
             Ok(Ok(ClusterResponse::ReadIndex(index))) => Ok(index),
@@ -71,18 +72,18 @@ impl Cluster {
     /// Returns when this leader has applied everything that any node had applied before the call.
     pub(crate) async fn catch_up_as_leader(self: &Arc<Self>) -> Result<(), ReadError> {
         let index = self.own_read_index().await?;
-        let state = &self.leadership_state;
+        let state = &self.local.leadership_state;
         if state.applied_index() < index {
-            let leadership = state.may_write().ok_or_else(|| self.not_leader())?;
+            let leadership = state.may_write().ok_or_else(|| self.local.not_leader())?;
             let stalled = async {
                 while !state.readiness.is_stalled() {
-                    sleep(self.timing.heartbeat).await;
+                    sleep(self.local.timing.heartbeat).await;
                 }
             };
             // Without a timeout: the entries are in the log of this node.
             tokio::select! {
                 () = state.wait_until_applied(index) => {}
-                () = state.wait_until_lost(leadership) => return Err(self.not_leader()),
+                () = state.wait_until_lost(leadership) => return Err(self.local.not_leader()),
                 () = stalled => return Err(ReadError::Stalled),
             }
         }
@@ -103,22 +104,25 @@ impl Cluster {
 
     /// Returns when the entry with this index is applied here. It waits for a limited time.
     pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
-        let state = &self.leadership_state;
-        if self.applied_state.apply_pause.is_active() && state.applied_index() < index {
+        let state = &self.local.leadership_state;
+        if self.local.applied_state.apply_pause.is_active() && state.applied_index() < index {
             return Err(ReadError::Paused);
         }
         if state.readiness.is_stalled() && state.applied_index() < index {
             return Err(ReadError::Stalled);
         }
         // A follower applies nothing while it syncs the next entries.
-        timeout(self.quorum_timeout() * self.disk_speed.common_factor(), state.wait_until_applied(index))
-            .await
-            .map_err(|_| ReadError::Unconfirmed)?;
+        timeout(
+            self.local.quorum_timeout() * self.disk_speed.common_factor(),
+            state.wait_until_applied(index),
+        )
+        .await
+        .map_err(|_| ReadError::Unconfirmed)?;
         self.check_quarantine()
     }
 
     /// An entry that a read has waited for may have shown that the state is wrong.
     fn check_quarantine(&self) -> Result<(), ReadError> {
-        if self.is_quarantined() { Err(ReadError::Quarantined) } else { Ok(()) }
+        if self.local.is_quarantined() { Err(ReadError::Quarantined) } else { Ok(()) }
     }
 }

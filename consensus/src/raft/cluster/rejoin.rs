@@ -235,7 +235,7 @@ impl Cluster {
     /// The leader's part: agrees if the cluster does not need the files of the member, and would take it back.
     pub(crate) async fn consent(&self, request: RejoinRequest) -> Result<(), ClusterError> {
         let RejoinRequest { member, level, applied } = request;
-        self.leadership()?;
+        self.local.leadership()?;
         let _guard = self.lock_membership().await?;
         let listed = self.members_named(&member.name);
         if !listed.iter().any(|listed| listed.member.addr == member.addr) {
@@ -256,11 +256,13 @@ impl Cluster {
 
     /// Whether the log of this node has the entry. If that index is purged or damaged here, only the terms can be compared.
     async fn has_entry(&self, wanted: LogId<u64>) -> Result<bool, ClusterError> {
-        let Some(last) = self.last_log().filter(|last| last.index >= wanted.index) else { return Ok(false) };
-        let log_store = self.log_store.clone();
+        let Some(last) = self.local.last_log().filter(|last| last.index >= wanted.index) else {
+            return Ok(false);
+        };
+        let log_store = self.local.log_store.clone();
         let read = host::blocking(move || log_store.entries(wanted.index, wanted.index + 1).ok()).await;
         let found = read.map_err(ClusterError::failed)?.and_then(|entries| Some(entries.first()?.log_id));
-        let purged = self.log_store.wal().purged().as_ref().map(codec::log_id);
+        let purged = self.local.log_store.wal().purged().as_ref().map(codec::log_id);
         let nearest = found.or(purged.filter(|purged| purged.index >= wanted.index)).unwrap_or(last);
         Ok(can_share_log(wanted, nearest))
     }

@@ -21,7 +21,7 @@ impl RpcHandler {
     /// The identity of this node, for the other side of a connection.
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
-        self.0.identity()
+        self.0.local.identity()
     }
 
     /// Checks a node that connects to this one and wants to reach the node `wanted`, or any if `None`.
@@ -89,7 +89,7 @@ impl RpcHandler {
 
     /// Checks that this node may answer such a request of the caller.
     pub(super) async fn admit(&self, caller: &NodeIdentity, call: PeerCall) -> Result<(), ErrorReply> {
-        self.0.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
+        self.0.local.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
         if call == PeerCall::Ask { Ok(()) } else { self.ensure_same_cluster(caller).await }
     }
 
@@ -104,7 +104,7 @@ impl RpcHandler {
         if own.cluster().is_some() {
             return Ok(());
         }
-        let log_store = self.0.log_store.clone();
+        let log_store = self.0.local.log_store.clone();
         let adopted = host::blocking(move || log_store.adopt_cluster_id(cluster)).await;
         match adopted {
             Ok(Ok(adopted)) if adopted == cluster => {

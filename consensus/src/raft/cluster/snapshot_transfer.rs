@@ -139,16 +139,16 @@ impl Cluster {
         request: InstallSnapshotRequest,
     ) -> Result<Bytes, ErrorReply> {
         let vote = *request.vote();
-        let own: Vote<u64> = self.raft.metrics().borrow().vote;
+        let own: Vote<u64> = self.local.raft.metrics().borrow().vote;
         // Votes that do not compare are different ones of the same term; the vote of this node was first.
         if !matches!(vote.partial_cmp(&own), Some(std::cmp::Ordering::Greater | std::cmp::Ordering::Equal)) {
             return Ok(encode(&InstallSnapshotResponse::HigherVote(own)));
         }
-        self.contact().record();
+        self.local.contact().record();
         let mut current = self.snapshot_receiver.partial.lock().await;
         *self.snapshot_receiver.last_message.lock() = Some(Instant::now());
         let response = match request {
-            InstallSnapshotRequest::Begin { is_repair: true, .. } if !self.is_quarantined() => {
+            InstallSnapshotRequest::Begin { is_repair: true, .. } if !self.local.is_quarantined() => {
                 return Err(refused("this node is not quarantined".to_owned()));
             }
             InstallSnapshotRequest::Begin { .. } if self.snapshot_receiver.is_refusing() => {
@@ -207,7 +207,7 @@ impl Cluster {
 
     fn begin_snapshot(&self, id: u64, meta: Meta, is_repair: bool) -> PartialSnapshot {
         let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
-        let applied_state = self.applied_state.clone();
+        let applied_state = self.local.applied_state.clone();
         let reading = throttle::run("vaylix-receive", move |_| {
             let source = ChunkReader { chunks: received, current: Some(io::Cursor::default()) };
             let mut source = zstd::stream::read::Decoder::new(source)?;
@@ -237,9 +237,9 @@ impl Cluster {
         drop(partial.chunks.send(None).await);
         partial.reading.await.map_err(StorageError::from).flatten().map_err(|error| {
         tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
-        self.applied_state.count_failed_snapshot();
+        self.local.applied_state.count_failed_snapshot();
         // The log and the older snapshots of this node may hold the space.
-        self.applied_state.snapshot_due.notify_one();
+        self.local.applied_state.snapshot_due.notify_one();
         *receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
         refused(format!("cannot store the snapshot: {error}"))
     })
@@ -252,13 +252,13 @@ impl Cluster {
         vote: Vote<u64>,
     ) -> Result<InstallSnapshotResponse, ErrorReply> {
         let last = codec::record_index(snapshot.meta.last_log_id);
-        if has_fault!(self.leadership_state, SnapshotNotInstalled) {
+        if has_fault!(self.local.leadership_state, SnapshotNotInstalled) {
             return Err(refused("the node has crashed".to_owned()));
         }
-        self.applied_state.apply_pause.end("the leader has sent a snapshot");
-        self.leadership_state.incoming_snapshot.expect(last);
+        self.local.applied_state.apply_pause.end("the leader has sent a snapshot");
+        self.local.leadership_state.incoming_snapshot.expect(last);
         tracing::info!(index = last, "installing a snapshot from the leader");
-        match self.raft.install_full_snapshot(vote, snapshot).await {
+        match self.local.raft.install_full_snapshot(vote, snapshot).await {
             Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
             Ok(_) => Ok(InstallSnapshotResponse::Installed),
             Err(error) => Err(refused(error.to_string())),

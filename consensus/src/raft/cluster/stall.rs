@@ -41,38 +41,38 @@ const COSTLY_ENTRY_FACTOR: u32 = 15;
 impl Cluster {
     /// Decides whether the node is stalled. Runs until the node stops.
     pub(super) async fn detect_stalls(self: Arc<Self>) {
-        let state = &self.leadership_state;
-        let mut ticks = clock::ticks(self.timing.heartbeat);
+        let state = &self.local.leadership_state;
+        let mut ticks = clock::ticks(self.local.timing.heartbeat);
         let mut progress = Progress::default();
         let mut without_connection = Duration::ZERO;
         loop {
             ticks.tick().await;
             let link = self.link();
-            let elapsed = if self.applied_state.is_applying_costly_entry() {
-                self.timing.heartbeat / COSTLY_ENTRY_FACTOR
+            let elapsed = if self.local.applied_state.is_applying_costly_entry() {
+                self.local.timing.heartbeat / COSTLY_ENTRY_FACTOR
             } else {
-                self.timing.heartbeat
+                self.local.timing.heartbeat
             };
             let observation = Observation {
                 applied: state.applied_index(),
                 committed: state.commit_index(),
-                is_elected: self.is_elected(),
+                is_elected: self.local.is_elected(),
                 elapsed,
-                limit: self.timing.election_max * STALLED_AFTER * self.disk_speed.common_factor(),
+                limit: self.local.timing.election_max * STALLED_AFTER * self.disk_speed.common_factor(),
             };
             match link {
-                _ if self.applied_state.apply_pause.is_active() => progress = Progress::default(),
+                _ if self.local.applied_state.apply_pause.is_active() => progress = Progress::default(),
                 Link::NoLeader => progress = Progress::default(),
                 Link::Unknown => {}
                 Link::LeaderElsewhere => progress.wait(&observation),
                 Link::Works | Link::LeaderUnreachable | Link::CutOff => progress.observe(&observation),
             }
             without_connection = match link {
-                Link::LeaderUnreachable | Link::CutOff => without_connection + self.timing.heartbeat,
+                Link::LeaderUnreachable | Link::CutOff => without_connection + self.local.timing.heartbeat,
                 Link::Works | Link::LeaderElsewhere | Link::NoLeader | Link::Unknown => Duration::ZERO,
             };
             // A leader that no follower can reach resigns within this time, so its followers keep their clients.
-            let is_cut_off = without_connection >= self.quorum_timeout();
+            let is_cut_off = without_connection >= self.local.quorum_timeout();
             let is_stalled = (progress.is_stalled || is_cut_off) && !has_fault!(state, StallIgnored);
             if state.readiness.set_stalled(is_stalled) {
                 log_change(is_stalled, link, &observation);

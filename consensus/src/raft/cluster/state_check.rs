@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 impl Cluster {
     /// Compares the states whenever that is due while this node leads. Runs until the node stops.
     pub(super) async fn check_states(self: Arc<Self>) {
-        let mut leadership = self.leadership_state.watch_leadership();
+        let mut leadership = self.local.leadership_state.watch_leadership();
         // Where the last comparison ended.
         let mut compared_index = 0;
         let mut compared_at = Instant::now();
@@ -42,9 +42,10 @@ impl Cluster {
             if leadership.wait_for(Option::is_some).await.is_err() {
                 return;
             }
-            let marked = self.applied_state.quarantine.mark().map_or(0, |mark| mark.at.get());
-            let behind = self.applied_state.applied_record_index().saturating_sub(compared_index.max(marked));
-            let is_due = behind >= self.config.state_check_entries
+            let marked = self.local.applied_state.quarantine.mark().map_or(0, |mark| mark.at.get());
+            let behind =
+                self.local.applied_state.applied_record_index().saturating_sub(compared_index.max(marked));
+            let is_due = behind >= self.local.config.state_check_entries
                 || behind > 0 && compared_index > 0 && compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX
                 || behind > 0 && compared_index == 0;
             if is_due && self.voters().len() > 1 {
@@ -53,7 +54,7 @@ impl Cluster {
                     Err(ProposeError::Closed) => return,
                     Err(error) => tracing::debug!(%error, "state digest comparison skipped"),
                 }
-                compared_index = self.applied_state.applied_record_index();
+                compared_index = self.local.applied_state.applied_record_index();
                 compared_at = Instant::now();
             }
             sleep(POLL_INTERVAL).await;
@@ -61,10 +62,10 @@ impl Cluster {
     }
 
     async fn compare(self: &Arc<Self>) -> Result<(), ProposeError> {
-        self.queue.commit(Change::Mark).await?;
-        let Some(mark) = self.applied_state.quarantine.mark() else { return Ok(()) };
+        self.local.queue.commit(Change::Mark).await?;
+        let Some(mark) = self.local.applied_state.quarantine.mark() else { return Ok(()) };
         match self.majority_digest(mark).await {
-            Some(agreed) => self.queue.commit(Change::Check(agreed)).await.map(drop),
+            Some(agreed) => self.local.queue.commit(Change::Check(agreed)).await.map(drop),
             None => Ok(()),
         }
     }
@@ -74,7 +75,7 @@ impl Cluster {
         let voters = self.voters();
         let majority = voters.len() / 2 + 1;
         let mut responses = JoinSet::new();
-        for listed in voters.iter().filter(|listed| listed.node != self.id()) {
+        for listed in voters.iter().filter(|listed| listed.node != self.local.id()) {
             responses.spawn(self.clone().fetch_digest(listed.clone(), own.at));
         }
         let mut votes = DigestVotes::default();
@@ -90,7 +91,7 @@ impl Cluster {
             }
         }
         if votes.0.len() > 1 {
-            self.applied_state.quarantine.record_no_majority();
+            self.local.applied_state.quarantine.record_no_majority();
             tracing::error!(
                 marked_index = own.at.get(),
                 answers = votes.0.len(),
@@ -119,8 +120,8 @@ impl Cluster {
 
     /// The state digest at the last digest checkpoint, for the leader.
     pub(super) fn report_digest(&self) -> ClusterResponse {
-        match self.applied_state.quarantine.mark() {
-            _ if self.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
+        match self.local.applied_state.quarantine.mark() {
+            _ if self.local.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
             Some(mark) => {
                 ClusterResponse::Mark { at: mark.at.get(), digest: mark.digest.as_bytes().to_vec() }
             }

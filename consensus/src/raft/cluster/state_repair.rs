@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Cluster {
     /// Repairs the state whenever this node is in quarantine. Runs until the node stops.
     pub(super) async fn repair_state(self: Arc<Self>) {
-        let mut imposed = self.applied_state.quarantine.watch();
+        let mut imposed = self.local.applied_state.quarantine.watch();
         loop {
             if imposed.wait_for(Option::is_some).await.is_err() {
                 return;
@@ -44,9 +44,9 @@ impl Cluster {
 
     /// Asks the leader for its state, and waits while it arrives.
     async fn request_state(&self) -> Result<(), ClusterError> {
-        self.ask_leader(&ClusterRequest::FetchState { node: self.id() }).await?;
+        self.ask_leader(&ClusterRequest::FetchState { node: self.local.id() }).await?;
         let requested_at = Instant::now();
-        let mut imposed = self.applied_state.quarantine.watch();
+        let mut imposed = self.local.applied_state.quarantine.watch();
         loop {
             if let Ok(lifted) = timeout(POLL_INTERVAL, imposed.wait_for(Option::is_none)).await {
                 return lifted.map(drop).map_err(|_gone| ClusterError::Stopping);
@@ -59,14 +59,14 @@ impl Cluster {
 
     /// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
     pub(super) fn send_state(&self, node: u64) -> Result<(), ClusterError> {
-        let vote = self.leadership()?.vote();
+        let vote = self.local.leadership()?.vote();
         let listed = self.member(node).ok_or(ClusterError::RepairOfNonMember)?;
         let guard = Arc::clone(&self.repair_lock).try_lock_owned();
         let guard = guard.map_err(|_taken| ClusterError::RepairInProgress)?;
-        let snapshot = self.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();
-        let (transport, peer) = (Arc::clone(&self.peers.transport), listed.peer());
+        let snapshot = self.local.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();
+        let (transport, peer) = (Arc::clone(&self.local.transport), listed.peer());
         tracing::warn!(name = %listed.member.name, "sending state to a diverged member");
-        let applied_state = Arc::clone(&self.applied_state);
+        let applied_state = Arc::clone(&self.local.applied_state);
         tokio::spawn(async move {
             let _guard = guard;
             let sent = send_snapshot(&*transport, &applied_state.sent_snapshots, &peer, vote, snapshot, true);
@@ -80,15 +80,15 @@ impl Cluster {
     /// Installs the state that the leader has sent.
     pub(super) async fn install_state(&self, root: StateView) -> Result<(), ClusterError> {
         let last = root.applied().map_or(0, Sequence::get);
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.local.raft.metrics();
         // The node applies its log also in quarantine; no client sees the result.
-        let applied = metrics.wait_for(|_| self.applied_state.applied_record_index() >= last);
+        let applied = metrics.wait_for(|_| self.local.applied_state.applied_record_index() >= last);
         match timeout(PEER_REQUEST_TIME_MAX, applied).await {
             Ok(Ok(_)) => {}
             Ok(Err(_gone)) => return Err(ClusterError::Stopping),
             Err(_elapsed) => return Err(ClusterError::NotApplied(last)),
         }
-        let (applied_state, log_store) = (self.applied_state.clone(), self.log_store.clone());
+        let (applied_state, log_store) = (self.local.applied_state.clone(), self.local.log_store.clone());
         tracing::info!(index = last, "installing state from the leader");
         let repaired =
             host::blocking(move || applied_state.repair_state(root, |from, to| log_store.entries(from, to)));

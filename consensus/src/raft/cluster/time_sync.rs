@@ -24,21 +24,24 @@ const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
 impl Cluster {
     /// Runs until the node stops.
     pub(super) async fn sync_time(self: Arc<Self>) {
-        let log_time = &self.leadership_state.log_time;
+        let log_time = &self.local.leadership_state.log_time;
         while !log_time.is_known() {
             let asked = Instant::now();
-            let time_ms =
-                if self.is_elected() { self.time_of_members().await } else { self.time_of_leader().await };
+            let time_ms = if self.local.is_elected() {
+                self.time_of_members().await
+            } else {
+                self.time_of_leader().await
+            };
             match time_ms {
                 // A process that was frozen may find an old answer.
-                Some(time_ms) if asked.elapsed() <= self.quorum_timeout() => self.learn_time(time_ms),
-                _ => sleep(self.timing.heartbeat / 2).await,
+                Some(time_ms) if asked.elapsed() <= self.local.quorum_timeout() => self.learn_time(time_ms),
+                _ => sleep(self.local.timing.heartbeat / 2).await,
             }
         }
         loop {
             log_time.wait_for_old_stamp().await;
             let mut is_compared = false;
-            while !is_compared && !self.is_elected() {
+            while !is_compared && !self.local.is_elected() {
                 let asked = Instant::now();
                 if let Some(time_ms) = self.time_of_leader().await {
                     log_time.follow(time_ms, asked.elapsed());
@@ -50,16 +53,16 @@ impl Cluster {
     }
 
     fn learn_time(&self, time_ms: u64) {
-        let last_stamp_ms = self.applied_state.reader().now(0);
-        log_jump(self.applied_state.reader(), time_ms, last_stamp_ms);
-        self.leadership_state.log_time.learn(time_ms, last_stamp_ms);
+        let last_stamp_ms = self.local.applied_state.reader().now(0);
+        log_jump(self.local.applied_state.reader(), time_ms, last_stamp_ms);
+        self.local.leadership_state.log_time.learn(time_ms, last_stamp_ms);
     }
 
     /// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its wall clock and reports
     /// no time, so this node's wall clock is used instead.
     async fn time_of_leader(&self) -> Option<u64> {
         let leader = self.listed_leader().ok()?.peer();
-        let info = self.query(&leader, self.quorum_timeout()).await.ok()?;
+        let info = self.query(&leader, self.local.quorum_timeout()).await.ok()?;
         match (info.log_time_ms, info.clock_ms) {
             (Some(time_ms), _) => Some(time_ms),
             (None, Some(_)) => None,
@@ -69,13 +72,13 @@ impl Cluster {
 
     /// The time of the log, if a majority answers.
     async fn time_of_members(self: &Arc<Self>) -> Option<u64> {
-        let own = self.id();
+        let own = self.local.id();
         let voters = self.voters();
         let mut missing = voters.len() / 2;
         let mut calls = JoinSet::new();
         for listed in voters.into_iter().filter(|listed| listed.node != own) {
             let this = self.clone();
-            calls.spawn(async move { this.query(&listed.peer(), this.timing.election_max).await });
+            calls.spawn(async move { this.query(&listed.peer(), this.local.timing.election_max).await });
         }
         let mut clocks = vec![host::wall_ms()];
         let mut known = None;

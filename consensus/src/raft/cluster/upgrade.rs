@@ -25,15 +25,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const FIRST_RELEASE: &str = "0.10.0";
 
 impl Cluster {
-    /// The highest feature level that this node supports.
-    pub(super) fn supported_level(&self) -> FeatureLevel {
-        #[cfg(test)]
-        if self.leadership_state.injected_fault.is(crate::fault_injection::Fault::EarlierRelease) {
-            return FeatureLevel::BASE;
-        }
-        FeatureLevel::LATEST
-    }
-
     /// The releases of all members. A member that does not answer has none.
     pub(crate) async fn releases(self: &Arc<Self>) -> Vec<MemberRelease> {
         let mut releases = Vec::new();
@@ -77,7 +68,7 @@ impl Cluster {
             if let Some(level) = self.common_level().await {
                 return level;
             }
-            if Instant::now() >= deadline || !self.is_elected() {
+            if Instant::now() >= deadline || !self.local.is_elected() {
                 return FeatureLevel::BASE;
             }
             sleep(RETRY_INTERVAL).await;
@@ -107,7 +98,7 @@ impl Cluster {
     /// Refuses a node that could not apply the entries of this cluster.
     pub(super) fn check_release(&self, address: &str, level: u8) -> Result<(), ClusterError> {
         let supported = FeatureLevel::new(level);
-        let current = self.applied_state.reader().feature_level();
+        let current = self.local.applied_state.reader().feature_level();
         if supported < current {
             return Err(ClusterError::TooOld { address: address.to_owned(), supported, current });
         }

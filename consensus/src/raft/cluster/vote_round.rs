@@ -65,13 +65,13 @@ impl Cluster {
     /// Starts an election if a majority votes for this node. Returns an error when openraft has stopped.
     pub(crate) async fn run_election(self: &Arc<Self>) -> Result<(), Fatal<u64>> {
         let Ok(_running) = self.election_lock.try_lock() else { return Ok(()) };
-        self.applied_state.apply_pause.end("this node may become leader");
+        self.local.applied_state.apply_pause.end("this node may become leader");
         let begun = Instant::now();
-        let own = self.id();
+        let own = self.local.id();
         let Some((last_vote, membership)) = self.raft_state().await else { return Ok(()) };
         let vote = Vote::new(last_vote.leader_id.term + 1, own);
-        let request = VoteRequest::new(vote, self.last_log());
-        self.peers.votes.term.store(vote.leader_id.term, Ordering::Release);
+        let request = VoteRequest::new(vote, self.local.last_log());
+        self.replicators.votes.term.store(vote.leader_id.term, Ordering::Release);
         let mut calls = self.call_voters(&membership, &VoteRpc::Vote(request.clone()), self.vote_timeout());
         let collect = async {
             let mut granted = BTreeSet::from([own]);
@@ -86,7 +86,7 @@ impl Cluster {
                         } else {
                             // The other voters will probably refuse too. A shorter wait lets this node try again
                             // soon.
-                            deadline = deadline.min(Instant::now() + self.timing.heartbeat);
+                            deadline = deadline.min(Instant::now() + self.local.timing.heartbeat);
                         }
                         responses.insert(node, response);
                         if is_newer {
@@ -101,22 +101,22 @@ impl Cluster {
         };
         let store = async {
             let storing = Instant::now();
-            let is_stored = self.log_store.store_candidate_vote(last_vote, vote).await;
+            let is_stored = self.local.log_store.store_candidate_vote(last_vote, vote).await;
             self.disk_speed.record_vote(storing.elapsed());
             is_stored
         };
         let (is_stored, responses) = tokio::join!(store, collect);
         let Some(responses) = responses.filter(|_| is_stored) else { return Ok(()) };
         // A distant leader that hands over goes on sending heartbeats until the request for its vote has arrived.
-        let is_vote_unchanged = self.leadership_state.last_vote() == Some(last_vote.leader_id.into());
-        if self.contact().last() > begun && !is_vote_unchanged {
+        let is_vote_unchanged = self.local.leadership_state.last_vote() == Some(last_vote.leader_id.into());
+        if self.local.contact().last() > begun && !is_vote_unchanged {
             // Another node leads by now.
             return Ok(());
         }
-        *self.peers.votes.round.lock() = Some(VoteRound { request, responses });
-        self.raft.trigger().elect().await?;
+        *self.replicators.votes.round.lock() = Some(VoteRound { request, responses });
+        self.local.raft.trigger().elect().await?;
         // openraft ignores the trigger while it leads, and it may have won an older election during this round.
-        if self.raft.with_raft_state(move |state| *state.vote_ref() < vote).await? {
+        if self.local.raft.with_raft_state(move |state| *state.vote_ref() < vote).await? {
             let leadership = LeaderId { term: vote.leader_id.term, node: own };
             self.give_up(leadership, Reason::LaterTerm).await;
         }
@@ -131,7 +131,9 @@ impl Cluster {
         wait: Duration,
     ) -> JoinSet<(u64, Result<A, RpcError>)> {
         let mut calls = JoinSet::new();
-        for to in MemberEntry::list(membership).into_iter().filter(|to| to.voter && to.node != self.id()) {
+        for to in
+            MemberEntry::list(membership).into_iter().filter(|to| to.voter && to.node != self.local.id())
+        {
             let (this, request) = (self.clone(), request.clone());
             calls
                 .spawn(async move { (to.node, this.call(&to.peer(), PeerCall::Vote, &request, wait).await) });
@@ -141,7 +143,7 @@ impl Cluster {
 
     /// The vote and the membership in openraft; `None` if openraft waits for the disk. Such a node should not lead.
     pub(super) async fn raft_state(&self) -> Option<(Vote<u64>, openraft::Membership<u64, Member>)> {
-        let state = self.raft.with_raft_state(|state| {
+        let state = self.local.raft.with_raft_state(|state| {
             (*state.vote_ref(), state.membership_state.effective().membership().clone())
         });
         timeout(self.disk_timeout(), state).await.ok()?.ok()

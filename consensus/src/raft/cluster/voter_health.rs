@@ -20,11 +20,11 @@ use crate::readiness::{self, Obstacle};
 impl Cluster {
     pub(super) fn condition(&self) -> Condition {
         Condition {
-            obstacle: readiness::obstacle(&self.log_store.wal().stats(), &self.applied_state),
-            is_stalled: self.leadership_state.readiness.is_stalled(),
+            obstacle: readiness::obstacle(&self.local.log_store.wal().stats(), &self.local.applied_state),
+            is_stalled: self.local.leadership_state.readiness.is_stalled(),
             is_drained: self.drained.load(Ordering::Acquire),
-            is_quarantined: self.is_quarantined(),
-            lacks_entries: self.lacks_committed_entries(self.last_log()),
+            is_quarantined: self.local.is_quarantined(),
+            lacks_entries: self.local.lacks_committed_entries(self.local.last_log()),
         }
     }
 
@@ -40,9 +40,9 @@ impl Cluster {
     /// What this node knows of a member, which may be this node itself.
     pub(super) fn member_contact(&self, member: &MemberProgress, last_index: u64) -> MemberContact {
         let node = member.node;
-        let is_own = node == self.id();
+        let is_own = node == self.local.id();
         let (has_bad_disk, departure, secret_count) = match self.table.report(node) {
-            _ if is_own => (self.has_bad_disk(), self.departure(), self.peers.transport.secret_count()),
+            _ if is_own => (self.has_bad_disk(), self.departure(), self.local.transport.secret_count()),
             Some(info) => (!info.can_store_entries(), info.departure, info.secret_count),
             None => (false, None, None),
         };

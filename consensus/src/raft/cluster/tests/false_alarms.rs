@@ -12,11 +12,12 @@ use crate::raft::cluster::error::ClusterError;
 async fn uncommitted_entries_of_another_leader_end_no_node() {
     let trio = Trio::start([CALM; 3]).await;
     let follower = trio.rpc_handler(1).0;
-    let shared = follower.last_log();
+    let shared = follower.local.last_log();
     // An entry counts from its commit, although a paused follower does not apply it.
     trio.node(1).pause_replication().unwrap();
     trio.set_through(&[0], "v").await;
-    let own = until("the commit", || follower.log_store.committed().filter(|id| Some(*id) > shared)).await;
+    let own =
+        until("the commit", || follower.local.log_store.committed().filter(|id| Some(*id) > shared)).await;
     let check = |node| {
         let term = own.leader_id.term;
         let request = AppendEntriesRequest {

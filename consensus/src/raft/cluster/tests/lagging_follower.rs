@@ -71,7 +71,8 @@ async fn intact_entries_before_damage_are_skipped_in_one_step() {
     write(&trio, 0, 45).await;
     trio.await_applied(0).await;
     let segment_start = damage_second_segment(&trio.data_dir(1).join("wal"));
-    let end = find_end_of_damage(trio.rpc_handler(1).0.log_store.wal(), 1, trio.node(1).applied_index());
+    let end =
+        find_end_of_damage(trio.rpc_handler(1).0.local.log_store.wal(), 1, trio.node(1).applied_index());
     assert!(end >= segment_start, "a read after entry {end} reaches the damage again");
     trio.stop().await;
 }

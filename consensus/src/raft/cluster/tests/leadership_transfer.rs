@@ -9,7 +9,7 @@ use crate::transport::PeerCall;
 #[tokio::test]
 async fn a_target_that_has_won_confirms_a_repeated_request() {
     let trio = Trio::start([CALM; 3]).await;
-    let vote = trio.rpc_handler(0).0.leadership().unwrap().vote();
+    let vote = trio.rpc_handler(0).0.local.leadership().unwrap().vote();
     // A busy machine may take longer than a transfer waits.
     while trio.node(0).transfer(Some("n1")).await.is_err() && trio.node(0).is_leader() {}
     let winner = trio.leader_among(&[1, 2]).await;

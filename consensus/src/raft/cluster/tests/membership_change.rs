@@ -49,7 +49,7 @@ async fn a_node_that_is_being_removed_leaves_the_end_of_it_to_another() {
     interrupted_removal(&mut trio, [HASTY, BRISK]).await;
     trio.heal();
     trio.wait_for_voter_sets(2, 1).await;
-    let last = trio.rpc_handler(2).0.raft.server_metrics().borrow().membership_config.log_id().unwrap();
+    let last = trio.rpc_handler(2).0.local.raft.server_metrics().borrow().membership_config.log_id().unwrap();
     let removed = trio.node(1).identity().node.get();
     assert_ne!(last.leader_id.node_id, removed, "it wrote itself out");
     until("it leads no cluster that it does not belong to", || (!trio.node(1).is_leader()).then_some(()))
@@ -101,7 +101,7 @@ async fn the_leader_removes_dead_ids_that_have_the_name_of_a_live_voter() {
     let guard = cluster.lock_membership().await.unwrap();
     let dead = |id| BTreeMap::from([(id, Member::new("n2", "2"))]);
     for change in [ChangeMembers::AddNodes(dead(7)), ChangeMembers::AddVoters(dead(8))] {
-        cluster.raft.change_membership(change, true).await.unwrap();
+        cluster.local.raft.change_membership(change, true).await.unwrap();
     }
     assert_eq!(cluster.members_named("n2").len(), 3);
     drop(guard);

@@ -85,8 +85,8 @@ async fn entries_that_make_no_sense_are_refused() {
     let leader = trio.leader().await;
     trio.await_applied(leader).await;
     let (handler, caller) = (trio.rpc_handler((leader + 1) % 3), trio.rpc_handler(leader).identity());
-    let last = handler.0.last_log().unwrap();
-    let vote = handler.0.raft.metrics().borrow().vote;
+    let last = handler.0.local.last_log().unwrap();
+    let vote = handler.0.local.raft.metrics().borrow().vote;
     let entry = |after: u64, bytes: &'static [u8]| Entry {
         log_id: LogId::new(last.leader_id, last.index + after),
         payload: EntryPayload::Normal(EntryBody { time_ms: 1, bytes: Bytes::from_static(bytes) }),

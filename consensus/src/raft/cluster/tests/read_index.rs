@@ -23,18 +23,24 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
     trio.set_through(&[0], "v").await;
     trio.await_applied(0).await;
     let [leader, follower, other] = [0, 1, 2].map(|node| trio.rpc_handler(node).0);
-    let leadership = leader.leadership_state.may_write().unwrap();
+    let leadership = leader.local.leadership_state.may_write().unwrap();
     let confirms = |node, vote: Option<Vote<u64>>| {
         let request = [encode(&ClusterRequest::ReadIndex), vote.as_ref().map(encode).unwrap_or_default()];
         leader.confirm_by_request(NodeId::new(node), &request.concat()).is_some()
     };
     let vote = Some(leadership.vote());
-    assert!(confirms(follower.id(), vote));
-    assert!(!confirms(follower.id(), None), "release 0.14 sends no vote");
-    assert!(!confirms(follower.id(), Some(Vote::new(leadership.term + 1, other.id()))), "a later leader");
-    assert!(!confirms(follower.id(), Some(Vote::new(leadership.term - 1, leader.id()))), "an earlier term");
-    leader.peers.commit_notifier.of(7).mark_sent(u64::MAX);
+    assert!(confirms(follower.local.id(), vote));
+    assert!(!confirms(follower.local.id(), None), "release 0.14 sends no vote");
+    assert!(
+        !confirms(follower.local.id(), Some(Vote::new(leadership.term + 1, other.local.id()))),
+        "a later leader"
+    );
+    assert!(
+        !confirms(follower.local.id(), Some(Vote::new(leadership.term - 1, leader.local.id()))),
+        "an earlier term"
+    );
+    leader.replicators.commit_notifier.of(7).mark_sent(u64::MAX);
     assert!(!confirms(7, vote), "not a voter");
-    leader.leadership_state.resign(leadership);
-    assert!(!confirms(follower.id(), vote), "the leadership has ended");
+    leader.local.leadership_state.resign(leadership);
+    assert!(!confirms(follower.local.id(), vote), "the leadership has ended");
 }

@@ -85,7 +85,7 @@ async fn a_quarantined_state_is_never_written() {
     let snapshot = trio.data_dir(1).join("snapshot.bin");
     flip(&snapshot, 130);
     let damaged = std::fs::read(&snapshot).unwrap();
-    assert!(trio.rpc_handler(1).0.applied_state.quarantine.impose(1));
+    assert!(trio.rpc_handler(1).0.local.applied_state.quarantine.impose(1));
     assert_eq!(count_findings(trio.node(1)), 1);
     assert!(matches!(trio.node(1).repair().await, Err(RepairError::Quarantined)));
     trio.node(1).snapshot().await.unwrap_err();
@@ -96,7 +96,7 @@ async fn a_quarantined_state_is_never_written() {
 async fn the_leader_agrees_to_a_rejoin_only_if_the_cluster_needs_nothing_of_the_member() {
     let mut trio = Trio::start([CALM; 3]).await;
     let leader = trio.rpc_handler(0).0;
-    let last = leader.last_log().unwrap();
+    let last = leader.local.last_log().unwrap();
     let level = FeatureLevel::LATEST.get();
     let ask = async |name: &str, address: &str, level, applied| {
         loop {

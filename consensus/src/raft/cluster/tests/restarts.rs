@@ -130,10 +130,10 @@ async fn a_quarantined_node_gives_the_others_what_only_it_has() {
     set(&trio, leader, "new").await;
     trio.crash(leader);
     let wrong_handler = trio.rpc_handler(wrong);
-    assert!(wrong_handler.0.applied_state.quarantine.impose(1));
-    wrong_handler.0.leadership_state.set_quarantined(true);
+    assert!(wrong_handler.0.local.applied_state.quarantine.impose(1));
+    wrong_handler.0.local.leadership_state.set_quarantined(true);
     trio.restart_as(behind, HASTY).await;
-    until("it leads", || wrong_handler.0.is_elected().then_some(())).await;
+    until("it leads", || wrong_handler.0.local.is_elected().then_some(())).await;
     let term = trio.node(wrong).status().term;
     // Outlast openraft's lease. After that, only the wait for the lagging node keeps the leader from stepping
     // down.
@@ -146,7 +146,7 @@ async fn a_quarantined_node_gives_the_others_what_only_it_has() {
         by.node_id == trio.node(wrong).identity().node.get() && by.term > term
     };
     let handler = trio.rpc_handler(behind);
-    let log = handler.0.log_store.entries(0, handler.0.last_log().unwrap().index + 1).unwrap();
+    let log = handler.0.local.log_store.entries(0, handler.0.local.last_log().unwrap().index + 1).unwrap();
     assert!(!log.iter().any(led_again), "it took another leadership of the one that is wrong");
     until("its state is repaired", || (!trio.node(wrong).is_quarantined()).then_some(())).await;
     assert_eq!(value(&trio, wrong).as_deref(), Some("new"));
@@ -236,7 +236,7 @@ async fn no_node_is_elected_with_the_help_of_an_old_copy() {
     set(&trio, leader, "new").await;
     let handler = trio.rpc_handler(behind);
     until("it knows the commit index of the write", || {
-        handler.0.lacks_committed_entries(handler.0.last_log()).then_some(())
+        handler.0.local.lacks_committed_entries(handler.0.local.last_log()).then_some(())
     })
     .await;
     trio.crash(leader);

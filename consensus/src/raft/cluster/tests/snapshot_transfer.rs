@@ -62,7 +62,7 @@ async fn append_uncommitted(trio: &Trio, leader: usize, count: u64) -> u64 {
     let body = EntryBody { time_ms: 1, bytes: [vec![KIND_BATCH], batch.encode()].concat().into() };
     let last = trio.node(leader).status().last_index + count;
     for _ in 0..count {
-        drop(trio.rpc_handler(leader).0.raft.client_write_ff(body.clone()).await.unwrap());
+        drop(trio.rpc_handler(leader).0.local.raft.client_write_ff(body.clone()).await.unwrap());
     }
     until("they are in its log", || (trio.node(leader).status().last_index >= last).then_some(last)).await
 }

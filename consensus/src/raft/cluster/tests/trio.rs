@@ -184,7 +184,7 @@ impl Trio {
 
     /// Returns when the node's membership has `count` sets of voters: two in a joint configuration.
     pub(super) async fn wait_for_voter_sets(&self, node: usize, count: usize) {
-        let mut metrics = self.rpc_handler(node).0.raft.server_metrics();
+        let mut metrics = self.rpc_handler(node).0.local.raft.server_metrics();
         let found =
             metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == count);
         timeout(PATIENCE, found).await.expect("as many").unwrap();

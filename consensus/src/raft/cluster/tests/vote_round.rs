@@ -14,12 +14,12 @@ async fn a_leader_whose_voter_has_voted_for_it_in_a_later_term_is_no_leader_of_t
     let leader = trio.leader().await;
     trio.await_applied(leader).await;
     let voter = (leader + 1) % 3;
-    let id = trio.rpc_handler(leader).0.id();
+    let id = trio.rpc_handler(leader).0.local.id();
     trio.block(leader, voter);
     let begun = Instant::now();
     let later = loop {
         let vote = Vote::new(trio.node(leader).status().term + 1, id);
-        let last_log = trio.rpc_handler(leader).0.last_log();
+        let last_log = trio.rpc_handler(leader).0.local.last_log();
         let response = request_vote(&trio, voter, leader, VoteRequest::new(vote, last_log)).await;
         if response.vote_granted && response.vote == vote {
             break vote;
@@ -32,7 +32,7 @@ async fn a_leader_whose_voter_has_voted_for_it_in_a_later_term_is_no_leader_of_t
     // The other follower acknowledges writes in the old term until the leader has heard from the voter.
     loop {
         let next = trio.set_through(&[0, 1, 2], "after").await;
-        let term = trio.rpc_handler(next).0.leadership().map_or(0, |leadership| leadership.term);
+        let term = trio.rpc_handler(next).0.local.leadership().map_or(0, |leadership| leadership.term);
         // openraft orders votes by term and node, so the other follower may win that term.
         assert_ne!((next, term), (leader, later.leader_id.term), "no majority has elected it in that term");
         if term >= later.leader_id.term {

@@ -204,7 +204,7 @@ async fn a_leader_that_steps_down_leaves_the_outcome_of_its_whole_window_open() 
     let earlier = proposed_commands(&trio);
     let pending = fill(&trio, WINDOW).await;
     let cluster = trio.rpc_handler(0).0;
-    cluster.give_up(cluster.leadership().unwrap(), Reason::NoQuorum).await;
+    cluster.give_up(cluster.local.leadership().unwrap(), Reason::NoQuorum).await;
     let mut unknown = 0;
     for pending in pending {
         match answer(pending).await {

@@ -1,0 +1,173 @@
+//! The settings, storage and Raft state of this node. Every component reads them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{ServerState, Vote};
+use tokio::task::JoinHandle;
+use vaylix_engine::FeatureLevel;
+
+use super::error::ClusterError;
+use crate::config::{ClusterConfig, Timing};
+use crate::error::{LeaderHint, ReadError};
+use crate::leader_contact::LeaderContact;
+use crate::leadership::{LeaderId, LeadershipState, RaftView};
+use crate::parts::Parts;
+use crate::queue::Queue;
+use crate::raft::applied_state::AppliedState;
+use crate::raft::log_store::LogStore;
+use crate::raft::{Member, Raft, codec, raft_status};
+use crate::transport::{NodeIdentity, PeerTransport};
+
+pub(crate) struct Local {
+    pub(crate) config: ClusterConfig,
+    pub(crate) timing: Timing,
+    pub(crate) transport: Arc<dyn PeerTransport>,
+    pub(crate) raft: Raft,
+    pub(crate) applied_state: Arc<AppliedState>,
+    pub(crate) leadership_state: Arc<LeadershipState>,
+    pub(crate) log_store: LogStore,
+    pub(crate) queue: Arc<Queue>,
+}
+
+impl Local {
+    pub(super) fn new(node: &Parts, config: ClusterConfig, timing: Timing) -> Arc<Self> {
+        Arc::new(Self {
+            config,
+            timing,
+            transport: node.peers.transport.clone(),
+            raft: node.raft.clone(),
+            applied_state: node.applied_state.clone(),
+            leadership_state: node.leadership_state.clone(),
+            log_store: node.log_store.clone(),
+            queue: node.queue.clone(),
+        })
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.log_store.identity().node.get()
+    }
+
+    pub(crate) fn identity(&self) -> NodeIdentity {
+        #[cfg_attr(not(test), expect(unused_mut, reason = "tests change it"))]
+        let mut identity = NodeIdentity::new(&self.config.name, self.log_store.identity());
+        #[cfg(test)]
+        if self.supported_level() < vaylix_engine::FeatureLevel::LATEST {
+            identity.takes_window = false;
+        }
+        identity
+    }
+
+    /// The entry that the membership should have for this node.
+    pub(crate) fn as_member(&self) -> Member {
+        Member::new(&self.config.name, &self.config.address)
+    }
+
+    /// Whether this node has a log or has ever voted.
+    pub(crate) fn is_initialized(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
+    }
+
+    /// The leader that this node follows, even if it may be gone.
+    pub(crate) fn current_leader(&self) -> Option<u64> {
+        self.raft.server_metrics().borrow().current_leader
+    }
+
+    /// See [`LeadershipState::who_leads`].
+    pub(crate) fn leader(&self) -> Option<u64> {
+        self.leadership_state.who_leads()
+    }
+
+    pub(crate) fn contact(&self) -> &LeaderContact {
+        &self.leadership_state.contact
+    }
+
+    /// The leader's id, name and address, for redirecting clients.
+    pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
+        let leader = self.leader()?;
+        raft_status::leader_hint_of(&self.raft).filter(|hint| hint.node.get() == leader)
+    }
+
+    /// Whether a majority has elected this node. It may still lack what was acknowledged before, see
+    /// [`LeadershipState::may_write`].
+    pub(crate) fn is_elected(&self) -> bool {
+        self.leadership_state.is_elected()
+    }
+
+    /// The leadership under which this node may write.
+    pub(crate) fn leadership(&self) -> Result<LeaderId, ClusterError> {
+        self.leadership_state.may_write().ok_or(ClusterError::NotLeader)
+    }
+
+    pub(crate) fn is_quarantined(&self) -> bool {
+        self.leadership_state.is_quarantined()
+    }
+
+    pub(crate) fn last_log(&self) -> Option<openraft::LogId<u64>> {
+        self.raft.data_metrics().borrow().last_log
+    }
+
+    /// See [`LeadershipState::commit_index`].
+    pub(crate) fn commit_index(&self) -> u64 {
+        self.leadership_state.commit_index()
+    }
+
+    /// Whether a log that ends here lacks an entry that this node knows to be committed.
+    ///
+    /// A majority had the entry on disk, so no node is elected without it unless one of that majority has lost it. This
+    /// check keeps a node with an old copy of its data from helping to lose acknowledged entries, as long as one voter
+    /// remembers the commit index.
+    pub(crate) fn lacks_committed_entries(&self, last_log: Option<openraft::LogId<u64>>) -> bool {
+        codec::record_index(last_log) < self.commit_index()
+    }
+
+    pub(crate) fn raft_view(&self) -> RaftView {
+        let (followed, state) = (self.raft.server_metrics(), self.raft.server_metrics());
+        let dir = self.log_store.dir().clone();
+        RaftView {
+            // Without its directory, openraft cannot store that another node leads.
+            followed_leader: Box::new(move || followed.borrow().current_leader.filter(|_| !dir.is_gone())),
+            is_elected: Box::new(move || {
+                let metrics = state.borrow();
+                leads(metrics.state, &metrics.vote)
+            }),
+            quorum_timeout: self.quorum_timeout(),
+        }
+    }
+
+    /// How long a leader may go without responses of a majority.
+    pub(crate) fn quorum_timeout(&self) -> Duration {
+        self.timing.election_max * 3 / 2
+    }
+
+    pub(crate) fn not_leader(&self) -> ReadError {
+        ReadError::NotLeader { leader: self.leader_hint() }
+    }
+
+    /// The highest feature level that this node supports.
+    pub(crate) fn supported_level(&self) -> FeatureLevel {
+        #[cfg(test)]
+        if self.leadership_state.injected_fault.is(crate::fault_injection::Fault::EarlierRelease) {
+            return FeatureLevel::BASE;
+        }
+        FeatureLevel::LATEST
+    }
+}
+
+/// Whether openraft leads in the term of its vote. The server state alone is not enough: a leader that learns
+/// of its own candidacy in a later term adopts that vote and stays in the leader state, although no majority
+/// has elected it in that term.
+pub(crate) fn leads(state: ServerState, vote: &Vote<u64>) -> bool {
+    state == ServerState::Leader && vote.committed
+}
+
+/// A task that ends when this is dropped.
+pub(crate) struct AbortOnDrop(pub(crate) JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
