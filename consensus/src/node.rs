@@ -519,7 +519,7 @@ impl Node {
         &'a self,
         known: Option<&'a [ListedMember]>,
     ) -> BoxFuture<'a, Option<Vec<ListedMember>>> {
-        Box::pin(async move { self.0.cluster.as_ref()?.changed_members(known).await })
+        Box::pin(async move { self.0.cluster.as_ref()?.peers.changed_members(known).await })
     }
 
     /// Records that this node has seen the cluster's archive at `location`. Other members can ask for that.

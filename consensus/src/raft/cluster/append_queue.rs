@@ -9,7 +9,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::mpsc;
 use vaylix_proto::ErrorReply;
 
-use super::rpc::{decode, encode};
+use super::peers::{decode, encode};
 use super::rpc_handler::RpcHandler;
 use crate::limits::{LOG_READ_BYTES_MAX, WINDOW_ENTRIES_MAX};
 use crate::raft::{TypeConfig, codec};

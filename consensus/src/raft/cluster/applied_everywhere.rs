@@ -19,7 +19,7 @@ impl Cluster {
         let index = self.local.applied_state.applied_record_index();
         self.announce_commit();
         let mut waits = JoinSet::new();
-        for listed in self.members() {
+        for listed in self.peers.members() {
             let this = self.clone();
             waits.spawn(async move {
                 let applied = async {
@@ -38,6 +38,6 @@ impl Cluster {
     /// A member of release 0.13 does not report its applied index. Its match index is used instead.
     async fn applied_index_of(&self, node: u64) -> Option<u64> {
         let stored = || codec::record_index(matched(&self.local.raft.metrics().borrow(), node));
-        Some(self.query_member(node).await?.applied_index.unwrap_or_else(stored))
+        Some(self.peers.query_member(node).await?.applied_index.unwrap_or_else(stored))
     }
 }

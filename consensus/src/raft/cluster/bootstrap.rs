@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Cluster;
 use super::error::{ClusterError, RpcError};
-use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
+use super::peers::{ClusterRequest, MemberEntry, NodeInfo};
 use crate::config::Seed;
 use crate::error::StartError;
 use crate::fatal::refuse_data;
@@ -64,7 +64,7 @@ impl Cluster {
         self.delete_founding_file().await;
         let mut was_pair = false;
         loop {
-            let is_pair = self.voters().len() == 2;
+            let is_pair = self.peers.voters().len() == 2;
             if is_pair && !was_pair {
                 tracing::warn!(
                     "two voters tolerate no failure: if either node stops, this cluster loses its quorum. Add a \
@@ -89,7 +89,7 @@ impl Cluster {
     async fn call_founders(self: &Arc<Self>, until: Instant) {
         let config = &self.local.config;
         let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
-        while has_other_seeds && self.is_seed() && self.members().len() == 1 && Instant::now() < until {
+        while has_other_seeds && self.is_seed() && self.peers.members().len() == 1 && Instant::now() < until {
             // An unreachable seed must not delay the next call to the others.
             let _calls = self.query_seeds(PEER_REQUEST_TIME_MAX);
             sleep(DISCOVERY_INTERVAL).await;
@@ -133,7 +133,7 @@ impl Cluster {
     /// # Errors
     /// What a seed of another cluster answers. Seeds that do not respond are ignored.
     pub(crate) async fn check_foreign_cluster(self: &Arc<Self>) -> Result<(), StartError> {
-        let is_alone = matches!(&self.members()[..], [only] if only.node == self.local.id());
+        let is_alone = matches!(&self.peers.members()[..], [only] if only.node == self.local.id());
         if !is_alone || !self.is_seed() {
             return Ok(());
         }
@@ -211,7 +211,7 @@ impl Cluster {
             let (this, seed) = (self.clone(), seed.clone());
             responses.spawn(async move {
                 let peer = Peer { node: None, address: seed.address.clone() };
-                (seed, this.query(&peer, timeout).await)
+                (seed, this.peers.query(&peer, timeout).await)
             });
         }
         responses
@@ -248,8 +248,8 @@ impl Cluster {
     /// Whether the current leader lists this node as a member; `None` if no leader is found.
     async fn is_member(&self) -> Option<bool> {
         let own = self.local.id();
-        let query = async |peer: Peer| self.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
-        for known in self.members().into_iter().filter(|listed| listed.node != own) {
+        let query = async |peer: Peer| self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
+        for known in self.peers.members().into_iter().filter(|listed| listed.node != own) {
             let Some(found) = query(known.peer()).await else { continue };
             let Some(listed) = found.leader_entry() else { continue };
             // Only the leader itself is sure to have the newest membership.
@@ -274,22 +274,23 @@ impl Cluster {
             }
             return self.remove_replaced_id().await;
         }
-        let members = self.members();
+        let members = self.peers.members();
         let own = self.local.id();
         let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
         let is_replacing = members
             .iter()
             .any(|listed| listed.node != own && listed.voter && listed.member.name == self.local.config.name);
-        if self.local.config.joins && !is_voter && !is_replacing && self.member(own).is_some() {
+        if self.local.config.joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
             // The leader that has added this node may have failed before giving it a vote.
-            return self.ask_to_join(&self.listed_leader()?).await;
+            return self.ask_to_join(&self.peers.listed_leader()?).await;
         }
         // An empty membership means that this node has received a leader's heartbeat, but no entry.
         if is_voter || !(is_replacing || members.is_empty()) {
             return Ok(());
         }
-        if let Ok(leader) = self.listed_leader() {
+        if let Ok(leader) = self.peers.listed_leader() {
             return self
+                .peers
                 .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: self.local.as_member() })
                 .await;
         }
@@ -445,7 +446,7 @@ impl Cluster {
                 continue;
             }
             let request = ClusterRequest::Rejoin { node: own, member: self.local.as_member() };
-            let rejoined = self.delegate(leader, &request).await;
+            let rejoined = self.peers.delegate(leader, &request).await;
             return rejoined.map_err(|reason| ClusterError::NotRejoined {
                 leader: leader.member.name.clone(),
                 reason: Box::new(reason),
@@ -463,7 +464,7 @@ impl Cluster {
 
     async fn ask_to_join(&self, leader: &MemberEntry) -> Result<(), ClusterError> {
         let request = ClusterRequest::Join { node: self.local.id(), member: self.local.as_member() };
-        self.delegate(leader, &request).await.map_err(|reason| {
+        self.peers.delegate(leader, &request).await.map_err(|reason| {
             let Member { name, addr: address, .. } = self.local.as_member();
             ClusterError::NotJoined {
                 leader: leader.member.name.clone(),
@@ -478,11 +479,11 @@ impl Cluster {
     pub(super) async fn query_node_info(&self, address: &str) -> Result<NodeInfo, ClusterError> {
         let peer = Peer { node: None, address: address.to_owned() };
         let pause_end = Instant::now() + CONNECT_PAUSE_MAX;
-        let mut answer = self.query(&peer, PEER_REQUEST_TIME_MAX).await;
+        let mut answer = self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await;
         // The transport may have repeated a cached connection error, and the node may have started since.
         if answer.is_err() && Instant::now() < pause_end {
             sleep_until(pause_end).await;
-            answer = self.query(&peer, PEER_REQUEST_TIME_MAX).await;
+            answer = self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await;
         }
         answer.map_err(|error| ClusterError::NoAnswer { address: peer.address, error })
     }

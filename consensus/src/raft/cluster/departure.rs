@@ -5,13 +5,12 @@
 //! later of the two finds the earlier one leaving or gone. If both see each other, both retry after a random time.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::condition::STATE_DIVERGED;
-use super::rpc::{Departure, MemberEntry, NodeInfo, Reports};
+use super::peers::{Departure, MemberEntry, NodeInfo, Reports};
 use super::{Cluster, PHASE_LAG_ENTRIES};
 use crate::host;
 use crate::readiness::Obstacle;
@@ -45,7 +44,7 @@ impl Cluster {
     }
 
     /// Returns when this node may shut down, with the reason.
-    pub(crate) async fn wait_until_dispensable(self: &Arc<Self>) -> &'static str {
+    pub(crate) async fn wait_until_dispensable(&self) -> &'static str {
         let mut stop_at: Option<Instant> = None;
         let mut logged: Option<(String, Instant)> = None;
         self.set_departure(Departure::Waiting);
@@ -82,11 +81,12 @@ impl Cluster {
         *self.departure.lock() = Some(departure);
     }
 
-    async fn query_verdict(self: &Arc<Self>) -> Verdict {
+    async fn query_verdict(&self) -> Verdict {
         // A removed node still has the membership from before its removal.
-        let members = if self.local.leadership_state.is_removed() { Vec::new() } else { self.members() };
-        let reports = self.query_all(members.clone()).await;
-        decide(self.local.id(), &members, &reports, |nodes| self.is_quorum(nodes))
+        let members =
+            if self.local.leadership_state.is_removed() { Vec::new() } else { self.peers.members() };
+        let reports = self.peers.query_all(members.clone()).await;
+        decide(self.local.id(), &members, &reports, |nodes| self.peers.is_quorum(nodes))
     }
 }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Cluster;
-use super::rpc::NodeInfo;
+use super::peers::NodeInfo;
 use crate::clock;
 use crate::status::SlowDisk;
 

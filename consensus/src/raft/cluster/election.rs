@@ -15,7 +15,7 @@ use openraft::{LogId, ServerState};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Cluster;
-use super::rpc::VoteRpc;
+use super::peers::VoteRpc;
 use super::verdict::{Timer, grants_pre_vote};
 use crate::config::Timing;
 use crate::host;
@@ -48,7 +48,7 @@ impl Cluster {
             if self.local.raft.server_metrics().borrow().state == ServerState::Shutdown {
                 return;
             }
-            let is_voter = self.member(self.local.id()).is_some_and(|own| own.voter);
+            let is_voter = self.peers.member(self.local.id()).is_some_and(|own| own.voter);
             if !is_voter || self.local.log_store.dir().is_gone() {
                 continue;
             }
@@ -102,7 +102,7 @@ impl Cluster {
         while !is_quorum(&membership, &granted) {
             let Some(joined) = calls.join_next().await else { return false };
             let Ok((node, response)) = joined else { continue };
-            self.table.record_pre_vote(leader_contact, node, response.is_ok());
+            self.peers.table().record_pre_vote(leader_contact, node, response.is_ok());
             match response {
                 Ok(is_granted) => granted.extend(is_granted.then_some(node)),
                 Err(error) => tracing::debug!(node, %error, "pre-vote request failed"),
@@ -112,7 +112,7 @@ impl Cluster {
     }
 
     fn timer(&self, last_attempt: Instant) -> Timer {
-        let candidates = self.voters_without(self.local.current_leader().as_slice());
+        let candidates = self.peers.voters_without(self.local.current_leader().as_slice());
         Timer {
             began: self.local.contact().election_timeout_began(),
             last_contact: self.local.contact().last(),

@@ -10,7 +10,7 @@ use vaylix_engine::error::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
 use super::Cluster;
-use super::rpc::encode;
+use super::peers::encode;
 use crate::leadership::LeaderId;
 use crate::raft::{TypeConfig, codec};
 use crate::transport::refused;

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::Cluster;
-use super::rpc::NodeInfo;
+use super::peers::NodeInfo;
 use crate::identity::NodeId;
 use crate::raft::codec;
 use crate::status::LeaderReport;
@@ -46,7 +46,7 @@ impl Cluster {
             let leader = self.local.leader()?;
             tokio::select! {
                 biased;
-                info = self.query_member(leader) => return info,
+                info = self.peers.query_member(leader) => return info,
                 () = self.wait_until_replaced(leader) => {}
             }
         }
@@ -86,7 +86,7 @@ impl Cluster {
             self.wait_until_taken_over().await;
             return None;
         }
-        let peer = self.member(info.node).filter(|_| info.forwards)?.peer();
+        let peer = self.peers.member(info.node).filter(|_| info.forwards)?.peer();
         let target = ForwardTarget { peer, takes_commands: info.forwards_commands };
         *self.forwarding.target.lock() = Some((current_term(), target.clone()));
         Some(target)
@@ -135,7 +135,7 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<Bytes, Unreachable> {
         let peer =
-            self.member(node.get()).ok_or_else(|| Unreachable::new("the node is not a member"))?.peer();
+            self.peers.member(node.get()).ok_or_else(|| Unreachable::new("the node is not a member"))?.peer();
         tokio::select! {
             biased;
             response = self.local.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
@@ -159,7 +159,7 @@ impl Cluster {
             };
             tokio::select! {
                 biased;
-                Ok(_) = self.query(&leader.peer, self.local.quorum_timeout()) => {}
+                Ok(_) = self.peers.query(&leader.peer, self.local.quorum_timeout()) => {}
                 () = replaced => return,
             }
         }
@@ -171,7 +171,7 @@ impl Cluster {
     async fn probe(&self, peer: &Peer) -> Infallible {
         loop {
             sleep(self.local.timing.election_min).await;
-            if let Err(error) = self.query(peer, self.local.quorum_timeout()).await {
+            if let Err(error) = self.peers.query(peer, self.local.quorum_timeout()).await {
                 tracing::debug!(%error, "the peer stopped responding during a forwarded request");
             }
         }

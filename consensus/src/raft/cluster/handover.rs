@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Cluster;
 use super::local::{AbortOnDrop, leads};
-use super::rpc::ClusterRequest;
+use super::peers::ClusterRequest;
 use super::verdict::{Reason, Survey, Tick};
 use crate::leadership::LeaderId;
 use crate::{clock, host};
@@ -36,13 +36,13 @@ const FREE_BYTES_MIN: u64 = 4 << 20;
 
 impl Cluster {
     /// Polls the voters that respond to this node's heartbeats. A follower sends none, so it gets no reports.
-    async fn poll_voters(self: &Arc<Self>) {
+    async fn poll_voters(&self) {
         self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
-        let mut voters = self.voters();
-        voters.retain(|voter| self.table.responds(voter.node, self.local.quorum_timeout()));
-        let reports = self.query_all(voters).await;
+        let mut voters = self.peers.voters();
+        voters.retain(|voter| self.peers.table().responds(voter.node, self.local.quorum_timeout()));
+        let reports = self.peers.query_all(voters).await;
         self.disk_speed.record_peers(reports.values());
-        self.table.set_reports(reports);
+        self.peers.table().set_reports(reports);
     }
 
     /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
@@ -66,9 +66,9 @@ impl Cluster {
 
     fn survey(&self) -> Option<Survey> {
         Some(Survey {
-            own: self.node_info(),
-            reports: self.table.reports(),
-            membership: self.newest_membership().membership().clone(),
+            own: self.peers.own_report()?,
+            reports: self.peers.table().reports(),
+            membership: self.peers.newest_membership().membership().clone(),
             applied: self.local.leadership_state.applied_index(),
             committed: self.local.commit_index(),
             is_stalled: self.local.leadership_state.readiness.is_stalled(),
@@ -168,7 +168,7 @@ impl Cluster {
     fn log_leader_change(&self, leader: Option<u64>, term: u64) {
         // A restored state comes with a vote for the node 0, which does not exist.
         let leader = leader.filter(|leader| *leader != 0);
-        let member = leader.and_then(|id| self.member(id));
+        let member = leader.and_then(|id| self.peers.member(id));
         match (leader, member) {
             (Some(leader), _) if leader == self.local.id() => tracing::info!(term, "became leader"),
             (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
@@ -200,21 +200,21 @@ impl Cluster {
         {
             targets.retain(|node| quorum.contains(node));
         }
-        let targets: Vec<_> = targets.into_iter().filter_map(|node| self.member(node)).collect();
+        let targets: Vec<_> = targets.into_iter().filter_map(|node| self.peers.member(node)).collect();
         // Try the voters in turn: the best-ranked target may be unable to lead too.
         for target in targets.iter().cycle() {
-            let answer = self.delegate(target, &request).await;
+            let answer = self.peers.delegate(target, &request).await;
             tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
             sleep(self.local.timing.election_min * self.disk_speed.peer_factor()).await;
         }
     }
 
     fn tick(&self, quarantined_since: Option<Instant>) -> Tick {
-        let responsive = self.voters().into_iter().filter(|voter| self.responds(voter.node));
+        let responsive = self.peers.voters().into_iter().filter(|voter| self.responds(voter.node));
         let mut logs = responsive.map(|voter| self.log_positions(voter.node));
         Tick {
             is_directory_gone: self.local.log_store.dir().is_gone(),
-            is_only_member: self.members().iter().all(|listed| listed.node == self.local.id()),
+            is_only_member: self.peers.members().iter().all(|listed| listed.node == self.local.id()),
             quarantined_for: quarantined_since.map(|since| since.elapsed()),
             is_log_replicated: logs.any(|log| log.matched == log.last),
             has_quorum: self.heartbeats.has_quorum(self.local.quorum_timeout()),

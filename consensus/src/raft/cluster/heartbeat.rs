@@ -22,8 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Cluster;
 use super::local::{AbortOnDrop, leads};
-use super::rpc::{MemberEntry, RaftResponse};
-use super::table::PeerTable;
+use super::peers::{MemberEntry, PeerTable, RaftResponse};
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
@@ -229,7 +228,7 @@ impl Cluster {
         let state = self.heartbeats.state.lock();
         let own = state.leadership?.node;
         let round_trip = |node| match state.peers.get(&node) {
-            Some(peer) if self.table.takes_window(node) => peer.round_trip.get(),
+            Some(peer) if self.peers.table().takes_window(node) => peer.round_trip.get(),
             _ => (node == own).then_some(Duration::ZERO),
         };
         state.quorum_of(|node| round_trip(node).map(Reverse)).map(|Reverse(time)| time)
@@ -289,7 +288,8 @@ impl Cluster {
                     entries: Vec::new(),
                     leader_commit: committed,
                 };
-                let call = self.call(&peer, PeerCall::Heartbeat, &request, self.local.timing.election_max);
+                let call =
+                    self.peers.call(&peer, PeerCall::Heartbeat, &request, self.local.timing.election_max);
                 match call.await {
                     Ok(RaftResponse::Ok(AppendEntriesResponse::<u64>::HigherVote(_))) => {
                         // openraft must learn of the higher vote too. Its own heartbeat will get the same

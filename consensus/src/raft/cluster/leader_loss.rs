@@ -67,7 +67,7 @@ impl Cluster {
 
     async fn has_leader_exited(&self) -> bool {
         let leader = self.local.current_leader().filter(|leader| *leader != self.local.id());
-        let Some(listed) = leader.and_then(|leader| self.member(leader)) else {
+        let Some(listed) = leader.and_then(|leader| self.peers.member(leader)) else {
             return false;
         };
         let peer = listed.peer();

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Cluster;
 use super::error::{ClusterError, RpcError};
-use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
+use super::peers::{ClusterRequest, ClusterResponse, NodeInfo};
 use super::verdict::{starts_election, target_rank};
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::raft_status::matched;
@@ -42,7 +42,7 @@ impl Cluster {
     /// Transfers leadership, if this node has it, to the best prepared voter, or else to the next one. Returns the name
     /// of the new leader; empty if it is unknown.
     pub(crate) async fn transfer_leadership(&self) -> Result<String, ClusterError> {
-        let name = |node| self.member(node).map(|listed| listed.member.name).unwrap_or_default();
+        let name = |node| self.peers.member(node).map(|listed| listed.member.name).unwrap_or_default();
         let mut why = ClusterError::NoOtherVoter;
         for target in self.transfer_targets() {
             if !self.local.is_elected() {
@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Transfers leadership to the voter called `name`.
     pub(crate) async fn transfer_leadership_to(&self, name: &str) -> Result<(), ClusterError> {
-        self.transfer_on_request(self.member_named(name)?.node).await
+        self.transfer_on_request(self.peers.member_named(name)?.node).await
     }
 
     /// Transfers leadership to a voter that the operator has chosen, unless that voter would hand the
@@ -66,8 +66,8 @@ impl Cluster {
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.condition().reason_not_to_lead().is_none()
             && !self.is_reported_ready(target)
-            && self.table.responds(target, self.local.timing.election_min)
-            && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.query_member(target).await
+            && self.peers.table().responds(target, self.local.timing.election_min)
+            && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.peers.query_member(target).await
             // A new voter learns a moment later than the leader that its promotion is committed.
             && reason != Obstacle::NoVote.name()
         {
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// The other voters as transfer targets, best first.
     pub(super) fn transfer_targets(&self) -> Vec<u64> {
-        let mut targets = Vec::from_iter(self.voters_without(&[self.local.id()]));
+        let mut targets = Vec::from_iter(self.peers.voters_without(&[self.local.id()]));
         targets.sort_by_cached_key(|&node| {
             let matched = matched(&self.local.raft.metrics().borrow(), node);
             target_rank(self.responds(node), self.is_reported_ready(node), matched)
@@ -92,17 +92,17 @@ impl Cluster {
     }
 
     pub(super) fn responds(&self, node: u64) -> bool {
-        self.table.responds(node, self.local.timing.heartbeat * HEARTBEATS_MISSED)
+        self.peers.table().responds(node, self.local.timing.heartbeat * HEARTBEATS_MISSED)
     }
 
     pub(super) async fn transfer_to(&self, target: u64) -> Result<(), ClusterError> {
         let own = self.local.id();
         let leadership = self.local.leadership()?;
-        let listed = self.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
+        let listed = self.peers.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
         if target == own {
             return Ok(());
         }
-        if !self.table.responds(target, self.local.timing.election_min) {
+        if !self.peers.table().responds(target, self.local.timing.election_min) {
             return Err(ClusterError::Unresponsive(listed.member.name));
         }
         if timeout(TRANSFER_TIME_MAX, self.wait_until_nearly_caught_up(target)).await.is_err() {
@@ -130,7 +130,8 @@ impl Cluster {
         {
             let to = listed.member.name.clone();
             // Writes are paused, so this request has a shorter timeout than others.
-            let response = self.call(&at, PeerCall::Ask, &request, self.local.timing.election_max).await;
+            let response =
+                self.peers.call(&at, PeerCall::Ask, &request, self.local.timing.election_max).await;
             may_have_arrived |= !matches!(&response, Err(RpcError::Unreachable(error)) if error.is_unsent);
             let failure = match response {
                 Ok(ClusterResponse::Done) => None,

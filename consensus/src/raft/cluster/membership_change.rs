@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Cluster;
 use super::error::ClusterError;
 use super::leadership_transfer::{CatchUp, LogPositions};
-use super::rpc::{ClusterRequest, MemberEntry};
+use super::peers::{ClusterRequest, MemberEntry};
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
 use crate::raft::Member;
 use crate::raft::raft_status::matched;
@@ -81,7 +81,7 @@ impl Cluster {
         let works = |listed: &MemberEntry| {
             (listed.node == self.local.id(), !self.is_silent(listed.node), listed.voter)
         };
-        let listed = self.members_named(name).into_iter().max_by_key(works);
+        let listed = self.peers.members_named(name).into_iter().max_by_key(works);
         let listed = listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))?;
         for namesake in self.namesakes(name, listed.node) {
             self.remove_node(namesake).await?;
@@ -99,7 +99,7 @@ impl Cluster {
                     self.transfer_leadership().await?;
                     ClusterError::LeadsAgain
                 }
-                _ => match self.ask_leader(&ClusterRequest::Remove { node: listed.node }).await {
+                _ => match self.peers.ask_leader(&ClusterRequest::Remove { node: listed.node }).await {
                     Ok(()) => return Ok(()),
                     Err(refusal) => refusal,
                 },
@@ -113,13 +113,13 @@ impl Cluster {
 
     /// Asks the leader to transfer its leadership to this node.
     pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
-        self.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
+        self.peers.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
     pub(super) async fn update_own_address(&self) -> Result<(), ClusterError> {
         let (own, wanted) = (self.local.id(), self.local.as_member());
-        let [only] = &self.members()[..] else { return Ok(()) };
+        let [only] = &self.peers.members()[..] else { return Ok(()) };
         if only.node == own && only.member.has_same_name_and_address(&wanted) {
             return Ok(());
         }
@@ -128,13 +128,13 @@ impl Cluster {
 
     /// Removes one silent id that has the name of a voter that answers.
     pub(super) async fn remove_replaced_id(&self) -> Result<(), ClusterError> {
-        for voter in self.voters() {
+        for voter in self.peers.voters() {
             let name = &voter.member.name;
             let replaced = self.namesakes(name, voter.node).into_iter().find(|node| self.is_silent(*node));
             // A new leader counts every member as responsive at first, so the voter has to answer a query.
             if let Some(replaced) = replaced
                 && !has_fault!(self.local.leadership_state, NamesakeKept)
-                && self.query_member(voter.node).await.is_some()
+                && self.peers.query_member(voter.node).await.is_some()
             {
                 self.remove_node(replaced).await?;
                 tracing::info!(%name, former = replaced, "removed an earlier id of a member");
@@ -146,12 +146,17 @@ impl Cluster {
 
     /// The ids of the members called `name`, except `node`.
     fn namesakes(&self, name: &str, node: u64) -> Vec<u64> {
-        self.members_named(name).iter().map(|listed| listed.node).filter(|listed| *listed != node).collect()
+        self.peers
+            .members_named(name)
+            .iter()
+            .map(|listed| listed.node)
+            .filter(|listed| *listed != node)
+            .collect()
     }
 
     /// Whether this leader has had no response from another member for a while.
     fn is_silent(&self, node: u64) -> bool {
-        self.table.since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
+        self.peers.table().since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
     }
 
     /// Checks that none of these ids of the member `name` still responds.
@@ -165,7 +170,7 @@ impl Cluster {
     /// Finishes a change of voters that another leader began, or whose caller is gone. A joint configuration
     /// needs two majorities, and so tolerates fewer failures.
     pub(super) async fn finish_joint_config(&self) -> Result<(), ClusterError> {
-        let newest = self.newest_membership();
+        let newest = self.peers.newest_membership();
         let [_, .., wanted] = &newest.membership().get_joint_config()[..] else { return Ok(()) };
         if !wanted.contains(&self.local.id()) {
             self.transfer_leadership().await?;
@@ -190,11 +195,11 @@ impl Cluster {
         member: Member,
         replaced: &[u64],
     ) -> Result<(), ClusterError> {
-        let listed = self.member(node);
+        let listed = self.peers.member(node);
         let is_current =
             listed.as_ref().is_some_and(|listed| listed.member.has_same_name_and_address(&member));
         let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
-        let (dropped, kept): (Vec<_>, Vec<_>) = self.members().into_iter().partition(is_dropped);
+        let (dropped, kept): (Vec<_>, Vec<_>) = self.peers.members().into_iter().partition(is_dropped);
         if !is_current || !dropped.is_empty() {
             let mut nodes: BTreeMap<_, _> =
                 kept.into_iter().map(|other| (other.node, other.member)).collect();
@@ -204,9 +209,9 @@ impl Cluster {
         if !listed.is_some_and(|listed| listed.voter) {
             self.wait_until_caught_up(node, &member).await?;
         }
-        let mut voters = self.voters_without(replaced);
+        let mut voters = self.peers.voters_without(replaced);
         voters.insert(node);
-        if voters == self.voters_without(&[]) {
+        if voters == self.peers.voters_without(&[]) {
             return Ok(());
         }
         self.commit_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
@@ -254,7 +259,7 @@ impl Cluster {
     /// Checks that a majority of the voters without `nodes` can write a new entry. Asking them is not enough: a voter
     /// whose disk hangs answers, yet no entry could be committed with it.
     pub(super) async fn ensure_quorum_without(&self, nodes: &[u64]) -> Result<(), ClusterError> {
-        let remaining = self.voters_without(nodes);
+        let remaining = self.peers.voters_without(nodes);
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
         }
@@ -285,12 +290,12 @@ impl Cluster {
         }
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
-        let Some(listed) = self.member(node) else {
+        let Some(listed) = self.peers.member(node) else {
             return Ok(());
         };
         let change = if listed.voter {
             self.ensure_quorum_without(&[node]).await?;
-            ChangeMembers::ReplaceAllVoters(self.voters_without(&[node]))
+            ChangeMembers::ReplaceAllVoters(self.peers.voters_without(&[node]))
         } else {
             ChangeMembers::RemoveNodes(BTreeSet::from([node]))
         };
@@ -307,7 +312,7 @@ impl Cluster {
         if found.node != node || !self.namesakes(&member.name, node).is_empty() {
             return Err(ClusterError::OtherId { address: member.addr, name: found.name });
         }
-        if found.initialized && self.member(node).is_none() {
+        if found.initialized && self.peers.member(node).is_none() {
             return Err(ClusterError::NotEmpty(member.name));
         }
         // A host that has lost its disk and returns under another name would count as two voters, one of them
@@ -315,8 +320,8 @@ impl Cluster {
         let is_down = |other: &MemberEntry| {
             other.node != self.local.id() && (other.member.addr == member.addr || self.is_silent(other.node))
         };
-        if self.member(node).is_none()
-            && let Some(down) = self.members().into_iter().filter(|other| other.voter).find(is_down)
+        if self.peers.member(node).is_none()
+            && let Some(down) = self.peers.members().into_iter().filter(|other| other.voter).find(is_down)
         {
             return Err(ClusterError::MemberDown(down.member.name));
         }
@@ -332,7 +337,7 @@ impl Cluster {
         if former.is_empty() {
             let is_done =
                 |listed: MemberEntry| listed.voter && listed.member.has_same_name_and_address(&member);
-            let is_done = self.member(node).is_some_and(is_done);
+            let is_done = self.peers.member(node).is_some_and(is_done);
             return if is_done { Ok(()) } else { Err(ClusterError::UnknownMember(member.name)) };
         }
         if has_fault!(self.local.leadership_state, NamesakeKept) {

@@ -65,60 +65,50 @@ mod local;
 mod log_space;
 mod membership_change;
 pub(crate) mod old_copy;
-mod preconnect;
+pub(crate) mod peers;
 mod reachability;
 mod read_index;
 mod read_round;
 pub(crate) mod rejoin;
-pub(crate) mod rpc;
 mod rpc_handler;
 pub(crate) mod snapshot_transfer;
 mod stall;
 mod state_check;
 mod state_repair;
-pub(crate) mod table;
 pub(crate) mod time_sync;
 mod upgrade;
 mod verdict;
 pub(crate) mod vote_round;
 mod voter_health;
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft::{LogId, StoredMembership};
+use openraft::LogId;
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 
 pub use self::append_queue::AppendQueue;
 use self::disk_speed::DiskSpeed;
-use self::error::{ClusterError, RpcError};
 use self::follower::{Heartbeat, PENDING_MAX};
 use self::forwarding::Forwarding;
 use self::heartbeat::Heartbeats;
 use self::local::Local;
+use self::peers::{Departure, NodeInfo, Peers};
 use self::reachability::Link;
 use self::read_round::ReadRounds;
-use self::rpc::{ClusterRequest, ClusterResponse, Departure, MemberEntry, NodeInfo, Reports, decode, encode};
 pub use self::rpc_handler::RpcHandler;
 use self::snapshot_transfer::SnapshotReceiver;
-use self::table::PeerTable;
 use crate::config::{ClusterConfig, Origin, Timing};
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
-use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::log_time::LogTime;
 use crate::parts::Parts;
-use crate::raft::membership::is_quorum;
+use crate::raft::codec;
 use crate::raft::network::PeerReplicators;
 use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
-use crate::raft::{Member, codec};
-use crate::status::{ClusterStatus, Fill, ListedMember, MemberStatus, PeerCounts, Phase, Role};
-use crate::transport::{Peer, PeerCall};
+use crate::status::{ClusterStatus, Fill, MemberStatus, PeerCounts, Phase, Role};
 use crate::{BoxFuture, host};
 
 /// A follower that is more than this many entries behind is reported as catching up.
@@ -127,6 +117,7 @@ const PHASE_LAG_ENTRIES: u64 = 1_000;
 /// This node as a cluster member.
 pub(crate) struct Cluster {
     pub(crate) local: Arc<Local>,
+    pub(crate) peers: Arc<Peers>,
     origin: Option<Origin>,
     replicators: Arc<PeerReplicators>,
     /// Notified when a connection from the leader has ended.
@@ -134,7 +125,6 @@ pub(crate) struct Cluster {
     disk_speed: DiskSpeed,
     /// The leader that this node knew when its last poll began, and the result.
     polled_link: Mutex<(Option<u64>, Link)>,
-    table: Arc<PeerTable>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -176,8 +166,10 @@ impl Cluster {
     ) -> (Arc<Self>, Vec<AbortHandle>) {
         let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
         let local = Local::new(node, config, timing);
+        let peers = Peers::new(local.clone(), node.peers.table.clone());
         let cluster = Arc::new(Self {
             local,
+            peers,
             origin,
             replicators: node.peers.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
@@ -185,7 +177,6 @@ impl Cluster {
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
             polled_link: Mutex::default(),
-            table: node.peers.table.clone(),
             has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
@@ -202,11 +193,13 @@ impl Cluster {
             acked_heartbeats,
             pending_permits: tokio::sync::Semaphore::new(PENDING_MAX),
         });
+        let weak = Arc::downgrade(&cluster);
+        cluster.peers.set_reporter(Box::new(move || Some(weak.upgrade()?.node_info())));
         cluster.local.leadership_state.set_raft_view(cluster.local.raft_view());
         cluster.local.transport.set_handler(cluster.rpc_handler());
         let tasks = vec![
             spawn("heartbeat task", cluster.clone().lead()),
-            spawn("connection task", cluster.clone().keep_connections_open()),
+            spawn("connection task", cluster.peers.clone().keep_connections_open()),
             spawn("catch-up task", cluster.clone().catch_up_after_step_down()),
             spawn("election task", cluster.clone().run_election_timer()),
             spawn("handover task", cluster.clone().run_handover()),
@@ -259,8 +252,8 @@ impl Cluster {
                 secret_count: contact.secret_count,
                 snapshot_transfer: self.local.applied_state.sent_snapshots.progress(listed.node),
                 since_last_contact: match self.local.leader() {
-                    Some(_) => self.table.since_last_response(listed.node),
-                    None => self.table.since_pre_vote(self.local.contact().last(), listed.node),
+                    Some(_) => self.peers.table().since_last_response(listed.node),
+                    None => self.peers.table().since_pre_vote(self.local.contact().last(), listed.node),
                 },
             }
         };
@@ -296,59 +289,6 @@ impl Cluster {
 
     pub(crate) fn set_fill(&self, fill: Fill) {
         *self.fill.lock() = Some(fill);
-    }
-
-    /// The members, once they differ from the `known` ones; `None` when the node has ended.
-    pub(crate) async fn changed_members(&self, known: Option<&[ListedMember]>) -> Option<Vec<ListedMember>> {
-        let listed = |MemberEntry { node, member, voter }| {
-            Some(ListedMember {
-                node: NodeId::new(node)?,
-                name: member.name_or_id(node),
-                address: member.addr,
-                voter,
-            })
-        };
-        let mut changes = self.local.raft.server_metrics();
-        loop {
-            let members: Vec<_> = self.members().into_iter().filter_map(listed).collect();
-            if known != Some(&members) {
-                return Some(members);
-            }
-            changes.changed().await.ok()?;
-        }
-    }
-
-    /// The newest membership that this node has.
-    fn newest_membership(&self) -> Arc<StoredMembership<u64, Member>> {
-        self.local.raft.server_metrics().borrow().membership_config.clone()
-    }
-
-    fn members(&self) -> Vec<MemberEntry> {
-        MemberEntry::list(self.newest_membership().membership())
-    }
-
-    fn member(&self, node: u64) -> Option<MemberEntry> {
-        self.members().into_iter().find(|listed| listed.node == node)
-    }
-
-    /// The members called `name`. There are several while a new id replaces earlier ones.
-    fn members_named(&self, name: &str) -> Vec<MemberEntry> {
-        self.members().into_iter().filter(|listed| listed.member.name == name).collect()
-    }
-
-    /// The member called `name`; a voter, if there are several.
-    fn member_named(&self, name: &str) -> Result<MemberEntry, ClusterError> {
-        let listed = self.members_named(name).into_iter().max_by_key(|listed| listed.voter);
-        listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))
-    }
-
-    fn voters(&self) -> Vec<MemberEntry> {
-        self.members().into_iter().filter(|listed| listed.voter).collect()
-    }
-
-    /// Whether these nodes are a quorum in the newest membership that this node has.
-    fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
-        is_quorum(self.newest_membership().membership(), nodes)
     }
 
     /// How long this node waits for its own disk before it leaves leadership to another node.
@@ -435,7 +375,7 @@ impl Cluster {
                 .map(|seed| (seed.name.clone(), seed.address.clone()))
                 .collect(),
             leader: self.local.leader(),
-            members: self.members(),
+            members: self.peers.members(),
             admin: self.local.config.admin_address.clone(),
             heard: led.map(|member| self.member_contact(member, status.last_index)).collect(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
@@ -462,76 +402,13 @@ impl Cluster {
         }
     }
 
-    /// Sends a request to another node and decodes the response.
-    async fn call<A: DeserializeOwned>(
-        &self,
-        peer: &Peer,
-        call: PeerCall,
-        request: &impl Serialize,
-        timeout: Duration,
-    ) -> Result<A, RpcError> {
-        let answer = self.local.transport.call(peer, call, encode(request), timeout).await;
-        decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
-    }
-
-    /// Asks another member to execute a request, and waits for the result.
-    async fn delegate(&self, to: &MemberEntry, request: &ClusterRequest) -> Result<(), ClusterError> {
-        match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
-            ClusterResponse::Done => Ok(()),
-            ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),
-            _ => Err(RpcError::UnexpectedResponse.into()),
-        }
-    }
-
-    /// The leader in the membership of this node.
-    fn listed_leader(&self) -> Result<MemberEntry, ClusterError> {
-        self.member(self.local.leader().ok_or(ClusterError::NoLeader)?).ok_or(ClusterError::LeaderNotMember)
-    }
-
-    /// Asks a node for its identity and what it knows of the cluster.
-    async fn query(&self, peer: &Peer, timeout: Duration) -> Result<NodeInfo, RpcError> {
-        match self.call(peer, PeerCall::Ask, &ClusterRequest::NodeInfo, timeout).await? {
-            ClusterResponse::NodeInfo(info) if peer.node.is_none_or(|node| node.get() == info.node) => {
-                Ok(*info)
-            }
-            _ => Err(RpcError::UnexpectedResponse),
-        }
-    }
-
-    /// The [`NodeInfo`] of a member, which may be this node; `None` without an answer within the quorum
-    /// timeout.
-    async fn query_member(&self, node: u64) -> Option<NodeInfo> {
-        if node == self.local.id() {
-            return Some(self.node_info());
-        }
-        self.query(&self.member(node)?.peer(), self.local.quorum_timeout()).await.ok()
-    }
-
     pub(crate) fn announce_archive(&self, location: &str) {
         self.archive.get_or_init(|| location.to_owned());
     }
 
-    pub(crate) async fn is_archive_announced(self: &Arc<Self>, location: &str) -> bool {
-        let reports = self.query_all(self.members()).await;
+    pub(crate) async fn is_archive_announced(&self, location: &str) -> bool {
+        let reports = self.peers.query_all(self.peers.members()).await;
         reports.values().any(|info| info.archive.as_deref() == Some(location))
-    }
-
-    fn voters_without(&self, nodes: &[u64]) -> BTreeSet<u64> {
-        self.voters().iter().map(|listed| listed.node).filter(|voter| !nodes.contains(voter)).collect()
-    }
-
-    /// Queries these members at the same time, and waits for all of them.
-    async fn query_all(self: &Arc<Self>, members: impl IntoIterator<Item = MemberEntry>) -> Reports {
-        let mut queries = JoinSet::new();
-        for listed in members {
-            let this = self.clone();
-            queries.spawn(async move { this.query_member(listed.node).await });
-        }
-        queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
-    }
-
-    async fn ask_leader(&self, request: &ClusterRequest) -> Result<(), ClusterError> {
-        self.delegate(&self.listed_leader()?, request).await
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Cluster;
-use super::rpc::Reports;
+use super::peers::Reports;
 use crate::clock;
 
 /// What the last poll says about this node and its leader.
@@ -85,7 +85,8 @@ impl Cluster {
         let timing = self.local.timing;
         let begun = Instant::now();
         // A new member hears from its leader before it knows the leader's address.
-        if self.member(leader).is_none() || !self.poll([leader].into(), timing.election_max).await.is_empty()
+        if self.peers.member(leader).is_none()
+            || !self.poll([leader].into(), timing.election_max).await.is_empty()
         {
             return Link::Works;
         }
@@ -97,7 +98,7 @@ impl Cluster {
         let responds = reports.contains_key(&leader);
         let sends = self.local.contact().last() >= repeated + timing.heartbeat / 2;
         let reached = reports.into_keys().chain([self.local.id()]).collect();
-        Link::with_leader(responds, sends, self.is_quorum(&reached))
+        Link::with_leader(responds, sends, self.peers.is_quorum(&reached))
     }
 
     /// The reports of those nodes that respond within this time.
@@ -110,7 +111,7 @@ impl Cluster {
             // The query outlives this poll. When it times out, the transport ends all other calls to that node,
             // so it must not have a shorter timeout than they do.
             tokio::spawn(async move {
-                if let Some(info) = this.query_member(node).await {
+                if let Some(info) = this.peers.query_member(node).await {
                     // Without a receiver the response is too late.
                     drop(sender.try_send(info));
                 }
@@ -126,7 +127,7 @@ impl Cluster {
     }
 
     async fn poll_others(self: &Arc<Self>) -> Reports {
-        self.poll(self.voters_without(&[self.local.id()]), self.local.timing.election_min).await
+        self.poll(self.peers.voters_without(&[self.local.id()]), self.local.timing.election_min).await
     }
 }
 

@@ -16,7 +16,7 @@ use serde::Deserialize as _;
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
-use super::rpc::{ClusterRequest, ClusterResponse, decode, encode};
+use super::peers::{ClusterRequest, ClusterResponse, decode, encode};
 use crate::error::ReadError;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
@@ -40,7 +40,7 @@ impl Cluster {
         let caller = caller?.get();
         let state = &self.local.leadership_state;
         let is_confirmed = state.may_write() == Some(LeaderId::from(vote.leader_id))
-            && self.is_quorum(&BTreeSet::from([self.local.id(), caller]));
+            && self.peers.is_quorum(&BTreeSet::from([self.local.id(), caller]));
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         // Otherwise the follower needs a heartbeat anyway, to apply that index without delay.
@@ -51,7 +51,7 @@ impl Cluster {
     /// Asks the leader for its read index.
     pub(super) async fn ask_read_index(&self) -> Result<u64, ReadError> {
         let leader = self.local.leader().filter(|id| *id != self.local.id());
-        let leader = leader.and_then(|id| self.member(id));
+        let leader = leader.and_then(|id| self.peers.member(id));
         let Some(leader) = leader else { return Err(self.local.not_leader()) };
         let at = leader.peer();
         let vote =

@@ -44,7 +44,7 @@ use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set
 use super::Cluster;
 use super::error::{ClusterError, RpcError};
 use super::old_copy::can_share_log;
-use super::rpc::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
+use super::peers::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
 use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;
@@ -237,7 +237,7 @@ impl Cluster {
         let RejoinRequest { member, level, applied } = request;
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
-        let listed = self.members_named(&member.name);
+        let listed = self.peers.members_named(&member.name);
         if !listed.iter().any(|listed| listed.member.addr == member.addr) {
             return Err(ClusterError::NotListed { name: member.name, address: member.addr });
         }

@@ -8,7 +8,7 @@ use vaylix_proto::ErrorReply;
 use super::Cluster;
 use super::error::ClusterError;
 use super::follower::storage_failure;
-use super::rpc::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
+use super::peers::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
 use crate::identity::NodeId;
 use crate::transport::{NodeIdentity, PeerCall, check_node_id, refused};
 use crate::{BoxFuture, host};
@@ -44,7 +44,7 @@ impl RpcHandler {
         self.identity().check_same_cluster(callee)?;
         check_node_id(callee, wanted)?;
         if let Some(wanted) = wanted {
-            self.0.table.set_takes_window(wanted.get(), callee.takes_window);
+            self.0.peers.table().set_takes_window(wanted.get(), callee.takes_window);
         }
         Ok(())
     }

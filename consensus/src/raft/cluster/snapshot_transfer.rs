@@ -35,7 +35,7 @@ use vaylix_engine::state::StateView;
 use vaylix_proto::ErrorReply;
 
 use super::Cluster;
-use super::rpc::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
+use super::peers::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
     SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,

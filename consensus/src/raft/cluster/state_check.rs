@@ -19,7 +19,7 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{Mark, StateDigest};
 
 use super::Cluster;
-use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry};
+use super::peers::{ClusterRequest, ClusterResponse, MemberEntry};
 use crate::error::ProposeError;
 use crate::limits::{DIGEST_RESPONSE_TIME_MAX, STATE_CHECK_INTERVAL_MAX};
 use crate::proposal::Change;
@@ -48,7 +48,7 @@ impl Cluster {
             let is_due = behind >= self.local.config.state_check_entries
                 || behind > 0 && compared_index > 0 && compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX
                 || behind > 0 && compared_index == 0;
-            if is_due && self.voters().len() > 1 {
+            if is_due && self.peers.voters().len() > 1 {
                 match self.compare().await {
                     Ok(()) => {}
                     Err(ProposeError::Closed) => return,
@@ -72,7 +72,7 @@ impl Cluster {
 
     /// The digest that a majority of the voters has recorded at the entry of `own`, as soon as it is known.
     async fn majority_digest(self: &Arc<Self>, own: Mark) -> Option<Mark> {
-        let voters = self.voters();
+        let voters = self.peers.voters();
         let majority = voters.len() / 2 + 1;
         let mut responses = JoinSet::new();
         for listed in voters.iter().filter(|listed| listed.node != self.local.id()) {
@@ -107,7 +107,8 @@ impl Cluster {
         let deadline = Instant::now() + DIGEST_RESPONSE_TIME_MAX;
         let peer = listed.peer();
         loop {
-            match self.call(&peer, PeerCall::Ask, &ClusterRequest::Mark, DIGEST_RESPONSE_TIME_MAX).await {
+            match self.peers.call(&peer, PeerCall::Ask, &ClusterRequest::Mark, DIGEST_RESPONSE_TIME_MAX).await
+            {
                 Ok(ClusterResponse::Mark { at: marked, digest }) if marked == at.get() => {
                     return StateDigest::from_bytes(&digest);
                 }

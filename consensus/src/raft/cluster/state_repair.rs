@@ -17,7 +17,7 @@ use vaylix_engine::state::StateView;
 
 use super::Cluster;
 use super::error::ClusterError;
-use super::rpc::ClusterRequest;
+use super::peers::ClusterRequest;
 use super::snapshot_transfer::send_snapshot;
 use crate::host;
 use crate::limits::{PEER_REQUEST_TIME_MAX, REPAIR_IDLE_MAX};
@@ -44,7 +44,7 @@ impl Cluster {
 
     /// Asks the leader for its state, and waits while it arrives.
     async fn request_state(&self) -> Result<(), ClusterError> {
-        self.ask_leader(&ClusterRequest::FetchState { node: self.local.id() }).await?;
+        self.peers.ask_leader(&ClusterRequest::FetchState { node: self.local.id() }).await?;
         let requested_at = Instant::now();
         let mut imposed = self.local.applied_state.quarantine.watch();
         loop {
@@ -60,7 +60,7 @@ impl Cluster {
     /// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
     pub(super) fn send_state(&self, node: u64) -> Result<(), ClusterError> {
         let vote = self.local.leadership()?.vote();
-        let listed = self.member(node).ok_or(ClusterError::RepairOfNonMember)?;
+        let listed = self.peers.member(node).ok_or(ClusterError::RepairOfNonMember)?;
         let guard = Arc::clone(&self.repair_lock).try_lock_owned();
         let guard = guard.map_err(|_taken| ClusterError::RepairInProgress)?;
         let snapshot = self.local.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();

@@ -61,8 +61,8 @@ impl Cluster {
     /// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its wall clock and reports
     /// no time, so this node's wall clock is used instead.
     async fn time_of_leader(&self) -> Option<u64> {
-        let leader = self.listed_leader().ok()?.peer();
-        let info = self.query(&leader, self.local.quorum_timeout()).await.ok()?;
+        let leader = self.peers.listed_leader().ok()?.peer();
+        let info = self.peers.query(&leader, self.local.quorum_timeout()).await.ok()?;
         match (info.log_time_ms, info.clock_ms) {
             (Some(time_ms), _) => Some(time_ms),
             (None, Some(_)) => None,
@@ -73,12 +73,13 @@ impl Cluster {
     /// The time of the log, if a majority answers.
     async fn time_of_members(self: &Arc<Self>) -> Option<u64> {
         let own = self.local.id();
-        let voters = self.voters();
+        let voters = self.peers.voters();
         let mut missing = voters.len() / 2;
         let mut calls = JoinSet::new();
         for listed in voters.into_iter().filter(|listed| listed.node != own) {
             let this = self.clone();
-            calls.spawn(async move { this.query(&listed.peer(), this.local.timing.election_max).await });
+            calls
+                .spawn(async move { this.peers.query(&listed.peer(), this.local.timing.election_max).await });
         }
         let mut clocks = vec![host::wall_ms()];
         let mut known = None;

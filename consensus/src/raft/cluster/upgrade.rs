@@ -13,7 +13,7 @@ use vaylix_engine::FeatureLevel;
 
 use super::Cluster;
 use super::error::ClusterError;
-use super::rpc::MemberEntry;
+use super::peers::MemberEntry;
 use crate::identity::NodeId;
 use crate::status::MemberRelease;
 
@@ -29,7 +29,7 @@ impl Cluster {
     pub(crate) async fn releases(self: &Arc<Self>) -> Vec<MemberRelease> {
         let mut releases = Vec::new();
         let mut calls: Vec<_> = Vec::new();
-        for listed in self.members() {
+        for listed in self.peers.members() {
             let this = self.clone();
             calls.push(tokio::spawn(async move { this.release_of(listed).await }));
         }
@@ -41,7 +41,7 @@ impl Cluster {
 
     async fn release_of(&self, listed: MemberEntry) -> MemberRelease {
         let MemberEntry { node, member, .. } = listed;
-        let info = self.query_member(node).await;
+        let info = self.peers.query_member(node).await;
         MemberRelease {
             name: member.name_or_id(node),
             node: NodeId::new(node),
@@ -55,7 +55,7 @@ impl Cluster {
     pub(crate) async fn common_level(self: &Arc<Self>) -> Option<FeatureLevel> {
         let mut common = FeatureLevel::LATEST;
         for MemberRelease { node, supported, .. } in self.releases().await {
-            let founding = || self.member(node?.get())?.member.founding_level.map(FeatureLevel::new);
+            let founding = || self.peers.member(node?.get())?.member.founding_level.map(FeatureLevel::new);
             common = common.min(supported.or_else(founding)?);
         }
         Some(common)

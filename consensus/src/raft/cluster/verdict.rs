@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::LogId;
 use tokio::time::Instant;
 
-use super::rpc::{Departure, NodeInfo, Reports};
+use super::peers::{Departure, NodeInfo, Reports};
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::Member;
 use crate::raft::membership::is_quorum;

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Cluster;
 use super::error::RpcError;
-use super::rpc::{MemberEntry, RaftResponse, VoteRpc};
+use super::peers::{MemberEntry, RaftResponse, VoteRpc};
 use super::verdict::Reason;
 use crate::leadership::LeaderId;
 use crate::raft::Member;
@@ -135,8 +135,9 @@ impl Cluster {
             MemberEntry::list(membership).into_iter().filter(|to| to.voter && to.node != self.local.id())
         {
             let (this, request) = (self.clone(), request.clone());
-            calls
-                .spawn(async move { (to.node, this.call(&to.peer(), PeerCall::Vote, &request, wait).await) });
+            calls.spawn(async move {
+                (to.node, this.peers.call(&to.peer(), PeerCall::Vote, &request, wait).await)
+            });
         }
         calls
     }

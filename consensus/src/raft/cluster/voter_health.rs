@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use super::Cluster;
 use super::condition::Condition;
-use super::rpc::{Departure, MemberContact};
+use super::peers::{Departure, MemberContact};
 use crate::clock;
 use crate::raft::raft_status::MemberProgress;
 use crate::readiness::{self, Obstacle};
@@ -30,7 +30,7 @@ impl Cluster {
 
     /// Whether another voter has told this leader that it can serve.
     pub(super) fn is_reported_ready(&self, node: u64) -> bool {
-        self.table.report(node).is_some_and(|info| info.can_serve())
+        self.peers.table().report(node).is_some_and(|info| info.can_serve())
     }
 
     pub(super) fn has_bad_disk(&self) -> bool {
@@ -41,13 +41,13 @@ impl Cluster {
     pub(super) fn member_contact(&self, member: &MemberProgress, last_index: u64) -> MemberContact {
         let node = member.node;
         let is_own = node == self.local.id();
-        let (has_bad_disk, departure, secret_count) = match self.table.report(node) {
+        let (has_bad_disk, departure, secret_count) = match self.peers.table().report(node) {
             _ if is_own => (self.has_bad_disk(), self.departure(), self.local.transport.secret_count()),
             Some(info) => (!info.can_store_entries(), info.departure, info.secret_count),
             None => (false, None, None),
         };
         let matched = if is_own { Some(last_index) } else { member.matched_index };
-        let since_last_contact_ms = self.table.since_last_response(node).map(clock::millis);
+        let since_last_contact_ms = self.peers.table().since_last_response(node).map(clock::millis);
         let is_stopping = departure.is_some();
         MemberContact { node, matched, since_last_contact_ms, has_bad_disk, is_stopping, secret_count }
     }

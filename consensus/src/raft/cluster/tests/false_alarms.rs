@@ -37,7 +37,7 @@ async fn uncommitted_entries_of_another_leader_end_no_node() {
 async fn an_empty_node_does_not_replace_a_member_that_responds() {
     let trio = Trio::start([CALM; 3]).await;
     let leader = trio.rpc_handler(0).0;
-    let members = leader.members();
+    let members = leader.peers.members();
     let outcome = loop {
         match leader.replace(7, Member::new("n2", "elsewhere")).await {
             Err(ClusterError::ChangeInProgress) => tokio::task::yield_now().await,
@@ -45,5 +45,5 @@ async fn an_empty_node_does_not_replace_a_member_that_responds() {
         }
     };
     assert_eq!(outcome, Err(ClusterError::StillReachable("n2".into())));
-    assert_eq!(leader.members(), members);
+    assert_eq!(leader.peers.members(), members);
 }

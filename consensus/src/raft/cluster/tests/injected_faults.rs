@@ -13,7 +13,7 @@ use super::trio::{CALM, HASTY, PATIENCE, Trio};
 use crate::Consistency;
 use crate::View;
 use crate::fault_injection::Fault;
-use crate::raft::cluster::rpc::{VoteRpc, decode, encode};
+use crate::raft::cluster::peers::{VoteRpc, decode, encode};
 use crate::raft::codec;
 use crate::transport::PeerCall;
 

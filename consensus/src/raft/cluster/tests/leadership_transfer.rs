@@ -2,7 +2,7 @@
 
 use super::trio::{CALM, Trio};
 use crate::MembershipError;
-use crate::raft::cluster::rpc::{ClusterRequest, ClusterResponse, decode, encode};
+use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, decode, encode};
 use crate::transport::PeerCall;
 
 /// The leader repeats its request until it hears of its successor, which may have won by then.

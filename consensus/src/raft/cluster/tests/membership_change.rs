@@ -103,7 +103,7 @@ async fn the_leader_removes_dead_ids_that_have_the_name_of_a_live_voter() {
     for change in [ChangeMembers::AddNodes(dead(7)), ChangeMembers::AddVoters(dead(8))] {
         cluster.local.raft.change_membership(change, true).await.unwrap();
     }
-    assert_eq!(cluster.members_named("n2").len(), 3);
+    assert_eq!(cluster.peers.members_named("n2").len(), 3);
     drop(guard);
     wait_for_three_voters(&trio).await;
 }

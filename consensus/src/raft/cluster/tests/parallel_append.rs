@@ -9,7 +9,7 @@ use vaylix_proto::{Code, Command, Reply};
 
 use super::trio::{CALM, Trio, set, until};
 use crate::limits::PARALLEL_APPEND_BYTES_MAX;
-use crate::raft::cluster::rpc::encode;
+use crate::raft::cluster::peers::encode;
 use crate::raft::codec::Entry;
 use crate::raft::{EntryBody, TypeConfig};
 use crate::transport::PeerCall;

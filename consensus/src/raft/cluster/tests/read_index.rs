@@ -5,7 +5,7 @@ use openraft::Vote;
 use super::trio::{CALM, ENDLESS, Trio};
 use crate::Consistency;
 use crate::identity::NodeId;
-use crate::raft::cluster::rpc::{ClusterRequest, encode};
+use crate::raft::cluster::peers::{ClusterRequest, encode};
 
 #[tokio::test]
 async fn a_linearizable_read_on_a_follower_needs_no_heartbeat() {

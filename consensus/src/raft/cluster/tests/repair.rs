@@ -11,7 +11,7 @@ use vaylix_engine::{FeatureLevel, StorageError, wal};
 use super::trio::{CALM, Trio, until};
 use crate::raft::Member;
 use crate::raft::cluster::error::ClusterError;
-use crate::raft::cluster::rpc::RejoinRequest;
+use crate::raft::cluster::peers::RejoinRequest;
 use crate::{Node, RepairError};
 
 struct Findings(usize);

@@ -21,7 +21,7 @@ use crate::config::{Acknowledge, ClusterConfig, Seed, Timing};
 use crate::error::ProposeError;
 use crate::fatal::end_process;
 use crate::raft::TypeConfig;
-use crate::raft::cluster::rpc::decode;
+use crate::raft::cluster::peers::decode;
 use crate::transport::{Peer, PeerCall, PeerResponseFuture, PeerTransport, Unreachable};
 use crate::{BoxFuture, Config, Node, Payload, Proposal, StartError};
 

@@ -183,7 +183,8 @@ async fn no_entry_follows_a_costly_one() {
 #[tokio::test]
 async fn a_follower_of_an_earlier_release_gets_one_message_at_a_time() {
     let trio = start_apart().await;
-    let table = trio.rpc_handler(0).0.table.clone();
+    let cluster = trio.rpc_handler(0).0;
+    let table = cluster.peers.table();
     trio.node(2).inject(Fault::EarlierRelease);
     let id = trio.node(2).identity().node.get();
     until("the leader knows", || (!table.takes_window(id)).then_some(())).await;

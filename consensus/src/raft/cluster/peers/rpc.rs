@@ -50,11 +50,11 @@ pub(crate) enum ClusterRequest {
 /// What a node that cannot start knows of itself.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RejoinRequest {
-    pub(super) member: Member,
+    pub(crate) member: Member,
     /// The highest feature level that the node supports.
-    pub(super) level: u8,
+    pub(crate) level: u8,
     /// The last committed entry that its readable files name.
-    pub(super) applied: Option<LogId<u64>>,
+    pub(crate) applied: Option<LogId<u64>>,
 }
 
 /// The response to a [`ClusterRequest`].
@@ -84,86 +84,86 @@ pub(crate) enum ClusterResponse {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Default))]
 pub(crate) struct NodeInfo {
-    pub(super) name: String,
-    pub(super) node: u64,
+    pub(crate) name: String,
+    pub(crate) node: u64,
     #[serde(with = "serde_bytes")]
-    pub(super) cluster: [u8; 16],
+    pub(crate) cluster: [u8; 16],
     /// Whether the node has a log or has ever voted.
-    pub(super) initialized: bool,
+    pub(crate) initialized: bool,
     /// Name and address of each seed from which the node would bootstrap a cluster.
-    pub(super) seeds: Vec<(String, String)>,
-    pub(super) leader: Option<u64>,
-    pub(super) members: Vec<MemberEntry>,
+    pub(crate) seeds: Vec<(String, String)>,
+    pub(crate) leader: Option<u64>,
+    pub(crate) members: Vec<MemberEntry>,
     /// The address of the node's control plane, if any. Earlier releases do not send it.
     #[serde(default)]
-    pub(super) admin: Option<String>,
+    pub(crate) admin: Option<String>,
     /// On the leader, the progress of all members including itself. Earlier releases do not send it.
     #[serde(default)]
-    pub(super) heard: Vec<MemberContact>,
+    pub(crate) heard: Vec<MemberContact>,
     /// The time of the log, if the node knows it. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) log_time_ms: Option<u64>,
+    pub(crate) log_time_ms: Option<u64>,
     /// The wall clock of the node. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) clock_ms: Option<u64>,
+    pub(crate) clock_ms: Option<u64>,
     /// Whether the node executes requests that followers forward. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) forwards: bool,
+    pub(crate) forwards: bool,
     /// Whether the node executes forwarded commands too. Releases up to 0.11 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) forwards_commands: bool,
+    pub(crate) forwards_commands: bool,
     /// Whether the node must found its cluster from a restored state, and never an empty one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) restores: bool,
+    pub(crate) restores: bool,
     /// Whether the operator has chosen a time or a cluster to restore. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) restores_chosen: bool,
+    pub(crate) restores_chosen: bool,
     /// The name of a survivor that called the node while the node was empty: a cluster member that is not a
     /// seed. A node that has set its files aside names itself. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) called_by: Option<String>,
+    pub(crate) called_by: Option<String>,
     /// Whether its [founding file](crate::ClusterConfig::founding_file) exists. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_founding_file: bool,
+    pub(crate) has_founding_file: bool,
     /// Why another node should lead rather than this one. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) reason_not_to_lead: Option<String>,
+    pub(crate) reason_not_to_lead: Option<String>,
     /// Whether the node's disk is full or failing. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_bad_disk: bool,
+    pub(crate) has_bad_disk: bool,
     /// Whether the node reaches a quorum of voters, but not its `leader`. Releases up to 0.14 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_leader_unreachable: bool,
+    pub(crate) is_leader_unreachable: bool,
     /// The factor by which the node's disk needs longer timeouts. Releases up to 0.14 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) timeout_factor: Option<u32>,
+    pub(crate) timeout_factor: Option<u32>,
     /// The number of cluster secrets that the node accepts. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) secret_count: Option<usize>,
+    pub(crate) secret_count: Option<usize>,
     /// How full the node's store is. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) fill: Option<Fill>,
+    pub(crate) fill: Option<Fill>,
     /// Whether the node's disk is nearly full. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_short_of_space: bool,
+    pub(crate) is_short_of_space: bool,
     /// The last entry that the node has applied. Releases up to 0.13 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) applied_index: Option<u64>,
+    pub(crate) applied_index: Option<u64>,
     /// Whether the node has yet to apply what was acknowledged before its start. Releases up to 0.14 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_catching_up: bool,
+    pub(crate) is_catching_up: bool,
     /// Set once the node is asked to shut down. Releases up to 0.14 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) departure: Option<Departure>,
+    pub(crate) departure: Option<Departure>,
     /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) archive: Option<String>,
+    pub(crate) archive: Option<String>,
     /// The highest feature level that the node supports. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "is_base")]
-    pub(super) level: u8,
+    pub(crate) level: u8,
     /// The release of the node. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) release: Option<String>,
+    pub(crate) release: Option<String>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -174,21 +174,21 @@ fn is_base(level: &u8) -> bool {
 /// What the leader knows of a member's progress.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberContact {
-    pub(super) node: u64,
+    pub(crate) node: u64,
     /// The last entry that the member is known to have on disk.
-    pub(super) matched: Option<u64>,
+    pub(crate) matched: Option<u64>,
     /// Time since the member's last response; `None` for the leader itself.
     #[serde(rename = "silence_ms")]
-    pub(super) since_last_contact_ms: Option<u64>,
+    pub(crate) since_last_contact_ms: Option<u64>,
     /// See [`NodeInfo::has_bad_disk`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_bad_disk: bool,
+    pub(crate) has_bad_disk: bool,
     /// Whether the member has a [`NodeInfo::departure`]. Releases up to 0.15 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_stopping: bool,
+    pub(crate) is_stopping: bool,
     /// See [`NodeInfo::secret_count`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) secret_count: Option<usize>,
+    pub(crate) secret_count: Option<usize>,
 }
 
 impl From<NodeInfo> for LeaderReport {
@@ -213,18 +213,18 @@ impl From<NodeInfo> for LeaderReport {
 
 /// A member in the membership that a node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MemberEntry {
-    pub(super) node: u64,
-    pub(super) member: Member,
-    pub(super) voter: bool,
+pub(crate) struct MemberEntry {
+    pub(crate) node: u64,
+    pub(crate) member: Member,
+    pub(crate) voter: bool,
 }
 
 impl MemberEntry {
-    pub(super) fn peer(&self) -> Peer {
+    pub(crate) fn peer(&self) -> Peer {
         Peer { node: NodeId::new(self.node), address: self.member.addr.clone() }
     }
 
-    pub(super) fn list(membership: &openraft::Membership<u64, Member>) -> Vec<Self> {
+    pub(crate) fn list(membership: &openraft::Membership<u64, Member>) -> Vec<Self> {
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let entry = |node, member| Self { node, member, voter: voters.contains(&node) };
         membership.nodes().map(|(node, member)| entry(*node, member.clone())).collect()
@@ -243,7 +243,7 @@ pub(crate) enum VoteRpc {
 
 /// A message of a snapshot transfer.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum InstallSnapshotRequest {
+pub(crate) enum InstallSnapshotRequest {
     /// Begins the transfer.
     Begin {
         id: u64,
@@ -266,7 +266,7 @@ pub(super) enum InstallSnapshotRequest {
 }
 
 impl InstallSnapshotRequest {
-    pub(super) fn vote(&self) -> &Vote<u64> {
+    pub(crate) fn vote(&self) -> &Vote<u64> {
         match self {
             Self::Begin { vote, .. } | Self::Part { vote, .. } | Self::End { vote, .. } => vote,
         }
@@ -275,7 +275,7 @@ impl InstallSnapshotRequest {
 
 /// The response to an [`InstallSnapshotRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum InstallSnapshotResponse {
+pub(crate) enum InstallSnapshotResponse {
     /// The receiver has everything up to this offset. The sender continues there.
     Next(u64),
     /// The snapshot is installed.
@@ -304,7 +304,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorReply> 
 
 /// How far a node is on its way to shutting down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Departure {
+pub(crate) enum Departure {
     /// The node keeps serving, and other nodes can rely on its vote.
     Waiting,
     /// The node may stop at any moment.
@@ -313,18 +313,18 @@ pub(super) enum Departure {
 
 impl NodeInfo {
     /// The leader, as this node's membership lists it.
-    pub(super) fn leader_entry(&self) -> Option<&MemberEntry> {
+    pub(crate) fn leader_entry(&self) -> Option<&MemberEntry> {
         self.members.iter().find(|listed| Some(listed.node) == self.leader)
     }
 
     /// Whether the disk of the node is neither full nor failing.
-    pub(super) fn can_store_entries(&self) -> bool {
+    pub(crate) fn can_store_entries(&self) -> bool {
         // Release 0.15 also reports a bad disk for a finding. A node with a bad disk never says that it can serve.
         !self.has_bad_disk || self.can_serve()
     }
 
     /// Whether the node is [ready](crate::readiness), and neither drained nor quarantined.
-    pub(super) fn can_serve(&self) -> bool {
+    pub(crate) fn can_serve(&self) -> bool {
         self.reason_not_to_lead.is_none()
     }
 }

@@ -24,7 +24,7 @@ fn meta() -> Meta {
 
 #[test]
 fn requests_between_nodes_are_encoded_as_they_were_released() {
-    let mut recorded = Recorded::new(include_str!("../../recorded/questions.txt"));
+    let mut recorded = Recorded::new(include_str!("../../../recorded/questions.txt"));
     let vote = Vote::new_committed(3, 2);
     recorded.check("who", &ClusterRequest::NodeInfo);
     recorded.check("read index", &ClusterRequest::ReadIndex);
@@ -85,7 +85,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
 
 #[test]
 fn votes_are_encoded_as_they_were_released() {
-    let mut recorded = Recorded::new(include_str!("../../recorded/votes.txt"));
+    let mut recorded = Recorded::new(include_str!("../../../recorded/votes.txt"));
     let vote = Vote::new(4, 1);
     recorded.check("pre-vote", &VoteRpc::PreVote { node: 1, last_log: Some(log_id(3, 2, 41)) });
     recorded.check("vote", &VoteRpc::Vote(VoteRequest::new(vote, Some(log_id(3, 2, 41)))));
@@ -95,7 +95,7 @@ fn votes_are_encoded_as_they_were_released() {
 
 #[test]
 fn entries_are_sent_and_stored_as_they_were_released() {
-    let mut recorded = Recorded::new(include_str!("../../recorded/entries.txt"));
+    let mut recorded = Recorded::new(include_str!("../../../recorded/entries.txt"));
     let vote = Vote::new_committed(3, 2);
     let entry = |index, payload| codec::Entry { log_id: log_id(3, 2, index), payload };
     let batch = EntryBody { time_ms: 1_700_000_000_000, bytes: vec![1, 2, 3].into() };
@@ -125,7 +125,7 @@ fn entries_are_sent_and_stored_as_they_were_released() {
 
 #[test]
 fn snapshots_are_sent_as_they_were_released() {
-    let mut recorded = Recorded::new(include_str!("../../recorded/snapshots.txt"));
+    let mut recorded = Recorded::new(include_str!("../../../recorded/snapshots.txt"));
     let vote = Vote::new_committed(3, 2);
     recorded.check("begin", &InstallSnapshotRequest::Begin { id: 9, vote, meta: meta(), is_repair: true });
     recorded

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Cluster;
-use super::local::AbortOnDrop;
+use super::Peers;
 use crate::clock;
+use crate::raft::cluster::local::AbortOnDrop;
 
-impl Cluster {
+impl Peers {
     /// Opens missing connections. Runs until the node stops.
-    pub(super) async fn keep_connections_open(self: Arc<Self>) {
+    pub(crate) async fn keep_connections_open(self: Arc<Self>) {
         let mut ticks = clock::ticks(self.local.timing.election_min);
         let mut opening = BTreeMap::new();
         loop {

@@ -1,0 +1,180 @@
+//! The member list, calls to other nodes, and the [table](table) of what they last reported.
+
+mod preconnect;
+mod rpc;
+mod table;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use openraft::StoredMembership;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+
+pub(crate) use self::rpc::{
+    ClusterRequest, ClusterResponse, Departure, InstallSnapshotRequest, InstallSnapshotResponse,
+    MemberContact, MemberEntry, NodeInfo, RaftResponse, RejoinRequest, Reports, VoteRpc, decode, encode,
+};
+pub(crate) use self::table::PeerTable;
+use super::error::{ClusterError, RpcError};
+use super::local::Local;
+use crate::identity::NodeId;
+use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::Member;
+use crate::raft::membership::is_quorum;
+use crate::status::ListedMember;
+use crate::transport::{Peer, PeerCall};
+
+/// Takes the place of a call when this node queries itself.
+type Reporter = Box<dyn Fn() -> Option<NodeInfo> + Send + Sync>;
+
+pub(crate) struct Peers {
+    local: Arc<Local>,
+    table: Arc<PeerTable>,
+    reporter: OnceLock<Reporter>,
+}
+
+impl Peers {
+    pub(super) fn new(local: Arc<Local>, table: Arc<PeerTable>) -> Arc<Self> {
+        let reporter = Default::default();
+        Arc::new(Self { local, table, reporter })
+    }
+
+    /// The newest membership that this node has.
+    pub(crate) fn newest_membership(&self) -> Arc<StoredMembership<u64, Member>> {
+        self.local.raft.server_metrics().borrow().membership_config.clone()
+    }
+
+    pub(crate) fn members(&self) -> Vec<MemberEntry> {
+        MemberEntry::list(self.newest_membership().membership())
+    }
+
+    pub(crate) fn member(&self, node: u64) -> Option<MemberEntry> {
+        self.members().into_iter().find(|listed| listed.node == node)
+    }
+
+    /// The members called `name`. There are several while a new id replaces earlier ones.
+    pub(crate) fn members_named(&self, name: &str) -> Vec<MemberEntry> {
+        self.members().into_iter().filter(|listed| listed.member.name == name).collect()
+    }
+
+    /// The member called `name`; a voter, if there are several.
+    pub(crate) fn member_named(&self, name: &str) -> Result<MemberEntry, ClusterError> {
+        let listed = self.members_named(name).into_iter().max_by_key(|listed| listed.voter);
+        listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))
+    }
+
+    pub(crate) fn voters(&self) -> Vec<MemberEntry> {
+        self.members().into_iter().filter(|listed| listed.voter).collect()
+    }
+
+    pub(crate) fn voters_without(&self, nodes: &[u64]) -> BTreeSet<u64> {
+        self.voters().iter().map(|listed| listed.node).filter(|voter| !nodes.contains(voter)).collect()
+    }
+
+    /// Whether these nodes are a quorum in the newest membership that this node has.
+    pub(crate) fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
+        is_quorum(self.newest_membership().membership(), nodes)
+    }
+
+    /// The leader in the membership of this node.
+    pub(crate) fn listed_leader(&self) -> Result<MemberEntry, ClusterError> {
+        self.member(self.local.leader().ok_or(ClusterError::NoLeader)?).ok_or(ClusterError::LeaderNotMember)
+    }
+
+    /// The members, once they differ from the `known` ones; `None` when the node has ended.
+    pub(crate) async fn changed_members(&self, known: Option<&[ListedMember]>) -> Option<Vec<ListedMember>> {
+        let listed = |MemberEntry { node, member, voter }| {
+            Some(ListedMember {
+                node: NodeId::new(node)?,
+                name: member.name_or_id(node),
+                address: member.addr,
+                voter,
+            })
+        };
+        let mut changes = self.local.raft.server_metrics();
+        loop {
+            let members: Vec<_> = self.members().into_iter().filter_map(listed).collect();
+            if known != Some(&members) {
+                return Some(members);
+            }
+            changes.changed().await.ok()?;
+        }
+    }
+
+    /// Sends a request to another node and decodes the response.
+    pub(crate) async fn call<A: DeserializeOwned>(
+        &self,
+        peer: &Peer,
+        call: PeerCall,
+        request: &impl Serialize,
+        timeout: Duration,
+    ) -> Result<A, RpcError> {
+        let answer = self.local.transport.call(peer, call, encode(request), timeout).await;
+        decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
+    }
+
+    /// Asks another member to execute a request, and waits for the result.
+    pub(crate) async fn delegate(
+        &self,
+        to: &MemberEntry,
+        request: &ClusterRequest,
+    ) -> Result<(), ClusterError> {
+        match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
+            ClusterResponse::Done => Ok(()),
+            ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),
+            _ => Err(RpcError::UnexpectedResponse.into()),
+        }
+    }
+
+    pub(crate) async fn ask_leader(&self, request: &ClusterRequest) -> Result<(), ClusterError> {
+        self.delegate(&self.listed_leader()?, request).await
+    }
+
+    /// Asks a node for its identity and what it knows of the cluster.
+    pub(crate) async fn query(&self, peer: &Peer, timeout: Duration) -> Result<NodeInfo, RpcError> {
+        match self.call(peer, PeerCall::Ask, &ClusterRequest::NodeInfo, timeout).await? {
+            ClusterResponse::NodeInfo(info) if peer.node.is_none_or(|node| node.get() == info.node) => {
+                Ok(*info)
+            }
+            _ => Err(RpcError::UnexpectedResponse),
+        }
+    }
+
+    /// The [`NodeInfo`] of a member, which may be this node; `None` without an answer within the quorum
+    /// timeout.
+    pub(crate) async fn query_member(&self, node: u64) -> Option<NodeInfo> {
+        if node == self.local.id() {
+            return self.own_report();
+        }
+        self.query(&self.member(node)?.peer(), self.local.quorum_timeout()).await.ok()
+    }
+
+    /// Queries these members at the same time, and waits for all of them.
+    pub(crate) async fn query_all(
+        self: &Arc<Self>,
+        members: impl IntoIterator<Item = MemberEntry>,
+    ) -> Reports {
+        let mut queries = JoinSet::new();
+        for listed in members {
+            let this = self.clone();
+            queries.spawn(async move { this.query_member(listed.node).await });
+        }
+        queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
+    }
+
+    /// What this node responds to a query; `None` once it has stopped.
+    pub(crate) fn own_report(&self) -> Option<NodeInfo> {
+        self.reporter.get()?()
+    }
+
+    pub(crate) fn set_reporter(&self, reporter: Reporter) {
+        self.reporter.get_or_init(|| reporter);
+    }
+
+    pub(crate) fn table(&self) -> &PeerTable {
+        &self.table
+    }
+}
