@@ -716,7 +716,7 @@ impl Node {
     /// if the cluster has no leader for long. A restart clears the setting.
     pub fn set_drained(&self, drained: bool) {
         if let Some(cluster) = &self.0.cluster {
-            cluster.set_drained(drained);
+            cluster.health.set_drained(drained);
         }
     }
 

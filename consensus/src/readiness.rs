@@ -1,6 +1,6 @@
 //! A node is ready if it is a voter that can write, and that keeps up with its cluster.
 //!
-//! Health reports and probes ask [`obstacle`]. Whether a node may lead depends on more: see `Condition` in `raft::cluster`.
+//! Health reports and probes ask [`obstacle`]. Whether a node may lead depends on more: see `Condition` in `raft::cluster::health`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -61,7 +61,7 @@ impl Readiness {
         self.has_vote.store(has_vote, Ordering::Release);
     }
 
-    /// Whether clients should use another node, because this one makes no progress. `raft::cluster::stall` has
+    /// Whether clients should use another node, because this one makes no progress. `raft::cluster::health` has
     /// the rule.
     pub(crate) fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::Acquire)

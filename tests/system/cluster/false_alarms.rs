@@ -27,7 +27,7 @@ Replace the state | consensus/src/raft/cluster/state_check.rs | no_state_is_righ
 Remove a member | consensus/src/raft/cluster/tests/false_alarms.rs | an_empty_node_does_not_replace_a_member_that_responds
 Transfer leadership | tests/system/cluster/false_alarms.rs | findings_neither_cause_nor_prevent_a_failover
 Step down | consensus/src/raft/cluster/tests/gray_failures.rs | a_follower_that_cannot_connect_to_its_leader_is_stalled
-Turn clients away | consensus/src/raft/cluster/stall.rs | a_node_that_is_not_behind_is_never_stalled
+Turn clients away | consensus/src/raft/cluster/health/stall.rs | a_node_that_is_not_behind_is_never_stalled
 Stop writing | engine/src/wal/tests/presence.rs | a_failed_lookup_of_the_directory_is_no_loss
 Delay a shutdown | tests/system/cluster/false_alarms.rs | findings_delay_no_shutdown
 Exit on a disk error | engine/src/disk.rs | a_directory_is_opened_once_and_failing_to_open_it_is_no_failed_sync

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::condition::STATE_DIVERGED;
+use super::health::STATE_DIVERGED;
 use super::peers::{Departure, MemberEntry, NodeInfo, Reports};
 use super::{Cluster, PHASE_LAG_ENTRIES};
 use crate::host;
@@ -40,18 +40,18 @@ enum Verdict {
 impl Cluster {
     /// Tells the members that they cannot rely on this node any more.
     pub(crate) fn announce_shutdown(&self) {
-        self.set_departure(Departure::Leaving);
+        self.health.set_departure(Departure::Leaving);
     }
 
     /// Returns when this node may shut down, with the reason.
     pub(crate) async fn wait_until_dispensable(&self) -> &'static str {
         let mut stop_at: Option<Instant> = None;
         let mut logged: Option<(String, Instant)> = None;
-        self.set_departure(Departure::Waiting);
+        self.health.set_departure(Departure::Waiting);
         loop {
             let mut verdict = self.query_verdict().await;
             if matches!(verdict, Verdict::Stop { after: Duration::ZERO, .. }) {
-                self.set_departure(Departure::Leaving);
+                self.health.set_departure(Departure::Leaving);
                 verdict = self.query_verdict().await;
             }
             let now = Instant::now();
@@ -71,14 +71,10 @@ impl Cluster {
                     }
                 }
             }
-            self.set_departure(Departure::Waiting);
+            self.health.set_departure(Departure::Waiting);
             let jitter_ms = host::random().map_or(0, |bits| bits % RETRY_INTERVAL_MS);
             sleep(Duration::from_millis(RETRY_INTERVAL_MS + jitter_ms)).await;
         }
-    }
-
-    fn set_departure(&self, departure: Departure) {
-        *self.departure.lock() = Some(departure);
     }
 
     async fn query_verdict(&self) -> Verdict {

@@ -52,7 +52,7 @@ impl Cluster {
             if !is_voter || self.local.log_store.dir().is_gone() {
                 continue;
             }
-            let condition = self.condition();
+            let condition = self.health.condition();
             if condition.lacks_entries && !lacked_entries {
                 tracing::warn!(
                     "no leader, and this node cannot be elected because committed entries are missing here: \
@@ -119,7 +119,7 @@ impl Cluster {
             last_attempt,
             lost_at: self.local.contact().lost_at(),
             rank: u32::try_from(candidates.range(..self.local.id()).count()).unwrap_or(u32::MAX),
-            disk_factor: self.disk_speed.common_factor(),
+            disk_factor: self.health.disk_speed().common_factor(),
         }
     }
 
@@ -137,7 +137,7 @@ impl Cluster {
         let begun = Instant::now();
         let response = self.local.raft.vote(request).await?;
         if response.vote_granted {
-            self.disk_speed.record_vote(begun.elapsed());
+            self.health.disk_speed().record_vote(begun.elapsed());
             self.local.contact().record_vote();
         }
         Ok(response)

@@ -8,7 +8,7 @@
 //! leader polls the voters for their condition, because the status counts the voters that can store entries.
 //!
 //! A transfer needs a leader that applies its last entries and receives the request for its vote. So a leader
-//! that is [stalled](super::stall) or [unreachable](super::reachability) *resigns* instead: it stops serving
+//! that is stalled or unreachable *resigns* instead: it stops serving
 //! and stops its heartbeats. A stalled node lets the others stand for [election](super::election) first.
 //!
 //! The successor of an unreachable leader comes from the quorum that has reported it. A voter that still reaches the
@@ -17,7 +17,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use openraft::raft::VoteRequest;
 use openraft::{CommittedLeaderId, LogId, Vote};
@@ -27,31 +26,17 @@ use super::Cluster;
 use super::local::{AbortOnDrop, leads};
 use super::peers::ClusterRequest;
 use super::verdict::{Reason, Survey, Tick};
+use crate::clock;
 use crate::leadership::LeaderId;
-use crate::{clock, host};
-
-/// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
-/// space.
-const FREE_BYTES_MIN: u64 = 4 << 20;
 
 impl Cluster {
-    /// Polls the voters that respond to this node's heartbeats. A follower sends none, so it gets no reports.
-    async fn poll_voters(&self) {
-        self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
-        let mut voters = self.peers.voters();
-        voters.retain(|voter| self.peers.table().responds(voter.node, self.local.quorum_timeout()));
-        let reports = self.peers.query_all(voters).await;
-        self.disk_speed.record_peers(reports.values());
-        self.peers.table().set_reports(reports);
-    }
-
     /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
     pub(super) async fn run_handover(self: Arc<Self>) {
         let state = &self.local.leadership_state;
         let mut ticks = clock::ticks(self.local.timing.election_min);
         loop {
             ticks.tick().await;
-            self.poll_voters().await;
+            self.health.poll_voters().await;
             if let Some(leadership) = state.last_vote().filter(|_| state.is_taking_over())
                 && let Some(reason) = self.survey().and_then(|survey| survey.reason_to_resign())
                 && !(reason == Reason::Unreachable && has_fault!(state, UnreachableLeaderStays))
@@ -74,18 +59,6 @@ impl Cluster {
             is_stalled: self.local.leadership_state.readiness.is_stalled(),
             is_applying_costly_entry: self.local.applied_state.is_applying_costly_entry(),
         })
-    }
-
-    /// A file system that does not tell its space counts as having enough.
-    async fn measure_space(&self) -> bool {
-        if has_fault!(self.local.leadership_state, FindingBlocksFailover)
-            && self.local.applied_state.repairs.status().history_findings > 0
-        {
-            return true;
-        }
-        let dir = self.local.log_store.dir().clone();
-        let space = host::blocking(move || dir.space()).await;
-        matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
     }
 
     async fn hand_over(&self) {
@@ -205,7 +178,7 @@ impl Cluster {
         for target in targets.iter().cycle() {
             let answer = self.peers.delegate(target, &request).await;
             tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
-            sleep(self.local.timing.election_min * self.disk_speed.peer_factor()).await;
+            sleep(self.local.timing.election_min * self.health.disk_speed().peer_factor()).await;
         }
     }
 

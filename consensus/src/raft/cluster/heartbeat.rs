@@ -241,7 +241,7 @@ impl Cluster {
 
     /// Whether this leader may keep its followers from electing another one.
     pub(super) fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
-        self.heartbeats.is_disk_live(leadership, self.disk_timeout())
+        self.heartbeats.is_disk_live(leadership, self.health.disk_timeout())
             && !self.local.leadership_state.has_resigned(leadership)
     }
 

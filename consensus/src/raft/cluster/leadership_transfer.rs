@@ -8,7 +8,6 @@
 //! transfer and are then redirected to the new leader.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Vote;
@@ -64,8 +63,8 @@ impl Cluster {
     /// Transfers leadership to a voter that the operator has chosen, unless that voter would hand the
     /// leadership back at once.
     pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
-        if self.condition().reason_not_to_lead().is_none()
-            && !self.is_reported_ready(target)
+        if self.health.condition().reason_not_to_lead().is_none()
+            && !self.health.is_reported_ready(target)
             && self.peers.table().responds(target, self.local.timing.election_min)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.peers.query_member(target).await
             // A new voter learns a moment later than the leader that its promotion is committed.
@@ -76,17 +75,12 @@ impl Cluster {
         self.transfer_to(target).await
     }
 
-    /// Sets whether this node is drained: a drained node leaves leadership to the others.
-    pub(crate) fn set_drained(&self, drained: bool) {
-        self.drained.store(drained, Ordering::Release);
-    }
-
     /// The other voters as transfer targets, best first.
     pub(super) fn transfer_targets(&self) -> Vec<u64> {
         let mut targets = Vec::from_iter(self.peers.voters_without(&[self.local.id()]));
         targets.sort_by_cached_key(|&node| {
             let matched = matched(&self.local.raft.metrics().borrow(), node);
-            target_rank(self.responds(node), self.is_reported_ready(node), matched)
+            target_rank(self.responds(node), self.health.is_reported_ready(node), matched)
         });
         targets
     }
@@ -123,7 +117,7 @@ impl Cluster {
         let begun = Instant::now();
         let mut metrics = self.local.raft.server_metrics();
         // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
-        let election_time = self.local.timing.lease() + self.vote_timeout();
+        let election_time = self.local.timing.lease() + self.health.vote_timeout();
         let mut may_have_arrived = false;
         while begun.elapsed() < TRANSFER_TIME_MAX
             || !self.local.is_elected() && begun.elapsed() < election_time
@@ -215,7 +209,7 @@ impl Cluster {
     /// Starts an election at the request of the leader with this vote.
     pub(super) fn handle_timeout_now(self: &Arc<Self>, vote: Vote<u64>) -> Result<(), ClusterError> {
         let rejected = |reason: &str| ClusterError::Rejected(reason.to_owned());
-        if let Some(reason) = self.condition().reason_to_refuse_transfer() {
+        if let Some(reason) = self.health.condition().reason_to_refuse_transfer() {
             return Err(rejected(reason));
         }
         let now = self.local.raft.metrics().borrow().clone();

@@ -50,14 +50,13 @@ mod append_queue;
 mod applied_everywhere;
 mod bootstrap;
 pub(crate) mod commit_notifier;
-mod condition;
 mod departure;
-mod disk_speed;
 mod election;
 pub(crate) mod error;
 mod follower;
 mod forwarding;
 mod handover;
+mod health;
 mod heartbeat;
 mod leader_loss;
 mod leadership_transfer;
@@ -66,37 +65,32 @@ mod log_space;
 mod membership_change;
 pub(crate) mod old_copy;
 pub(crate) mod peers;
-mod reachability;
 mod read_index;
 mod read_round;
 pub(crate) mod rejoin;
 mod rpc_handler;
 pub(crate) mod snapshot_transfer;
-mod stall;
 mod state_check;
 mod state_repair;
 pub(crate) mod time_sync;
 mod upgrade;
 mod verdict;
 pub(crate) mod vote_round;
-mod voter_health;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use openraft::LogId;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 pub use self::append_queue::AppendQueue;
-use self::disk_speed::DiskSpeed;
 use self::follower::{Heartbeat, PENDING_MAX};
 use self::forwarding::Forwarding;
+use self::health::{Health, Link};
 use self::heartbeat::Heartbeats;
 use self::local::Local;
-use self::peers::{Departure, NodeInfo, Peers};
-use self::reachability::Link;
+use self::peers::{NodeInfo, Peers};
 use self::read_round::ReadRounds;
 pub use self::rpc_handler::RpcHandler;
 use self::snapshot_transfer::SnapshotReceiver;
@@ -118,13 +112,11 @@ const PHASE_LAG_ENTRIES: u64 = 1_000;
 pub(crate) struct Cluster {
     pub(crate) local: Arc<Local>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) health: Arc<Health>,
     origin: Option<Origin>,
     replicators: Arc<PeerReplicators>,
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
-    disk_speed: DiskSpeed,
-    /// The leader that this node knew when its last poll began, and the result.
-    polled_link: Mutex<(Option<u64>, Link)>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -134,10 +126,6 @@ pub(crate) struct Cluster {
     snapshot_receiver: SnapshotReceiver,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Whether this node is drained: it leaves leadership to the other nodes.
-    drained: AtomicBool,
-    /// See [`NodeInfo::departure`].
-    departure: Mutex<Option<Departure>>,
     forwarding: Forwarding,
     /// See [`NodeInfo::called_by`].
     survivor: OnceLock<String>,
@@ -145,8 +133,6 @@ pub(crate) struct Cluster {
     has_founding_file: AtomicBool,
     /// See [`NodeInfo::fill`].
     fill: Mutex<Option<Fill>>,
-    /// See [`NodeInfo::is_short_of_space`].
-    is_short_of_space: AtomicBool,
     /// See [`NodeInfo::archive`].
     archive: OnceLock<String>,
     /// Allows one membership change at a time.
@@ -167,27 +153,24 @@ impl Cluster {
         let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
         let local = Local::new(node, config, timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
+        let health = Health::new(local.clone(), peers.clone());
         let cluster = Arc::new(Self {
             local,
             peers,
+            health,
             origin,
             replicators: node.peers.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
-            disk_speed: DiskSpeed::new(timing.election_min),
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
-            polled_link: Mutex::default(),
             has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
-            is_short_of_space: AtomicBool::new(false),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::new(node.peers.table.clone()),
             confirmations: ReadRounds::default(),
             catch_ups: ReadRounds::default(),
             snapshot_receiver: SnapshotReceiver::default(),
             repair_lock: Arc::default(),
-            drained: AtomicBool::new(false),
-            departure: Mutex::default(),
             forwarding: Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
             acked_heartbeats,
@@ -203,10 +186,10 @@ impl Cluster {
             spawn("catch-up task", cluster.clone().catch_up_after_step_down()),
             spawn("election task", cluster.clone().run_election_timer()),
             spawn("handover task", cluster.clone().run_handover()),
-            spawn("stall task", cluster.clone().detect_stalls()),
-            spawn("reachability task", cluster.clone().poll_link()),
+            spawn("stall task", cluster.health.clone().detect_stalls()),
+            spawn("reachability task", cluster.health.clone().poll_link()),
             spawn("leader loss task", cluster.clone().detect_leader_loss()),
-            spawn("disk speed task", cluster.clone().measure_disk()),
+            spawn("disk speed task", cluster.health.clone().measure_disk()),
             spawn("time task", cluster.clone().sync_time()),
             spawn("bootstrap task", cluster.clone().maintain()),
             spawn("state check task", cluster.clone().check_states()),
@@ -240,7 +223,7 @@ impl Cluster {
             Phase::Streaming
         };
         let member = |listed: &MemberProgress| {
-            let contact = self.member_contact(listed, status.last_index);
+            let contact = self.health.member_contact(listed, status.last_index);
             MemberStatus {
                 node: NodeId::new(listed.node).unwrap_or(self.local.log_store.identity().node),
                 name: listed.member.name_or_id(listed.node),
@@ -275,7 +258,7 @@ impl Cluster {
             is_stalled: self.local.leadership_state.readiness.is_stalled(),
             is_quarantined: self.local.is_quarantined(),
             is_removed: self.local.leadership_state.is_removed(),
-            slow_disk: self.disk_speed.slow_disk(),
+            slow_disk: self.health.disk_speed().slow_disk(),
             is_paused: self.local.applied_state.apply_pause.is_active(),
             agreement: self.local.applied_state.quarantine.counts(),
         }
@@ -289,16 +272,6 @@ impl Cluster {
 
     pub(crate) fn set_fill(&self, fill: Fill) {
         *self.fill.lock() = Some(fill);
-    }
-
-    /// How long this node waits for its own disk before it leaves leadership to another node.
-    fn disk_timeout(&self) -> Duration {
-        self.local.timing.election_min * self.disk_speed.common_factor()
-    }
-
-    /// How long a candidate waits for votes, which it and the voters have to store.
-    fn vote_timeout(&self) -> Duration {
-        self.local.timing.election_max * self.disk_speed.highest_factor()
     }
 
     /// Returns when this former leader has caught up with its successor, or one minimum election timeout
@@ -377,7 +350,7 @@ impl Cluster {
             leader: self.local.leader(),
             members: self.peers.members(),
             admin: self.local.config.admin_address.clone(),
-            heard: led.map(|member| self.member_contact(member, status.last_index)).collect(),
+            heard: led.map(|member| self.health.member_contact(member, status.last_index)).collect(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(host::wall_ms()),
             forwards: self.executes_forwarded(),
@@ -386,16 +359,16 @@ impl Cluster {
             restores_chosen: self.restores_chosen(),
             called_by: self.survivor(),
             has_founding_file: self.has_founding_file.load(Ordering::Acquire),
-            reason_not_to_lead: self.condition().reason_not_to_lead().map(str::to_owned),
-            has_bad_disk: self.has_bad_disk(),
-            is_leader_unreachable: self.link() == Link::LeaderUnreachable,
-            timeout_factor: Some(self.disk_speed.own_factor()),
+            reason_not_to_lead: self.health.condition().reason_not_to_lead().map(str::to_owned),
+            has_bad_disk: self.health.has_bad_disk(),
+            is_leader_unreachable: self.health.link() == Link::LeaderUnreachable,
+            timeout_factor: Some(self.health.disk_speed().own_factor()),
             secret_count: self.local.transport.secret_count(),
-            is_short_of_space: self.is_short_of_space.load(Ordering::Acquire),
+            is_short_of_space: self.health.is_short_of_space(),
             fill: *self.fill.lock(),
             applied_index: Some(self.local.applied_state.applied_record_index()),
             is_catching_up: !self.local.leadership_state.is_caught_up(),
-            departure: self.departure(),
+            departure: self.health.departure(),
             archive: self.archive.get().cloned(),
             level: self.local.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

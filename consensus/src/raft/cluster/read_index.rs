@@ -113,7 +113,7 @@ impl Cluster {
         }
         // A follower applies nothing while it syncs the next entries.
         timeout(
-            self.local.quorum_timeout() * self.disk_speed.common_factor(),
+            self.local.quorum_timeout() * self.health.disk_speed().common_factor(),
             state.wait_until_applied(index),
         )
         .await

@@ -72,11 +72,12 @@ impl Cluster {
         let vote = Vote::new(last_vote.leader_id.term + 1, own);
         let request = VoteRequest::new(vote, self.local.last_log());
         self.replicators.votes.term.store(vote.leader_id.term, Ordering::Release);
-        let mut calls = self.call_voters(&membership, &VoteRpc::Vote(request.clone()), self.vote_timeout());
+        let mut calls =
+            self.call_voters(&membership, &VoteRpc::Vote(request.clone()), self.health.vote_timeout());
         let collect = async {
             let mut granted = BTreeSet::from([own]);
             let mut responses = BTreeMap::new();
-            let mut deadline = begun + self.vote_timeout();
+            let mut deadline = begun + self.health.vote_timeout();
             while !is_quorum(&membership, &granted) {
                 match timeout_at(deadline, calls.join_next()).await.ok()?? {
                     Ok((node, Ok(RaftResponse::<VoteResponse<u64>>::Ok(response)))) => {
@@ -102,7 +103,7 @@ impl Cluster {
         let store = async {
             let storing = Instant::now();
             let is_stored = self.local.log_store.store_candidate_vote(last_vote, vote).await;
-            self.disk_speed.record_vote(storing.elapsed());
+            self.health.disk_speed().record_vote(storing.elapsed());
             is_stored
         };
         let (is_stored, responses) = tokio::join!(store, collect);
@@ -147,6 +148,6 @@ impl Cluster {
         let state = self.local.raft.with_raft_state(|state| {
             (*state.vote_ref(), state.membership_state.effective().membership().clone())
         });
-        timeout(self.disk_timeout(), state).await.ok()?.ok()
+        timeout(self.health.disk_timeout(), state).await.ok()?.ok()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Heartbeats do not show this condition, because a node with a full or hanging disk still exchanges them. A
 //! stalled node is not ready, ends its watches, and refuses linearizable reads at once, so that clients move
-//! to another node. A stalled leader [resigns](super::handover).
+//! to another node. A stalled leader [resigns](crate::raft::cluster::handover).
 //!
 //! The *limit* is two maximum election timeouts.
 //!
@@ -25,7 +25,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Cluster;
+use super::Health;
 use super::reachability::Link;
 use crate::clock;
 
@@ -38,9 +38,9 @@ const FOLLOWER_LAG_FACTOR: u32 = 5;
 /// A costly entry may take this many times as long: 30 seconds with the default timeouts.
 const COSTLY_ENTRY_FACTOR: u32 = 15;
 
-impl Cluster {
+impl Health {
     /// Decides whether the node is stalled. Runs until the node stops.
-    pub(super) async fn detect_stalls(self: Arc<Self>) {
+    pub(crate) async fn detect_stalls(self: Arc<Self>) {
         let state = &self.local.leadership_state;
         let mut ticks = clock::ticks(self.local.timing.heartbeat);
         let mut progress = Progress::default();

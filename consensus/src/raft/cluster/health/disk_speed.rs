@@ -17,9 +17,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Cluster;
-use super::peers::NodeInfo;
+use super::Health;
 use crate::clock;
+use crate::raft::cluster::peers::NodeInfo;
 use crate::status::SlowDisk;
 
 const SYNCS_PER_TIMEOUT: u32 = 4;
@@ -51,24 +51,24 @@ pub(crate) struct DiskSpeed {
 }
 
 impl DiskSpeed {
-    pub(super) fn new(election_min: Duration) -> Self {
+    pub(crate) fn new(election_min: Duration) -> Self {
         Self { election_min, slow_disk: Mutex::default(), own_factor: 1.into(), peer_factor: 1.into() }
     }
 
-    pub(super) fn slow_disk(&self) -> Option<SlowDisk> {
+    pub(crate) fn slow_disk(&self) -> Option<SlowDisk> {
         *self.slow_disk.lock()
     }
 
-    pub(super) fn own_factor(&self) -> u32 {
+    pub(crate) fn own_factor(&self) -> u32 {
         self.own_factor.load(Ordering::Relaxed)
     }
 
-    pub(super) fn peer_factor(&self) -> u32 {
+    pub(crate) fn peer_factor(&self) -> u32 {
         self.peer_factor.load(Ordering::Relaxed)
     }
 
     /// The factor for a wait that another node could end sooner by taking over.
-    pub(super) fn common_factor(&self) -> u32 {
+    pub(crate) fn common_factor(&self) -> u32 {
         self.own_factor().min(self.peer_factor())
     }
 
@@ -78,7 +78,7 @@ impl DiskSpeed {
     }
 
     /// Records how long this node has taken to store a vote.
-    pub(super) fn record_vote(&self, took: Duration) {
+    pub(crate) fn record_vote(&self, took: Duration) {
         self.record_sync(took / SYNCS_PER_VOTE);
     }
 
@@ -98,9 +98,9 @@ impl DiskSpeed {
     }
 }
 
-impl Cluster {
+impl Health {
     /// Measures the writes of the log. Runs until the node stops.
-    pub(super) async fn measure_disk(self: Arc<Self>) {
+    pub(crate) async fn measure_disk(self: Arc<Self>) {
         tokio::join!(self.update_factor(), self.warn_of_slow_syncs());
     }
 
@@ -153,6 +153,16 @@ impl Cluster {
                 None => warned_at = None,
             }
         }
+    }
+
+    /// How long this node waits for its own disk before it leaves leadership to another node.
+    pub(crate) fn disk_timeout(&self) -> Duration {
+        self.local.timing.election_min * self.disk_speed.common_factor()
+    }
+
+    /// How long a candidate waits for votes, which it and the voters have to store.
+    pub(crate) fn vote_timeout(&self) -> Duration {
+        self.local.timing.election_max * self.disk_speed.highest_factor()
     }
 }
 

@@ -4,24 +4,24 @@
 use crate::readiness::Obstacle;
 
 /// The reason of a quarantined node not to lead.
-pub(super) const STATE_DIVERGED: &str = "state_diverged";
+pub(crate) const STATE_DIVERGED: &str = "state_diverged";
 /// A drained or stalled node becomes a candidate after this many maximum election timeouts without a leader.
 const UNFIT_CANDIDATE_AFTER: u32 = 5;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Condition {
-    pub(super) obstacle: Option<Obstacle>,
+    pub(crate) obstacle: Option<Obstacle>,
     /// Also set if `obstacle` names a more serious problem.
-    pub(super) is_stalled: bool,
-    pub(super) is_drained: bool,
-    pub(super) is_quarantined: bool,
+    pub(crate) is_stalled: bool,
+    pub(crate) is_drained: bool,
+    pub(crate) is_quarantined: bool,
     /// Whether the log lacks an entry that the node knows to be committed.
-    pub(super) lacks_entries: bool,
+    pub(crate) lacks_entries: bool,
 }
 
 impl Condition {
     /// Why the node cannot serve, and should hand its leadership over.
-    pub(super) fn reason_not_to_lead(self) -> Option<&'static str> {
+    pub(crate) fn reason_not_to_lead(self) -> Option<&'static str> {
         match self {
             Self { is_quarantined: true, .. } => Some(STATE_DIVERGED),
             Self { is_drained: true, .. } => Some("drained"),
@@ -31,7 +31,7 @@ impl Condition {
 
     /// After how many maximum election timeouts without a leader the node stands for election; `None` for never.
     /// A bad disk adds no delay, because disks often fill up together.
-    pub(super) fn candidate_after(self) -> Option<u32> {
+    pub(crate) fn candidate_after(self) -> Option<u32> {
         match self {
             Self { lacks_entries: true, .. } => None,
             // Its log is correct, and it replicates the end of that log before it steps down again.
@@ -42,7 +42,7 @@ impl Condition {
     }
 
     /// Why the node refuses `TimeoutNow`. An obstacle is no reason, because the leader may be worse off.
-    pub(super) fn reason_to_refuse_transfer(self) -> Option<&'static str> {
+    pub(crate) fn reason_to_refuse_transfer(self) -> Option<&'static str> {
         match self {
             Self { is_quarantined: true, .. } => Some("its state diverged, so it cannot become leader"),
             Self { is_drained: true, .. } => Some("it is drained, so it cannot become leader"),

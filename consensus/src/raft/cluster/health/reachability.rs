@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::Cluster;
-use super::peers::Reports;
+use super::Health;
 use crate::clock;
+use crate::raft::cluster::peers::Reports;
 
 /// What the last poll says about this node and its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Link {
+pub(crate) enum Link {
     /// The leader responds, or this node leads.
     Works,
     /// The leader sends heartbeats and does not respond, while a quorum of other voters does. The leader
-    /// [resigns](super::handover) when a quorum reports this.
+    /// [resigns](crate::raft::cluster::handover) when a quorum reports this.
     LeaderUnreachable,
     /// The leader sends heartbeats, but neither it nor a quorum responds.
     CutOff,
@@ -55,8 +55,8 @@ impl Link {
     }
 }
 
-impl Cluster {
-    pub(super) fn link(&self) -> Link {
+impl Health {
+    pub(crate) fn link(&self) -> Link {
         let (polled_leader, link) = *self.polled_link.lock();
         match self.local.leader() {
             leader if leader == polled_leader => link,
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Runs until the node stops.
-    pub(super) async fn poll_link(self: Arc<Self>) {
+    pub(crate) async fn poll_link(self: Arc<Self>) {
         let mut ticks = clock::ticks(self.local.timing.election_min);
         loop {
             ticks.tick().await;

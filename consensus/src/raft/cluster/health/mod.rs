@@ -1,0 +1,134 @@
+//! The condition of this node and of the other voters. It decides what is useful, never what is safe.
+//!
+//! The health of a voter is the answer to two questions, both from its [`NodeInfo`].
+//!
+//! | Question | Decides |
+//! |---|---|
+//! | [Can it store entries?](NodeInfo::can_store_entries) | whether it counts towards a quorum: for a failover, a shutdown and the status |
+//! | [Can it serve?](NodeInfo::can_serve) | whether it should lead |
+//!
+//! Findings of a verification affect neither answer. A running node does not need those files, and a finding can last
+//! until an operator acts.
+
+mod condition;
+mod disk_speed;
+mod reachability;
+mod stall;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use self::condition::Condition;
+pub(crate) use self::condition::STATE_DIVERGED;
+use self::disk_speed::DiskSpeed;
+pub(crate) use self::reachability::Link;
+use super::local::Local;
+use super::peers::{Departure, MemberContact, Peers};
+use crate::raft::raft_status::MemberProgress;
+use crate::readiness::{self, Obstacle};
+use crate::{clock, host};
+
+/// Below this free space, a disk may soon be unable to store a vote, even if the log still has preallocated
+/// space.
+const FREE_BYTES_MIN: u64 = 4 << 20;
+
+pub(crate) struct Health {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    disk_speed: DiskSpeed,
+    /// The leader that this node knew when its last poll began, and the result.
+    polled_link: Mutex<(Option<u64>, Link)>,
+    /// Whether this node is drained: it leaves leadership to the other nodes.
+    drained: AtomicBool,
+    /// See [`NodeInfo::departure`].
+    departure: Mutex<Option<Departure>>,
+    /// See [`NodeInfo::is_short_of_space`].
+    is_short_of_space: AtomicBool,
+}
+
+impl Health {
+    pub(super) fn new(local: Arc<Local>, peers: Arc<Peers>) -> Arc<Self> {
+        let disk_speed = DiskSpeed::new(local.timing.election_min);
+        let (polled_link, drained, departure, is_short_of_space) = Default::default();
+        Arc::new(Self { local, peers, disk_speed, polled_link, drained, departure, is_short_of_space })
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        Condition {
+            obstacle: readiness::obstacle(&self.local.log_store.wal().stats(), &self.local.applied_state),
+            is_stalled: self.local.leadership_state.readiness.is_stalled(),
+            is_drained: self.drained.load(Ordering::Acquire),
+            is_quarantined: self.local.is_quarantined(),
+            lacks_entries: self.local.lacks_committed_entries(self.local.last_log()),
+        }
+    }
+
+    /// Whether another voter has told this leader that it can serve.
+    pub(crate) fn is_reported_ready(&self, node: u64) -> bool {
+        self.peers.table().report(node).is_some_and(|info| info.can_serve())
+    }
+
+    pub(crate) fn has_bad_disk(&self) -> bool {
+        self.condition().obstacle.is_some_and(Obstacle::is_of_disk)
+    }
+
+    /// What this node knows of a member, which may be this node itself.
+    pub(crate) fn member_contact(&self, member: &MemberProgress, last_index: u64) -> MemberContact {
+        let node = member.node;
+        let is_own = node == self.local.id();
+        let (has_bad_disk, departure, secret_count) = match self.peers.table().report(node) {
+            _ if is_own => (self.has_bad_disk(), self.departure(), self.local.transport.secret_count()),
+            Some(info) => (!info.can_store_entries(), info.departure, info.secret_count),
+            None => (false, None, None),
+        };
+        let matched = if is_own { Some(last_index) } else { member.matched_index };
+        let since_last_contact_ms = self.peers.table().since_last_response(node).map(clock::millis);
+        let is_stopping = departure.is_some();
+        MemberContact { node, matched, since_last_contact_ms, has_bad_disk, is_stopping, secret_count }
+    }
+
+    pub(crate) fn departure(&self) -> Option<Departure> {
+        *self.departure.lock()
+    }
+
+    /// Polls the voters that respond to this node's heartbeats. A follower sends none, so it gets no reports.
+    pub(crate) async fn poll_voters(&self) {
+        self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
+        let mut voters = self.peers.voters();
+        voters.retain(|voter| self.peers.table().responds(voter.node, self.local.quorum_timeout()));
+        let reports = self.peers.query_all(voters).await;
+        self.disk_speed.record_peers(reports.values());
+        self.peers.table().set_reports(reports);
+    }
+
+    /// A file system that does not tell its space counts as having enough.
+    async fn measure_space(&self) -> bool {
+        if has_fault!(self.local.leadership_state, FindingBlocksFailover)
+            && self.local.applied_state.repairs.status().history_findings > 0
+        {
+            return true;
+        }
+        let dir = self.local.log_store.dir().clone();
+        let space = host::blocking(move || dir.space()).await;
+        matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
+    }
+
+    /// Sets whether this node is drained: a drained node leaves leadership to the others.
+    pub(crate) fn set_drained(&self, drained: bool) {
+        self.drained.store(drained, Ordering::Release);
+    }
+
+    pub(crate) fn set_departure(&self, departure: Departure) {
+        *self.departure.lock() = Some(departure);
+    }
+
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.is_short_of_space.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn disk_speed(&self) -> &DiskSpeed {
+        &self.disk_speed
+    }
+}
