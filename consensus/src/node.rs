@@ -416,7 +416,8 @@ impl Node {
     /// Whether this node leads, and its last heartbeats have had no answer from a majority yet.
     #[must_use]
     pub fn doubts_leadership(&self) -> bool {
-        self.is_leader() && self.0.cluster.as_ref().is_some_and(|cluster| !cluster.has_recent_quorum())
+        self.is_leader()
+            && self.0.cluster.as_ref().is_some_and(|cluster| !cluster.replication.has_recent_quorum())
     }
 
     /// Whether this node has applied everything acknowledged before its start; always so for a standalone node.
@@ -951,7 +952,7 @@ impl Node {
             );
         }
         let _no_transfer = match &self.0.cluster {
-            Some(cluster) => Some(cluster.refuse_snapshots().await),
+            Some(cluster) => Some(cluster.replication.snapshot_receiver().close().await),
             None => None,
         };
         let snapshot = self.0.snapshots.take_at_shutdown().await;

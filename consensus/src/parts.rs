@@ -12,8 +12,8 @@ use crate::leadership::LeadershipState;
 use crate::queue::Queue;
 use crate::raft::Raft;
 use crate::raft::applied_state::AppliedState;
+use crate::raft::cluster::replication::PeerReplicators;
 use crate::raft::log_store::LogStore;
-use crate::raft::network::PeerReplicators;
 use crate::status::{BatchStatus, Recovery, SweepStatus};
 
 /// The components of a started node. They know none of the tasks that use them.

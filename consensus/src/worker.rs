@@ -327,7 +327,7 @@ impl Worker {
                 && !self.node.reader.is_new()
                 && jobs.iter().all(|job| job.may_be_followed())
         };
-        let round_trip = self.member.as_ref().and_then(|cluster| cluster.quorum_round_trip());
+        let round_trip = self.member.as_ref().and_then(|cluster| cluster.replication.quorum_round_trip());
         let interval = round_trip.and_then(|round_trip| pace.interval(round_trip)).filter(may_be_followed);
         let work = interval.map_or(0, |_| jobs.iter().map(|job| job.work(&self.node.reader)).sum());
         self.node.batches.lock().count(commands(&jobs) as u64, len as u64);

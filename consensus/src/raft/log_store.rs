@@ -38,7 +38,7 @@ use crate::host;
 use crate::identity::{ClusterId, Identity};
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
-use crate::raft::network::PeerReplicators;
+use crate::raft::cluster::replication::PeerReplicators;
 
 /// The pause before a vote that could not be written is written again.
 const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(200);

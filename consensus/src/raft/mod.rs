@@ -16,7 +16,6 @@ mod damaged_log;
 pub(crate) mod hard_state;
 pub(crate) mod log_store;
 mod membership;
-pub(crate) mod network;
 pub(crate) mod offline;
 #[cfg(test)]
 mod openraft_suite;

@@ -96,14 +96,14 @@ async fn answer(handler: &RpcHandler, caller: &NodeIdentity, whole: Request, run
         return run.into_iter().for_each(|(_, respond)| respond(Err(refusal.clone())));
     }
     let is_stored = run.len() > 1
-        && matches!(handler.0.handle_append(whole).await, Ok(Ok(AppendEntriesResponse::Success)));
+        && matches!(handler.0.replication.handle_append(whole).await, Ok(Ok(AppendEntriesResponse::Success)));
     for (request, respond) in run {
         // If the merged request did not succeed, each request needs its own answer. Repeating an append does
         // no harm.
         let answer = if is_stored {
             Ok(Ok(AppendEntriesResponse::Success))
         } else {
-            handler.0.handle_append(request).await
+            handler.0.replication.handle_append(request).await
         };
         respond(answer.map(|answer| encode(&answer)));
     }

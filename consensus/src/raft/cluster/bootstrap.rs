@@ -76,8 +76,7 @@ impl Cluster {
             if let Err(obstacle) = self.reconcile_membership().await {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
             }
-            self.local.applied_state.expire_outgoing_snapshot();
-            self.snapshot_receiver.expire().await;
+            self.replication.expire_snapshots().await;
             let next_round = Instant::now() + RECONCILE_INTERVAL;
             self.call_founders(next_round).await;
             sleep_until(next_round).await;

@@ -153,7 +153,7 @@ impl Cluster {
         let election_min = self.local.timing.election_min;
         if self.local.lacks_committed_entries(last_log)
             || self.has_heard_leader_within(election_min).await
-            || self.local.is_elected() && self.heartbeats.has_quorum(election_min)
+            || self.local.is_elected() && self.replication.heartbeats().has_quorum(election_min)
         {
             return false;
         }

@@ -190,7 +190,7 @@ impl Cluster {
             // Heartbeats take the commit index from openraft's metrics, which follow the state with a delay.
             let mut metrics = this.local.raft.metrics();
             if metrics.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index).await.is_ok()
-                && let Err(error) = this.confirm_by_heartbeats().await
+                && let Err(error) = this.replication.confirm_by_heartbeats().await
             {
                 tracing::debug!(%error, "commit index was not announced");
             }

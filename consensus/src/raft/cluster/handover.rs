@@ -97,7 +97,11 @@ impl Cluster {
                 logged = Some((current.current_leader, current.vote.leader_id.term));
                 self.log_leader_change(current.current_leader, current.vote.leader_id.term);
             }
-            self.update_heartbeats(&mut tasks, leadership, current.membership_config.membership());
+            self.replication.update_heartbeats(
+                &mut tasks,
+                leadership,
+                current.membership_config.membership(),
+            );
             quarantined_since.take_if(|_| leadership.is_none());
             // A leader that has begun to step down has resigned, so it must finish even if the members change.
             stepping_down.take_if(|(ending, _): &mut (LeaderId, AbortOnDrop)| Some(*ending) != leadership);
@@ -118,12 +122,12 @@ impl Cluster {
                     return self.give_up(leadership, reason).await;
                 }
                 if state.may_write().is_some() {
-                    self.snapshot_receiver.abandon();
+                    self.replication.snapshot_receiver().abandon();
                     // A serving leader has applied everything acknowledged before its term.
                     state.record_commit_index(state.applied_index());
                 }
-                self.check_disk_liveness(leadership);
-                if self.may_send_heartbeats(leadership) {
+                self.replication.check_disk_liveness(leadership);
+                if self.replication.may_send_heartbeats(leadership) {
                     takeover_request = None;
                 } else if takeover_request.is_none() {
                     let request = self.clone().request_other_leader(leadership);
@@ -162,7 +166,7 @@ impl Cluster {
         // Followers refuse other candidates until this leader's lease ends. The margin covers the latency of
         // the heartbeat.
         let lease = self.local.timing.lease() + self.local.timing.heartbeat / 4;
-        let due = || self.heartbeats.last_heartbeat_sent().map(|sent| sent + lease);
+        let due = || self.replication.heartbeats().last_heartbeat_sent().map(|sent| sent + lease);
         while let Some(due) = due().filter(|due| *due > Instant::now()) {
             sleep_until(due).await;
         }
@@ -184,13 +188,13 @@ impl Cluster {
 
     fn tick(&self, quarantined_since: Option<Instant>) -> Tick {
         let responsive = self.peers.voters().into_iter().filter(|voter| self.responds(voter.node));
-        let mut logs = responsive.map(|voter| self.log_positions(voter.node));
+        let mut logs = responsive.map(|voter| self.replication.log_positions(voter.node));
         Tick {
             is_directory_gone: self.local.log_store.dir().is_gone(),
             is_only_member: self.peers.members().iter().all(|listed| listed.node == self.local.id()),
             quarantined_for: quarantined_since.map(|since| since.elapsed()),
             is_log_replicated: logs.any(|log| log.matched == log.last),
-            has_quorum: self.heartbeats.has_quorum(self.local.quorum_timeout()),
+            has_quorum: self.replication.heartbeats().has_quorum(self.local.quorum_timeout()),
         }
     }
 
@@ -209,7 +213,7 @@ impl Cluster {
             // openraft cannot store the vote. The followers elect another leader when the heartbeats have ended.
             state.record_vote(vote.leader_id.into());
             self.local.raft.runtime_config().heartbeat(false);
-            return self.heartbeats.update(None, Vec::new(), &BTreeSet::new());
+            return self.replication.heartbeats().update(None, Vec::new(), &BTreeSet::new());
         }
         state.resign(leadership);
         // Greater than any log id, so that openraft cannot refuse the vote because its own log is newer.

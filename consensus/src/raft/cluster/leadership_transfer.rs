@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Cluster;
 use super::error::{ClusterError, RpcError};
 use super::peers::{ClusterRequest, ClusterResponse, NodeInfo};
+use super::replication::LogPositions;
 use super::verdict::{starts_election, target_rank};
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::raft_status::matched;
@@ -104,7 +105,7 @@ impl Cluster {
         }
         // The transfer target needs the vote of this node. openraft refuses it while the leadership is younger than the
         // lease, because it counts the election as contact with a leader.
-        if let Some(age) = self.heartbeats.leadership_age() {
+        if let Some(age) = self.replication.heartbeats().leadership_age() {
             sleep(self.local.timing.raft_lease().saturating_sub(age)).await;
         }
         // This also keeps this node from becoming a candidate against the transfer target.
@@ -167,7 +168,7 @@ impl Cluster {
     async fn wait_until_nearly_caught_up(&self, target: u64) {
         let mut catch_up = CatchUp::default();
         loop {
-            let LogPositions { last, matched, .. } = self.log_positions(target);
+            let LogPositions { last, matched, .. } = self.replication.log_positions(target);
             if catch_up.is_near(last, matched, LAG_ENTRIES_MAX, Instant::now()) {
                 return;
             }
@@ -187,23 +188,13 @@ impl Cluster {
         });
         if let Ok(mut metrics) = marked.await {
             while metrics.changed().await.is_ok() {
-                let LogPositions { last, applied, matched } = self.log_positions(target);
+                let LogPositions { last, applied, matched } = self.replication.log_positions(target);
                 if matched.is_some() && matched >= last && applied >= last {
                     return;
                 }
             }
         }
         std::future::pending().await
-    }
-
-    pub(super) fn log_positions(&self, target: u64) -> LogPositions {
-        let metrics = self.local.raft.metrics();
-        let metrics = metrics.borrow();
-        LogPositions {
-            last: metrics.last_log_index,
-            applied: metrics.last_applied.map(|id| id.index),
-            matched: matched(&metrics, target).map(|id| id.index),
-        }
     }
 
     /// Starts an election at the request of the leader with this vote.
@@ -244,14 +235,6 @@ impl CatchUp {
         let (goal, _) = *self.round.get_or_insert((last, now));
         last <= matched + lag_max || goal <= matched
     }
-}
-
-/// Log positions, as openraft counts them (from 0).
-pub(super) struct LogPositions {
-    pub(super) last: Option<u64>,
-    applied: Option<u64>,
-    /// The last entry that the member has.
-    pub(super) matched: Option<u64>,
 }
 
 #[cfg(test)]

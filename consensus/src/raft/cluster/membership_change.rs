@@ -23,8 +23,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Cluster;
 use super::error::ClusterError;
-use super::leadership_transfer::{CatchUp, LogPositions};
+use super::leadership_transfer::CatchUp;
 use super::peers::{ClusterRequest, MemberEntry};
+use super::replication::LogPositions;
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
 use crate::raft::Member;
 use crate::raft::raft_status::matched;
@@ -221,7 +222,7 @@ impl Cluster {
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
         let mut catch_up = CatchUp::default();
         loop {
-            let LogPositions { last, matched, .. } = self.log_positions(node);
+            let LogPositions { last, matched, .. } = self.replication.log_positions(node);
             if catch_up.is_near(last, matched, CAUGHT_UP_ENTRIES, Instant::now()) {
                 return Ok(());
             }

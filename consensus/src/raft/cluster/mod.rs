@@ -49,60 +49,50 @@
 mod append_queue;
 mod applied_everywhere;
 mod bootstrap;
-pub(crate) mod commit_notifier;
 mod departure;
 mod election;
 pub(crate) mod error;
-mod follower;
 mod forwarding;
 mod handover;
 mod health;
-mod heartbeat;
 mod leader_loss;
 mod leadership_transfer;
 mod local;
-mod log_space;
 mod membership_change;
-pub(crate) mod old_copy;
-pub(crate) mod peers;
+mod peers;
 mod read_index;
 mod read_round;
 pub(crate) mod rejoin;
+pub(crate) mod replication;
 mod rpc_handler;
-pub(crate) mod snapshot_transfer;
 mod state_check;
 mod state_repair;
 pub(crate) mod time_sync;
 mod upgrade;
 mod verdict;
-pub(crate) mod vote_round;
+mod vote_round;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use openraft::LogId;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 pub use self::append_queue::AppendQueue;
-use self::follower::{Heartbeat, PENDING_MAX};
 use self::forwarding::Forwarding;
 use self::health::{Health, Link};
-use self::heartbeat::Heartbeats;
 use self::local::Local;
 use self::peers::{NodeInfo, Peers};
 use self::read_round::ReadRounds;
+use self::replication::Replication;
 pub use self::rpc_handler::RpcHandler;
-use self::snapshot_transfer::SnapshotReceiver;
 use crate::config::{ClusterConfig, Origin, Timing};
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
 use crate::log_time::LogTime;
 use crate::parts::Parts;
-use crate::raft::codec;
-use crate::raft::network::PeerReplicators;
 use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
-use crate::status::{ClusterStatus, Fill, MemberStatus, PeerCounts, Phase, Role};
+use crate::status::{ClusterStatus, Fill, MemberStatus, Phase, Role};
 use crate::{BoxFuture, host};
 
 /// A follower that is more than this many entries behind is reported as catching up.
@@ -113,17 +103,15 @@ pub(crate) struct Cluster {
     pub(crate) local: Arc<Local>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) health: Arc<Health>,
+    pub(crate) replication: Arc<Replication>,
     origin: Option<Origin>,
-    replicators: Arc<PeerReplicators>,
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
-    pub(crate) heartbeats: Heartbeats,
     /// The read rounds of this node as leader. `catch_ups` has its rounds as follower.
     confirmations: ReadRounds,
     catch_ups: ReadRounds,
-    snapshot_receiver: SnapshotReceiver,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
     forwarding: Forwarding,
@@ -137,9 +125,6 @@ pub(crate) struct Cluster {
     archive: OnceLock<String>,
     /// Allows one membership change at a time.
     membership_lock: tokio::sync::Mutex<()>,
-    acked_heartbeats: tokio::sync::mpsc::Sender<Heartbeat>,
-    /// Permits for messages of leaders that wait for openraft, which waits for the disk.
-    pending_permits: tokio::sync::Semaphore,
 }
 
 impl Cluster {
@@ -154,27 +139,30 @@ impl Cluster {
         let local = Local::new(node, config, timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
         let health = Health::new(local.clone(), peers.clone());
+        let replication = Replication::new(
+            local.clone(),
+            peers.clone(),
+            health.clone(),
+            node.peers.clone(),
+            acked_heartbeats,
+        );
         let cluster = Arc::new(Self {
             local,
             peers,
             health,
+            replication,
             origin,
-            replicators: node.peers.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
             has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
             election_lock: tokio::sync::Mutex::default(),
-            heartbeats: Heartbeats::new(node.peers.table.clone()),
             confirmations: ReadRounds::default(),
             catch_ups: ReadRounds::default(),
-            snapshot_receiver: SnapshotReceiver::default(),
             repair_lock: Arc::default(),
             forwarding: Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
-            acked_heartbeats,
-            pending_permits: tokio::sync::Semaphore::new(PENDING_MAX),
         });
         let weak = Arc::downgrade(&cluster);
         cluster.peers.set_reporter(Box::new(move || Some(weak.upgrade()?.node_info())));
@@ -194,7 +182,7 @@ impl Cluster {
             spawn("bootstrap task", cluster.clone().maintain()),
             spawn("state check task", cluster.clone().check_states()),
             spawn("state repair task", cluster.clone().repair_state()),
-            spawn("received-heartbeat task", cluster.clone().forward_heartbeats(acked_receiver)),
+            spawn("received-heartbeat task", cluster.replication.clone().forward_heartbeats(acked_receiver)),
         ];
         (cluster, tasks)
     }
@@ -245,16 +233,11 @@ impl Cluster {
             phase,
             is_caught_up: self.local.leadership_state.is_caught_up(),
             has_quorum: self.local.leadership_state.holds_leadership()
-                && self.heartbeats.has_quorum(self.local.quorum_timeout()),
+                && self.replication.heartbeats().has_quorum(self.local.quorum_timeout()),
             since_leader_contact,
             is_leader_silent: self.local.current_leader().is_some() && self.local.leader().is_none(),
-            calls: PeerCounts {
-                heartbeats_failed: self.heartbeats.failed.load(Ordering::Relaxed),
-                appends_failed: self.replicators.appends.failed.load(Ordering::Relaxed),
-                append_times: self.replicators.appends.answered.get(),
-                connections: self.local.transport.connections(),
-            },
-            incoming_bytes: self.snapshot_receiver.bytes(),
+            calls: self.replication.counts(),
+            incoming_bytes: self.replication.snapshot_receiver().bytes(),
             is_stalled: self.local.leadership_state.readiness.is_stalled(),
             is_quarantined: self.local.is_quarantined(),
             is_removed: self.local.leadership_state.is_removed(),
@@ -262,12 +245,6 @@ impl Cluster {
             is_paused: self.local.applied_state.apply_pause.is_active(),
             agreement: self.local.applied_state.quarantine.counts(),
         }
-    }
-
-    /// Refuses incoming snapshots until the result is dropped, so that this node can store its own snapshot
-    /// at shutdown.
-    pub(crate) async fn refuse_snapshots(&self) -> impl Send {
-        self.snapshot_receiver.close().await
     }
 
     pub(crate) fn set_fill(&self, fill: Fill) {
@@ -307,14 +284,6 @@ impl Cluster {
                 () = self.local.leadership_state.wait_until_applied(index) => self.local.leadership_state.record_catch_up(since),
                 _ = stale_since.wait_for(|now| *now != Some(since)) => {}
             }
-        }
-    }
-
-    /// Records a commit index that a leader reported.
-    fn update_commit_index(&self, committed: Option<LogId<u64>>) {
-        if committed.is_some() {
-            self.local.leadership_state.record_commit_index(codec::record_index(committed));
-            self.local.leadership_state.advance_commit_index(codec::record_index(committed));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Linearizable reads (ReadIndex, Raft thesis §6.4).
 //!
-//! The leader notes its commit index, and [confirms](super::heartbeat) its leadership. The node that got the
+//! The leader notes its commit index, and confirms its leadership. The node that got the
 //! read answers when it has applied that index. The leader's applied index would not do: a follower may have
 //! applied more.
 //!
@@ -27,7 +27,7 @@ impl Cluster {
     pub(super) async fn own_read_index(self: &Arc<Self>) -> Result<u64, ReadError> {
         let round = || {
             let this = self.clone();
-            async move { this.confirm_by_heartbeats().await }
+            async move { this.replication.confirm_by_heartbeats().await }
         };
         self.confirmations.join(round).await
     }
@@ -44,7 +44,7 @@ impl Cluster {
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         // Otherwise the follower needs a heartbeat anyway, to apply that index without delay.
-        let is_announced = self.replicators.commit_notifier.of(caller).is_sent(index);
+        let is_announced = self.replication.replicators().commit_notifier.of(caller).is_sent(index);
         (is_confirmed && is_announced).then_some(index)
     }
 

@@ -1,6 +1,6 @@
 //! A member that cannot start on its files sets them aside and rejoins as an empty node, if a leader agrees.
 //!
-//! The files must be [damaged](StorageError::is_damage) or [a known old copy](super::old_copy), and the operator must
+//! The files must be [damaged](StorageError::is_damage) or a known old copy, and the operator must
 //! have [allowed](ClusterConfig::rejoins_after_damage) it.
 //!
 //! 1. The node asks its seeds for the leader, and asks the leader for its [`consent`].
@@ -43,8 +43,8 @@ use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set
 
 use super::Cluster;
 use super::error::{ClusterError, RpcError};
-use super::old_copy::can_share_log;
 use super::peers::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
+use super::replication::can_share_log;
 use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;

@@ -7,8 +7,8 @@ use vaylix_proto::ErrorReply;
 
 use super::Cluster;
 use super::error::ClusterError;
-use super::follower::storage_failure;
 use super::peers::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
+use super::replication::storage_failure;
 use crate::identity::NodeId;
 use crate::transport::{NodeIdentity, PeerCall, check_node_id, refused};
 use crate::{BoxFuture, host};
@@ -79,9 +79,11 @@ impl RpcHandler {
                     }
                     VoteRpc::Vote(request) => encode(&Box::pin(self.0.handle_vote(request)).await),
                 }),
-                PeerCall::Heartbeat => self.0.handle_heartbeat(decode(&body)?).await,
-                PeerCall::Append => Ok(encode(&Box::pin(self.0.handle_append(decode(&body)?)).await?)),
-                PeerCall::Snapshot => Box::pin(self.0.receive_snapshot(decode(&body)?)).await,
+                PeerCall::Heartbeat => self.0.replication.handle_heartbeat(decode(&body)?).await,
+                PeerCall::Append => {
+                    Ok(encode(&Box::pin(self.0.replication.handle_append(decode(&body)?)).await?))
+                }
+                PeerCall::Snapshot => Box::pin(self.0.replication.receive_snapshot(decode(&body)?)).await,
                 PeerCall::Forward => self.0.execute_forwarded(body).await,
             }
         })

@@ -12,15 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use vaylix_engine::sequence::Sequence;
-use vaylix_engine::state::StateView;
 
 use super::Cluster;
 use super::error::ClusterError;
 use super::peers::ClusterRequest;
-use super::snapshot_transfer::send_snapshot;
-use crate::host;
-use crate::limits::{PEER_REQUEST_TIME_MAX, REPAIR_IDLE_MAX};
+use super::replication::send_snapshot;
+use crate::limits::REPAIR_IDLE_MAX;
 
 /// The pause before the leader is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,7 +48,8 @@ impl Cluster {
             if let Ok(lifted) = timeout(POLL_INTERVAL, imposed.wait_for(Option::is_none)).await {
                 return lifted.map(drop).map_err(|_gone| ClusterError::Stopping);
             }
-            if self.snapshot_receiver.idle_time().min(requested_at.elapsed()) > REPAIR_IDLE_MAX {
+            if self.replication.snapshot_receiver().idle_time().min(requested_at.elapsed()) > REPAIR_IDLE_MAX
+            {
                 return Err(ClusterError::RepairStopped);
             }
         }
@@ -75,23 +73,5 @@ impl Cluster {
             }
         });
         Ok(())
-    }
-
-    /// Installs the state that the leader has sent.
-    pub(super) async fn install_state(&self, root: StateView) -> Result<(), ClusterError> {
-        let last = root.applied().map_or(0, Sequence::get);
-        let mut metrics = self.local.raft.metrics();
-        // The node applies its log also in quarantine; no client sees the result.
-        let applied = metrics.wait_for(|_| self.local.applied_state.applied_record_index() >= last);
-        match timeout(PEER_REQUEST_TIME_MAX, applied).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_gone)) => return Err(ClusterError::Stopping),
-            Err(_elapsed) => return Err(ClusterError::NotApplied(last)),
-        }
-        let (applied_state, log_store) = (self.local.applied_state.clone(), self.local.log_store.clone());
-        tracing::info!(index = last, "installing state from the leader");
-        let repaired =
-            host::blocking(move || applied_state.repair_state(root, |from, to| log_store.entries(from, to)));
-        repaired.await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
     }
 }

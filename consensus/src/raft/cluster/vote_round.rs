@@ -15,13 +15,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Vote;
 use openraft::error::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -35,32 +34,6 @@ use crate::raft::Member;
 use crate::raft::membership::is_quorum;
 use crate::transport::PeerCall;
 
-/// The answers to the requests that openraft is about to send.
-#[derive(Default)]
-pub(crate) struct VoteResponses {
-    round: Mutex<Option<VoteRound>>,
-    /// The last term in which this node asked for votes.
-    term: AtomicU64,
-}
-
-struct VoteRound {
-    request: VoteRequest<u64>,
-    responses: BTreeMap<u64, VoteResponse<u64>>,
-}
-
-impl VoteResponses {
-    /// Takes the collected answer of `node`, if it was given to exactly this request.
-    pub(crate) fn take(&self, node: u64, request: &VoteRequest<u64>) -> Option<VoteResponse<u64>> {
-        let mut round = self.round.lock();
-        round.as_mut().filter(|round| round.request == *request)?.responses.remove(&node)
-    }
-
-    /// Whether this node has asked for votes in a later term than that of `request`.
-    pub(crate) fn is_outdated(&self, request: &VoteRequest<u64>) -> bool {
-        self.term.load(Ordering::Acquire) > request.vote.leader_id.term
-    }
-}
-
 impl Cluster {
     /// Starts an election if a majority votes for this node. Returns an error when openraft has stopped.
     pub(crate) async fn run_election(self: &Arc<Self>) -> Result<(), Fatal<u64>> {
@@ -71,7 +44,7 @@ impl Cluster {
         let Some((last_vote, membership)) = self.raft_state().await else { return Ok(()) };
         let vote = Vote::new(last_vote.leader_id.term + 1, own);
         let request = VoteRequest::new(vote, self.local.last_log());
-        self.replicators.votes.term.store(vote.leader_id.term, Ordering::Release);
+        self.replication.replicators().votes.term.store(vote.leader_id.term, Ordering::Release);
         let mut calls =
             self.call_voters(&membership, &VoteRpc::Vote(request.clone()), self.health.vote_timeout());
         let collect = async {
@@ -114,7 +87,7 @@ impl Cluster {
             // Another node leads by now.
             return Ok(());
         }
-        *self.replicators.votes.round.lock() = Some(VoteRound { request, responses });
+        *self.replication.replicators().votes.round.lock() = Some((request, responses));
         self.local.raft.trigger().elect().await?;
         // openraft ignores the trigger while it leads, and it may have won an older election during this round.
         if self.local.raft.with_raft_state(move |state| *state.vote_ref() < vote).await? {

@@ -26,7 +26,7 @@ async fn uncommitted_entries_of_another_leader_end_no_node() {
             entries: Vec::new(),
             leader_commit: shared,
         };
-        follower.check_history(&request)
+        follower.replication.check_history(&request)
     };
     check(own.leader_id.node_id - 1).expect("openraft tells a deposed leader of the later vote");
     check(own.leader_id.node_id + 1).expect_err("openraft would take the entry for its own");

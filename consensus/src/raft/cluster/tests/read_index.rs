@@ -39,7 +39,7 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
         !confirms(follower.local.id(), Some(Vote::new(leadership.term - 1, leader.local.id()))),
         "an earlier term"
     );
-    leader.replicators.commit_notifier.of(7).mark_sent(u64::MAX);
+    leader.replication.replicators().commit_notifier.of(7).mark_sent(u64::MAX);
     assert!(!confirms(7, vote), "not a voter");
     leader.local.leadership_state.resign(leadership);
     assert!(!confirms(follower.local.id(), vote), "the leadership has ended");

@@ -27,7 +27,7 @@ async fn start_apart() -> Trio {
 }
 
 fn round_trip(trio: &Trio) -> Option<Duration> {
-    trio.rpc_handler(0).0.quorum_round_trip()
+    trio.rpc_handler(0).0.replication.quorum_round_trip()
 }
 
 fn in_flight(trio: &Trio) -> u64 {

@@ -1,12 +1,12 @@
-//! Heartbeats, which also confirm the leadership for [linearizable reads](super::read_index).
+//! Heartbeats, which also confirm the leadership for [linearizable reads](crate::raft::cluster::read_index).
 //!
 //! One task per peer sends a heartbeat at every interval, and at once when a read waits for confirmation. Reads send
-//! nothing themselves: each [group](super::read_round) takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.
+//! nothing themselves: each group takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.
 //! When a majority has acknowledged heartbeats with a read id or later ones, all reads up to it are confirmed. One
 //! round serves any number of reads.
 //!
 //! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`) or
-//! it has [resigned](super::handover).
+//! it has [resigned](crate::raft::cluster::handover).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,13 +20,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Cluster;
-use super::local::{AbortOnDrop, leads};
-use super::peers::{MemberEntry, PeerTable, RaftResponse};
+use super::Replication;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
+use crate::raft::cluster::local::{AbortOnDrop, leads};
+use crate::raft::cluster::peers::{MemberEntry, PeerTable, RaftResponse};
 use crate::raft::{Member, TypeConfig, codec, raft_status};
+use crate::status::PeerCounts;
 use crate::transport::{Peer, PeerCall};
 
 /// The heartbeats of this node while it leads.
@@ -38,7 +39,7 @@ pub(crate) struct Heartbeats {
     /// The newest read id for which a majority has confirmed the leadership.
     confirmed: watch::Sender<ReadConfirmation>,
     /// Heartbeats that were not answered, since the start.
-    pub(crate) failed: AtomicU64,
+    failed: AtomicU64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -71,7 +72,7 @@ struct PeerHeartbeat {
 }
 
 impl Heartbeats {
-    pub(super) fn new(peer_table: Arc<PeerTable>) -> Self {
+    pub(crate) fn new(peer_table: Arc<PeerTable>) -> Self {
         Self { peer_table, ..Self::default() }
     }
 
@@ -90,12 +91,12 @@ impl Heartbeats {
     }
 
     /// When this node sent the last heartbeat of its current leadership.
-    pub(super) fn last_heartbeat_sent(&self) -> Option<Instant> {
+    pub(crate) fn last_heartbeat_sent(&self) -> Option<Instant> {
         self.state.lock().last_sent
     }
 
     /// Updates the leadership, the voters and the peers. A new leadership begins without any acknowledgement.
-    pub(super) fn update(
+    pub(crate) fn update(
         &self,
         leadership: Option<LeaderId>,
         voters: Vec<BTreeSet<u64>>,
@@ -174,10 +175,10 @@ impl HeartbeatState {
     }
 }
 
-impl Cluster {
+impl Replication {
     /// Returns the read index, when a majority has confirmed after the call that this node leads. Before the call, no
     /// node has applied an entry after that index.
-    pub(super) async fn confirm_by_heartbeats(&self) -> Result<u64, ReadError> {
+    pub(crate) async fn confirm_by_heartbeats(&self) -> Result<u64, ReadError> {
         let Some(leadership) = self.wait_for_leadership().await else { return Err(self.local.not_leader()) };
         let state = &self.local.leadership_state;
         let index =
@@ -240,14 +241,14 @@ impl Cluster {
     }
 
     /// Whether this leader may keep its followers from electing another one.
-    pub(super) fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
+    pub(crate) fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
         self.heartbeats.is_disk_live(leadership, self.health.disk_timeout())
             && !self.local.leadership_state.has_resigned(leadership)
     }
 
     /// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
     /// openraft does not respond while a large entry is written, but the log makes progress then.
-    pub(super) fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
+    pub(crate) fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
         self.heartbeats.record_disk_liveness(leadership, self.local.log_store.last_progress().into());
         let this = self.clone();
         self.local.raft.external_request(move |state| {
@@ -317,7 +318,7 @@ impl Cluster {
     }
 
     /// Keeps one of the `tasks` for each other member while this node leads.
-    pub(super) fn update_heartbeats(
+    pub(crate) fn update_heartbeats(
         self: &Arc<Self>,
         tasks: &mut BTreeMap<(LeaderId, u64, Peer), AbortOnDrop>,
         leadership: Option<LeaderId>,
@@ -333,6 +334,15 @@ impl Cluster {
             tasks.entry(key).or_insert_with_key(|(leadership, node, peer)| {
                 AbortOnDrop(tokio::spawn(self.clone().heartbeat_loop(*leadership, *node, peer.clone())))
             });
+        }
+    }
+
+    pub(crate) fn counts(&self) -> PeerCounts {
+        PeerCounts {
+            heartbeats_failed: self.heartbeats.failed.load(Ordering::Relaxed),
+            appends_failed: self.replicators.appends.failed.load(Ordering::Relaxed),
+            append_times: self.replicators.appends.answered.get(),
+            connections: self.local.transport.connections(),
         }
     }
 }

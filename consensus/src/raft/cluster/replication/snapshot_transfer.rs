@@ -11,7 +11,7 @@
 //! covers or conflicts with. After a crash in between, the next start does that (`conflicting_log`).
 //!
 //! The follower then frees its own state, and loads the stored one: it needs the memory of one state. An
-//! empty node decodes the state while it arrives instead. Only a [repair](super::state_repair) decodes the
+//! empty node decodes the state while it arrives instead. Only a [repair](crate::raft::cluster::state_repair) decodes the
 //! state beside the present one.
 
 use std::hash::{BuildHasher, RandomState};
@@ -34,18 +34,20 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::StateView;
 use vaylix_proto::ErrorReply;
 
-use super::Cluster;
-use super::peers::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
+use super::Replication;
 use crate::limits::{
-    INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
-    SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,
+    INSTALL_TIME_MAX, PEER_REQUEST_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX,
+    SNAPSHOT_CHUNKS_WAITING_MAX, SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX,
+    SNAPSHOT_RETRY_INTERVAL,
 };
 use crate::raft::applied_state::Meta;
+use crate::raft::cluster::error::ClusterError;
+use crate::raft::cluster::peers::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
 use crate::raft::sent_snapshots::SentSnapshots;
 use crate::raft::{Image, TypeConfig, codec};
 use crate::send_window::SendWindow;
 use crate::transport::{self, Peer, PeerCall, PeerTransport, refused};
-use crate::{BoxFuture, throttle};
+use crate::{BoxFuture, host, throttle};
 
 /// A fast level: the data is mostly text and small numbers.
 const ZSTD_LEVEL: i32 = 1;
@@ -67,20 +69,12 @@ pub(crate) struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     /// Received bytes of the snapshot, if one is being received.
-    pub(super) fn bytes(&self) -> Option<u64> {
+    pub(crate) fn bytes(&self) -> Option<u64> {
         Some(self.bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// Drops a partial snapshot whose transfer has been idle for [`SNAPSHOT_RESUME_TIME_MAX`].
-    pub(super) async fn expire(&self) {
-        if self.idle_time() >= SNAPSHOT_RESUME_TIME_MAX {
-            *self.partial.lock().await = None;
-            self.bytes.store(0, Ordering::Relaxed);
-        }
-    }
-
     /// Drops a partial snapshot that was meant to replace the log. It keeps this node from storing its own snapshots.
-    pub(super) fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         // The lock is held while a message of the transfer is handled, and then the transfer goes on.
         if let Ok(mut partial) = self.partial.try_lock()
             && partial.take_if(|partial| !partial.is_repair).is_some()
@@ -89,8 +83,9 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Drops a partial snapshot, and takes no message of a transfer while the result lives.
-    pub(super) async fn close(&self) -> impl Send {
+    /// Drops a partial snapshot, and takes no message of a transfer while the result lives, so that this
+    /// node can store its own snapshot at shutdown.
+    pub(crate) async fn close(&self) -> impl Send {
         let mut partial = self.partial.lock().await;
         *partial = None;
         partial
@@ -102,7 +97,7 @@ impl SnapshotReceiver {
     }
 
     /// Time since the last message of a transfer.
-    pub(super) fn idle_time(&self) -> Duration {
+    pub(crate) fn idle_time(&self) -> Duration {
         self.last_message.lock().map_or(Duration::MAX, |at| at.elapsed())
     }
 }
@@ -132,9 +127,9 @@ impl PartialSnapshot {
     }
 }
 
-impl Cluster {
+impl Replication {
     /// Handles one message of a transfer.
-    pub(super) async fn receive_snapshot(
+    pub(crate) async fn receive_snapshot(
         &self,
         request: InstallSnapshotRequest,
     ) -> Result<Bytes, ErrorReply> {
@@ -262,6 +257,33 @@ impl Cluster {
             Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
             Ok(_) => Ok(InstallSnapshotResponse::Installed),
             Err(error) => Err(refused(error.to_string())),
+        }
+    }
+
+    /// Installs the state that the leader has sent.
+    async fn install_state(&self, root: StateView) -> Result<(), ClusterError> {
+        let last = root.applied().map_or(0, Sequence::get);
+        let mut metrics = self.local.raft.metrics();
+        // The node applies its log also in quarantine; no client sees the result.
+        let applied = metrics.wait_for(|_| self.local.applied_state.applied_record_index() >= last);
+        match timeout(PEER_REQUEST_TIME_MAX, applied).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_gone)) => return Err(ClusterError::Stopping),
+            Err(_elapsed) => return Err(ClusterError::NotApplied(last)),
+        }
+        let (applied_state, log_store) = (self.local.applied_state.clone(), self.local.log_store.clone());
+        tracing::info!(index = last, "installing state from the leader");
+        let repaired =
+            host::blocking(move || applied_state.repair_state(root, |from, to| log_store.entries(from, to)));
+        repaired.await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
+    }
+
+    /// Drops the snapshots whose transfers have been idle for too long to resume.
+    pub(crate) async fn expire_snapshots(&self) {
+        self.local.applied_state.expire_outgoing_snapshot();
+        if self.snapshot_receiver.idle_time() >= SNAPSHOT_RESUME_TIME_MAX {
+            *self.snapshot_receiver.partial.lock().await = None;
+            self.snapshot_receiver.bytes.store(0, Ordering::Relaxed);
         }
     }
 }

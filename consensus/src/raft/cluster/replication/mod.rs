@@ -1,17 +1,32 @@
-//! A follower handles the heartbeats and appends of its leader.
+//! Appends, heartbeats and snapshot transfers. This file has the follower's side of the first two.
+
+mod commit_notifier;
+mod heartbeat;
+mod log_space;
+mod network;
+mod old_copy;
+mod snapshot_transfer;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::LogId;
 use openraft::error::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use vaylix_engine::error::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
-use super::Cluster;
-use super::peers::encode;
+use self::heartbeat::Heartbeats;
+pub(crate) use self::network::{Network, PeerReplicators};
+pub(crate) use self::old_copy::{can_share_log, check_marker};
+use self::snapshot_transfer::SnapshotReceiver;
+pub(crate) use self::snapshot_transfer::send_snapshot;
+use super::health::Health;
+use super::local::Local;
+use super::peers::{Peers, encode};
 use crate::leadership::LeaderId;
+use crate::raft::raft_status::matched;
 use crate::raft::{TypeConfig, codec};
 use crate::transport::refused;
 
@@ -19,10 +34,47 @@ use crate::transport::refused;
 /// leader repeats those that are not answered, so they would pile up while the disk hangs.
 pub(super) const PENDING_MAX: usize = 16;
 
-impl Cluster {
+/// A heartbeat: an AppendEntries request without entries.
+pub(super) type Heartbeat = AppendEntriesRequest<TypeConfig>;
+
+/// What openraft answers to an AppendEntries request.
+type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>>;
+
+pub(crate) struct Replication {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    health: Arc<Health>,
+    replicators: Arc<PeerReplicators>,
+    heartbeats: Heartbeats,
+    snapshot_receiver: SnapshotReceiver,
+    acked_heartbeats: mpsc::Sender<Heartbeat>,
+    /// Permits for messages of leaders that wait for openraft, which waits for the disk.
+    pending_permits: Semaphore,
+}
+
+impl Replication {
+    pub(super) fn new(
+        local: Arc<Local>,
+        peers: Arc<Peers>,
+        health: Arc<Health>,
+        replicators: Arc<PeerReplicators>,
+        acked_heartbeats: mpsc::Sender<Heartbeat>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local,
+            peers,
+            health,
+            heartbeats: Heartbeats::new(replicators.table.clone()),
+            replicators,
+            snapshot_receiver: SnapshotReceiver::default(),
+            acked_heartbeats,
+            pending_permits: Semaphore::new(PENDING_MAX),
+        })
+    }
+
     /// Handles a heartbeat, which also asks whether the sender still leads (ReadIndex). A node whose last vote is for
     /// the sender acknowledges it at once, without waiting for the disk.
-    pub(super) async fn handle_heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn handle_heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
         self.check_history(&heartbeat)?;
         let leader = LeaderId::from(heartbeat.vote.leader_id);
         if self.local.leadership_state.last_vote() == Some(leader) {
@@ -47,7 +99,7 @@ impl Cluster {
         Ok(encode(&answer))
     }
 
-    pub(super) async fn handle_append(
+    pub(crate) async fn handle_append(
         &self,
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResult, ErrorReply> {
@@ -89,7 +141,7 @@ impl Cluster {
     }
 
     /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
-    pub(super) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<Heartbeat>) {
+    pub(crate) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<Heartbeat>) {
         while let Some(heartbeat) = heartbeats.recv().await {
             let answer = self.local.raft.append_entries(heartbeat).await;
             self.check_heartbeat_answer(&answer);
@@ -98,13 +150,37 @@ impl Cluster {
             }
         }
     }
+
+    /// Records a commit index that a leader reported.
+    fn update_commit_index(&self, committed: Option<LogId<u64>>) {
+        if committed.is_some() {
+            self.local.leadership_state.record_commit_index(codec::record_index(committed));
+            self.local.leadership_state.advance_commit_index(codec::record_index(committed));
+        }
+    }
+
+    pub(crate) fn log_positions(&self, target: u64) -> LogPositions {
+        let metrics = self.local.raft.metrics();
+        let metrics = metrics.borrow();
+        LogPositions {
+            last: metrics.last_log_index,
+            applied: metrics.last_applied.map(|id| id.index),
+            matched: matched(&metrics, target).map(|id| id.index),
+        }
+    }
+
+    pub(crate) fn replicators(&self) -> &PeerReplicators {
+        &self.replicators
+    }
+
+    pub(crate) fn heartbeats(&self) -> &Heartbeats {
+        &self.heartbeats
+    }
+
+    pub(crate) fn snapshot_receiver(&self) -> &SnapshotReceiver {
+        &self.snapshot_receiver
+    }
 }
-
-/// A heartbeat: an AppendEntries request without entries.
-pub(super) type Heartbeat = AppendEntriesRequest<TypeConfig>;
-
-/// What openraft answers to an AppendEntries request.
-pub(super) type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>>;
 
 /// Validates the entries of a leader, because neither openraft nor the log does.
 fn validate_append_entries(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ErrorReply> {
@@ -119,6 +195,14 @@ fn validate_append_entries(request: &AppendEntriesRequest<TypeConfig>) -> Result
     Ok(())
 }
 
-pub(super) fn storage_failure(error: &StorageError) -> ErrorReply {
+pub(crate) fn storage_failure(error: &StorageError) -> ErrorReply {
     ErrorReply::new(error.code(), error.to_string())
+}
+
+/// Log positions, as openraft counts them (from 0).
+pub(crate) struct LogPositions {
+    pub(crate) last: Option<u64>,
+    pub(crate) applied: Option<u64>,
+    /// The last entry that the member has.
+    pub(crate) matched: Option<u64>,
 }

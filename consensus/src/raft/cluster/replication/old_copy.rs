@@ -7,7 +7,7 @@
 //! A node that lacks entries which it had acknowledged must never vote again: together with a node that never had
 //! them, it could elect a leader without them. Only the leader that got the acknowledgement can tell, and that leader may
 //! be gone at the next start. So the node stops voting, turns its vote into a marker, and exits. A start on that marker
-//! fails, or [rejoins](super::rejoin) under a new id. A crash before the marker is durable leaves an old copy that
+//! fails, or rejoins under a new id. A crash before the marker is durable leaves an old copy that
 //! nothing has detected, as before the heartbeat.
 
 use std::cmp::Ordering;
@@ -17,8 +17,7 @@ use openraft::{EntryPayload, LogId};
 use vaylix_engine::{DataDir, StorageError, vote};
 use vaylix_proto::{Code, ErrorReply};
 
-use super::Cluster;
-use super::follower::AppendResult;
+use super::{AppendResult, Replication};
 use crate::error::StartError;
 use crate::fatal::{exit_for_restart, refuse_data};
 use crate::raft::TypeConfig;
@@ -33,7 +32,7 @@ const OTHER_HISTORY: &str = "SRV-030 this node has applied writes that its leade
      data. To keep these writes, stop all nodes and follow the quorum loss procedure to recover from this \
      node. To discard them, start this node with an empty data directory";
 
-impl Cluster {
+impl Replication {
     /// Compares the last committed entry with the entries that a request of a leader names.
     ///
     /// # Errors
@@ -121,7 +120,7 @@ impl Cluster {
 ///
 /// Terms are not enough: nodes on old copies can elect a second leader in a term that they have forgotten. openraft orders
 /// the two by node id, and panics if a later leader commits an earlier index.
-pub(super) fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
+pub(crate) fn can_share_log(one: LogId<u64>, other: LogId<u64>) -> bool {
     match one.index.cmp(&other.index) {
         Ordering::Less => one.leader_id <= other.leader_id,
         Ordering::Equal => one.leader_id == other.leader_id,

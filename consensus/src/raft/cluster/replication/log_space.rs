@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
 
-use super::Cluster;
+use super::Replication;
 use crate::limits::FREEING_BATCH_BYTES_MAX;
 use crate::raft::{TypeConfig, codec};
 use crate::snapshots::LOG_BYTES_MIN;
 
-impl Cluster {
+impl Replication {
     /// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
     /// removed any.
     pub(super) async fn trim_to_space(

@@ -31,15 +31,14 @@ use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
 use self::append_state::{AppendAnswer, AppendKey, AppendState, InFlightAppend};
+use super::commit_notifier::{CommitNotifier, PeerCommitIndex};
+use super::snapshot_transfer::send_snapshot;
 use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
 use crate::raft::applied_state::AppliedState;
-use crate::raft::cluster::commit_notifier::{CommitNotifier, PeerCommitIndex};
 use crate::raft::cluster::peers::{PeerTable, RaftResponse, VoteRpc, encode};
-use crate::raft::cluster::snapshot_transfer::send_snapshot;
-use crate::raft::cluster::vote_round::VoteResponses;
 use crate::raft::{Member, TypeConfig, codec};
 use crate::transport::{Peer, PeerCall, PeerTransport};
 
@@ -414,6 +413,30 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
     fn backoff(&self) -> Backoff {
         let pauses = std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)));
         Backoff::new(pauses)
+    }
+}
+
+/// The votes that an election has collected for the requests that openraft is about to send.
+#[derive(Default)]
+pub(crate) struct VoteResponses {
+    pub(crate) round: Mutex<Option<VoteRound>>,
+    /// The last term in which this node asked for votes.
+    pub(crate) term: AtomicU64,
+}
+
+type VoteRound = (VoteRequest<u64>, BTreeMap<u64, VoteResponse<u64>>);
+
+impl VoteResponses {
+    /// Takes the collected answer of `node`, if it was given to exactly this request.
+    pub(crate) fn take(&self, node: u64, request: &VoteRequest<u64>) -> Option<VoteResponse<u64>> {
+        let mut round = self.round.lock();
+        let (_, responses) = round.as_mut().filter(|(asked, _)| asked == request)?;
+        responses.remove(&node)
+    }
+
+    /// Whether this node has asked for votes in a later term than that of `request`.
+    pub(crate) fn is_outdated(&self, request: &VoteRequest<u64>) -> bool {
+        self.term.load(Ordering::Acquire) > request.vote.leader_id.term
     }
 }
 
