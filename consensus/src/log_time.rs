@@ -12,7 +12,7 @@
 //!
 //! - Every node keeps this time, and a new leader continues with its own. A stamp only moves a follower's
 //!   time forward, because an older stamp may just have arrived late. After an old stamp, the follower asks
-//!   the leader whether the log has slowed down (`raft::cluster::time_sync`).
+//!   the leader whether the log has slowed down (`raft::cluster::reads::time_sync`).
 //! - A node that has just started does not know the time of the log, since its last stamp may be old. A standalone node
 //!   takes its clock, but never less than the last stamp. A cluster member asks the others.
 //! - On each node this time never goes back. Where it would, it stands still.

@@ -280,16 +280,16 @@ impl Node {
                 let cluster = self.0.cluster.as_ref().ok_or(ReadError::Closed);
                 match leadership_state.may_read(consistency) {
                     MayRead::Now => return Ok(self.local()),
-                    MayRead::AfterQuorum => match cluster?.catch_up_as_leader().await {
+                    MayRead::AfterQuorum => match cluster?.reads.catch_up_as_leader().await {
                         Ok(()) => return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time)),
                         Err(ReadError::NotLeader { .. }) => {}
                         Err(error) => return Err(error),
                     },
                     MayRead::AfterLeader => {
-                        cluster?.catch_up_with_leader().await?;
+                        cluster?.reads.catch_up_with_leader().await?;
                         return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time));
                     }
-                    MayRead::AfterStepDown => cluster?.wait_until_caught_up_after_step_down().await,
+                    MayRead::AfterStepDown => cluster?.reads.wait_until_caught_up_after_step_down().await,
                     MayRead::No(NoRead::Closed) => return Err(ReadError::Closed),
                     MayRead::No(NoRead::Quarantined) => return Err(ReadError::Quarantined),
                     MayRead::No(NoRead::Removed) => return Err(ReadError::Removed),
@@ -505,7 +505,7 @@ impl Node {
     /// What the leader reports of its control plane and of the members; `None` when there is no leader, or it does not
     /// answer in time.
     pub fn query_leader(&self) -> BoxFuture<'_, Option<LeaderReport>> {
-        Box::pin(async move { self.0.cluster.as_ref()?.query_leader().await })
+        Box::pin(async move { self.0.cluster.as_ref()?.reads.query_leader().await })
     }
 
     /// Sets what this node puts into its [`LeaderReport`] while it leads.
@@ -540,7 +540,7 @@ impl Node {
 
     /// The leader, if it is another node that executes forwarded requests.
     pub fn forward_target(&self) -> BoxFuture<'_, Option<ForwardTarget>> {
-        Box::pin(async move { self.0.cluster.as_ref()?.forward_target().await })
+        Box::pin(async move { self.0.cluster.as_ref()?.reads.forward_target().await })
     }
 
     /// Sends a client's request to `leader` for execution, and returns the response.
@@ -555,7 +555,7 @@ impl Node {
     ) -> BoxFuture<'a, Result<Bytes, Unreachable>> {
         Box::pin(async move {
             match &self.0.cluster {
-                Some(cluster) => cluster.forward(leader, request, timeout).await,
+                Some(cluster) => cluster.reads.forward(leader, request, timeout).await,
                 None => Err(Unreachable::new("this node has no peers")),
             }
         })
@@ -574,14 +574,14 @@ impl Node {
         Box::pin(async move {
             let cluster =
                 self.0.cluster.as_ref().ok_or_else(|| Unreachable::new("this node has no peers"))?;
-            cluster.ask_member(node, request, timeout).await
+            cluster.reads.ask_member(node, request, timeout).await
         })
     }
 
     /// Sends this leader's commit index to its followers at once.
     pub fn announce_commit(&self) {
         if let Some(cluster) = &self.0.cluster {
-            cluster.announce_commit();
+            cluster.reads.announce_commit();
         }
     }
 
@@ -590,7 +590,7 @@ impl Node {
     pub fn members_behind(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             let Some(cluster) = &self.0.cluster else { return Vec::new() };
-            cluster.members_behind().await
+            cluster.reads.members_behind().await
         })
     }
 
@@ -604,14 +604,14 @@ impl Node {
     pub fn catch_up_to(&self, index: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(cluster) = &self.0.cluster else { return false };
-            cluster.wait_until_applied(index).await.is_ok()
+            cluster.reads.wait_until_applied(index).await.is_ok()
         })
     }
 
     /// Sets the handler that executes forwarded requests while this node leads.
     pub fn set_forward_handler(&self, handler: ForwardHandler) {
         if let Some(cluster) = &self.0.cluster {
-            cluster.set_forward_handler(handler);
+            cluster.reads.set_forward_handler(handler);
         }
     }
 

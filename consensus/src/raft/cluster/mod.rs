@@ -47,12 +47,10 @@
 //!   ends its leadership.
 
 mod append_queue;
-mod applied_everywhere;
 mod bootstrap;
 mod departure;
 mod election;
 pub(crate) mod error;
-mod forwarding;
 mod handover;
 mod health;
 mod leader_loss;
@@ -60,14 +58,12 @@ mod leadership_transfer;
 mod local;
 mod membership_change;
 mod peers;
-mod read_index;
-mod read_round;
+pub(crate) mod reads;
 pub(crate) mod rejoin;
 pub(crate) mod replication;
 mod rpc_handler;
 mod state_check;
 mod state_repair;
-pub(crate) mod time_sync;
 mod upgrade;
 mod verdict;
 mod vote_round;
@@ -79,11 +75,10 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 pub use self::append_queue::AppendQueue;
-use self::forwarding::Forwarding;
 use self::health::{Health, Link};
 use self::local::Local;
 use self::peers::{NodeInfo, Peers};
-use self::read_round::ReadRounds;
+use self::reads::Reads;
 use self::replication::Replication;
 pub use self::rpc_handler::RpcHandler;
 use crate::config::{ClusterConfig, Origin, Timing};
@@ -104,17 +99,14 @@ pub(crate) struct Cluster {
     pub(crate) peers: Arc<Peers>,
     pub(crate) health: Arc<Health>,
     pub(crate) replication: Arc<Replication>,
+    pub(crate) reads: Arc<Reads>,
     origin: Option<Origin>,
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
-    /// The read rounds of this node as leader. `catch_ups` has its rounds as follower.
-    confirmations: ReadRounds,
-    catch_ups: ReadRounds,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
-    forwarding: Forwarding,
     /// See [`NodeInfo::called_by`].
     survivor: OnceLock<String>,
     /// See [`NodeInfo::has_founding_file`].
@@ -146,11 +138,13 @@ impl Cluster {
             node.peers.clone(),
             acked_heartbeats,
         );
+        let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let cluster = Arc::new(Self {
             local,
             peers,
             health,
             replication,
+            reads,
             origin,
             leader_disconnected: tokio::sync::Notify::new(),
             survivor: OnceLock::new(),
@@ -158,10 +152,7 @@ impl Cluster {
             has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
             election_lock: tokio::sync::Mutex::default(),
-            confirmations: ReadRounds::default(),
-            catch_ups: ReadRounds::default(),
             repair_lock: Arc::default(),
-            forwarding: Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
         });
         let weak = Arc::downgrade(&cluster);
@@ -171,14 +162,14 @@ impl Cluster {
         let tasks = vec![
             spawn("heartbeat task", cluster.clone().lead()),
             spawn("connection task", cluster.peers.clone().keep_connections_open()),
-            spawn("catch-up task", cluster.clone().catch_up_after_step_down()),
+            spawn("catch-up task", cluster.reads.clone().catch_up_after_step_down()),
             spawn("election task", cluster.clone().run_election_timer()),
             spawn("handover task", cluster.clone().run_handover()),
             spawn("stall task", cluster.health.clone().detect_stalls()),
             spawn("reachability task", cluster.health.clone().poll_link()),
             spawn("leader loss task", cluster.clone().detect_leader_loss()),
             spawn("disk speed task", cluster.health.clone().measure_disk()),
-            spawn("time task", cluster.clone().sync_time()),
+            spawn("time task", cluster.reads.clone().sync_time()),
             spawn("bootstrap task", cluster.clone().maintain()),
             spawn("state check task", cluster.clone().check_states()),
             spawn("state repair task", cluster.clone().repair_state()),
@@ -251,42 +242,6 @@ impl Cluster {
         *self.fill.lock() = Some(fill);
     }
 
-    /// Returns when this former leader has caught up with its successor, or one minimum election timeout
-    /// after it stepped down.
-    pub(crate) async fn wait_until_caught_up_after_step_down(&self) {
-        let mut stale_since = self.local.leadership_state.watch_stale_since();
-        let since = *stale_since.borrow();
-        if let Some(since) = since {
-            let known = stale_since.wait_for(Option::is_none);
-            drop(tokio::time::timeout_at(since + self.local.timing.election_min, known).await);
-        }
-    }
-
-    /// After every loss of leadership, catches up with the next leader, so that this node may answer reads again.
-    async fn catch_up_after_step_down(self: Arc<Self>) {
-        let mut stale_since = self.local.leadership_state.watch_stale_since();
-        let mut metrics = self.local.raft.server_metrics();
-        loop {
-            let since = match stale_since.wait_for(Option::is_some).await {
-                Ok(since) => since.expect("that was waited for"),
-                Err(_gone) => return,
-            };
-            metrics.mark_unchanged();
-            let Ok(index) = self.ask_read_index().await else {
-                // There may be no leader yet.
-                let changed = tokio::time::timeout(self.local.timing.heartbeat, metrics.changed()).await;
-                if matches!(changed, Ok(Err(_gone))) {
-                    return;
-                }
-                continue;
-            };
-            tokio::select! {
-                () = self.local.leadership_state.wait_until_applied(index) => self.local.leadership_state.record_catch_up(since),
-                _ = stale_since.wait_for(|now| *now != Some(since)) => {}
-            }
-        }
-    }
-
     pub(crate) fn is_newcomer(&self) -> bool {
         !self.local.is_initialized() && !self.restores()
     }
@@ -322,8 +277,8 @@ impl Cluster {
             heard: led.map(|member| self.health.member_contact(member, status.last_index)).collect(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(host::wall_ms()),
-            forwards: self.executes_forwarded(),
-            forwards_commands: self.executes_forwarded(),
+            forwards: self.reads.executes_forwarded(),
+            forwards_commands: self.reads.executes_forwarded(),
             restores: self.restores(),
             restores_chosen: self.restores_chosen(),
             called_by: self.survivor(),

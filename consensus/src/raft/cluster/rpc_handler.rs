@@ -67,7 +67,7 @@ impl RpcHandler {
                 PeerCall::Ask => {
                     let request = decode(&body)?;
                     if matches!(request, ClusterRequest::ReadIndex)
-                        && let Some(index) = self.0.confirm_by_request(caller.node(), &body)
+                        && let Some(index) = self.0.reads.confirm_by_request(caller.node(), &body)
                     {
                         return Ok(encode(&ClusterResponse::ReadIndex(index)));
                     }
@@ -84,7 +84,7 @@ impl RpcHandler {
                     Ok(encode(&Box::pin(self.0.replication.handle_append(decode(&body)?)).await?))
                 }
                 PeerCall::Snapshot => Box::pin(self.0.replication.receive_snapshot(decode(&body)?)).await,
-                PeerCall::Forward => self.0.execute_forwarded(body).await,
+                PeerCall::Forward => self.0.reads.execute_forwarded(body).await,
             }
         })
     }
@@ -122,7 +122,7 @@ impl RpcHandler {
     async fn handle(&self, request: ClusterRequest) -> ClusterResponse {
         let done = match request {
             ClusterRequest::NodeInfo => return ClusterResponse::NodeInfo(Box::new(self.0.node_info())),
-            ClusterRequest::ReadIndex => match self.0.own_read_index().await {
+            ClusterRequest::ReadIndex => match self.0.reads.own_read_index().await {
                 Ok(index) => return ClusterResponse::ReadIndex(index),
                 Err(error) => Err(ClusterError::failed(error)),
             },
@@ -142,7 +142,7 @@ impl RpcHandler {
     /// process has ended.
     pub fn connection_ended(&self, caller: &NodeIdentity) {
         if let Some(node) = caller.node() {
-            self.0.forget_forward_target(node);
+            self.0.reads.forget_forward_target(node);
             self.0.peer_disconnected(node.get());
         }
     }

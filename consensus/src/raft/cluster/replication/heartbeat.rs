@@ -1,4 +1,4 @@
-//! Heartbeats, which also confirm the leadership for [linearizable reads](crate::raft::cluster::read_index).
+//! Heartbeats, which also confirm the leadership for [linearizable reads](crate::raft::cluster::reads).
 //!
 //! One task per peer sends a heartbeat at every interval, and at once when a read waits for confirmation. Reads send
 //! nothing themselves: each group takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.

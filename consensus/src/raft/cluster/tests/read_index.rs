@@ -26,7 +26,7 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
     let leadership = leader.local.leadership_state.may_write().unwrap();
     let confirms = |node, vote: Option<Vote<u64>>| {
         let request = [encode(&ClusterRequest::ReadIndex), vote.as_ref().map(encode).unwrap_or_default()];
-        leader.confirm_by_request(NodeId::new(node), &request.concat()).is_some()
+        leader.reads.confirm_by_request(NodeId::new(node), &request.concat()).is_some()
     };
     let vote = Some(leadership.vote());
     assert!(confirms(follower.local.id(), vote));

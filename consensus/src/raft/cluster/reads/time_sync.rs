@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::Cluster;
+use super::Reads;
 use crate::host;
 
 /// The minimum interval between a follower's comparisons of its time with the leader's. On a distant
@@ -21,9 +21,9 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 /// A larger difference between the time and the last stamp is logged.
 const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
 
-impl Cluster {
+impl Reads {
     /// Runs until the node stops.
-    pub(super) async fn sync_time(self: Arc<Self>) {
+    pub(crate) async fn sync_time(self: Arc<Self>) {
         let log_time = &self.local.leadership_state.log_time;
         while !log_time.is_known() {
             let asked = Instant::now();

@@ -8,6 +8,11 @@
 //! arrived, so that vote proves what its acknowledgement of a heartbeat would. If the two nodes are a quorum, as in a
 //! cluster of three, the leader responds without heartbeats. Releases up to 0.14 neither send nor read the vote.
 
+mod applied_everywhere;
+mod forwarding;
+mod read_round;
+mod time_sync;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -15,16 +20,42 @@ use openraft::Vote;
 use serde::Deserialize as _;
 use tokio::time::{sleep, timeout};
 
-use super::Cluster;
-use super::peers::{ClusterRequest, ClusterResponse, decode, encode};
+use self::forwarding::Forwarding;
+use self::read_round::ReadRounds;
+pub(crate) use self::time_sync::log_jump;
+use super::health::Health;
+use super::local::Local;
+use super::peers::{ClusterRequest, ClusterResponse, Peers, decode, encode};
+use super::replication::Replication;
 use crate::error::ReadError;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::transport::PeerCall;
 
-impl Cluster {
+pub(crate) struct Reads {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    health: Arc<Health>,
+    replication: Arc<Replication>,
+    /// The read rounds of this node as leader. `catch_ups` has its rounds as follower.
+    confirmations: ReadRounds,
+    catch_ups: ReadRounds,
+    forwarding: Forwarding,
+}
+
+impl Reads {
+    pub(super) fn new(
+        local: Arc<Local>,
+        peers: Arc<Peers>,
+        health: Arc<Health>,
+        replication: Arc<Replication>,
+    ) -> Arc<Self> {
+        let (confirmations, catch_ups, forwarding) = Default::default();
+        Arc::new(Self { local, peers, health, replication, confirmations, catch_ups, forwarding })
+    }
+
     /// The read index of this leader, for a read that begins now.
-    pub(super) async fn own_read_index(self: &Arc<Self>) -> Result<u64, ReadError> {
+    pub(crate) async fn own_read_index(self: &Arc<Self>) -> Result<u64, ReadError> {
         let round = || {
             let this = self.clone();
             async move { this.replication.confirm_by_heartbeats().await }
@@ -49,7 +80,7 @@ impl Cluster {
     }
 
     /// Asks the leader for its read index.
-    pub(super) async fn ask_read_index(&self) -> Result<u64, ReadError> {
+    async fn ask_read_index(&self) -> Result<u64, ReadError> {
         let leader = self.local.leader().filter(|id| *id != self.local.id());
         let leader = leader.and_then(|id| self.peers.member(id));
         let Some(leader) = leader else { return Err(self.local.not_leader()) };
@@ -124,5 +155,41 @@ impl Cluster {
     /// An entry that a read has waited for may have shown that the state is wrong.
     fn check_quarantine(&self) -> Result<(), ReadError> {
         if self.local.is_quarantined() { Err(ReadError::Quarantined) } else { Ok(()) }
+    }
+
+    /// Returns when this former leader has caught up with its successor, or one minimum election timeout
+    /// after it stepped down.
+    pub(crate) async fn wait_until_caught_up_after_step_down(&self) {
+        let mut stale_since = self.local.leadership_state.watch_stale_since();
+        let since = *stale_since.borrow();
+        if let Some(since) = since {
+            let known = stale_since.wait_for(Option::is_none);
+            drop(tokio::time::timeout_at(since + self.local.timing.election_min, known).await);
+        }
+    }
+
+    /// After every loss of leadership, catches up with the next leader, so that this node may answer reads again.
+    pub(crate) async fn catch_up_after_step_down(self: Arc<Self>) {
+        let mut stale_since = self.local.leadership_state.watch_stale_since();
+        let mut metrics = self.local.raft.server_metrics();
+        loop {
+            let since = match stale_since.wait_for(Option::is_some).await {
+                Ok(since) => since.expect("that was waited for"),
+                Err(_gone) => return,
+            };
+            metrics.mark_unchanged();
+            let Ok(index) = self.ask_read_index().await else {
+                // There may be no leader yet.
+                let changed = tokio::time::timeout(self.local.timing.heartbeat, metrics.changed()).await;
+                if matches!(changed, Ok(Err(_gone))) {
+                    return;
+                }
+                continue;
+            };
+            tokio::select! {
+                () = self.local.leadership_state.wait_until_applied(index) => self.local.leadership_state.record_catch_up(since),
+                _ = stale_since.wait_for(|now| *now != Some(since)) => {}
+            }
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Cluster;
+use super::Reads;
 use crate::raft::codec;
 use crate::raft::raft_status::matched;
 
@@ -14,7 +14,7 @@ use crate::raft::raft_status::matched;
 const WAIT_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Cluster {
+impl Reads {
     pub(crate) async fn members_behind(self: &Arc<Self>) -> Vec<String> {
         let index = self.local.applied_state.applied_record_index();
         self.announce_commit();

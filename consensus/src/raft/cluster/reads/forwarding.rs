@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use vaylix_proto::{Code, ErrorReply};
 
-use super::Cluster;
-use super::peers::NodeInfo;
+use super::Reads;
 use crate::identity::NodeId;
+use crate::raft::cluster::peers::NodeInfo;
 use crate::raft::codec;
 use crate::status::LeaderReport;
 use crate::transport::{ForwardHandler, ForwardTarget, Peer, PeerCall, Unreachable};
@@ -34,7 +34,7 @@ pub(super) struct Forwarding {
     announced_index: AtomicU64,
 }
 
-impl Cluster {
+impl Reads {
     /// What the leader reports now; `None` if there is no leader or it does not answer in time.
     pub(crate) async fn query_leader(&self) -> Option<LeaderReport> {
         self.query_current_leader().await.map(LeaderReport::from)
@@ -104,7 +104,7 @@ impl Cluster {
 
     /// Drops the cached forward target if it is `node`. That node may have stopped, and may come back as
     /// another release.
-    pub(super) fn forget_forward_target(&self, node: NodeId) {
+    pub(crate) fn forget_forward_target(&self, node: NodeId) {
         self.forwarding.target.lock().take_if(|(_, target)| target.peer.node == Some(node));
     }
 
@@ -204,11 +204,11 @@ impl Cluster {
         }
     }
 
-    pub(super) fn executes_forwarded(&self) -> bool {
+    pub(crate) fn executes_forwarded(&self) -> bool {
         self.forwarding.handler.get().is_some()
     }
 
-    pub(super) async fn execute_forwarded(&self, request: Bytes) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn execute_forwarded(&self, request: Bytes) -> Result<Bytes, ErrorReply> {
         match self.forwarding.handler.get() {
             Some(handler) => Ok(handler(request).await),
             None => Err(ErrorReply::new(Code::UnsupportedRemoteCommand, "unsupported remote command")),
