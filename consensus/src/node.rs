@@ -678,7 +678,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn request_leadership(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move { self.cluster()?.request_leadership().await.map_err(refused) })
+        Box::pin(async move { self.cluster()?.election.request_leadership().await.map_err(refused) })
     }
 
     /// Transfers leadership, if this node has it, to another voter.
@@ -686,7 +686,9 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn transfer_leadership(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move { self.cluster()?.transfer_leadership().await.map(drop).map_err(refused) })
+        Box::pin(
+            async move { self.cluster()?.election.transfer_leadership().await.map(drop).map_err(refused) },
+        )
     }
 
     /// Transfers leadership, which this node must have, to the member called `name`, or to the best prepared one.
@@ -698,8 +700,8 @@ impl Node {
         Box::pin(async move {
             let cluster = self.cluster_if_leader()?;
             let done = match name {
-                Some(name) => cluster.transfer_leadership_to(name).await.map(|()| name.to_owned()),
-                None => cluster.transfer_leadership().await,
+                Some(name) => cluster.election.transfer_leadership_to(name).await.map(|()| name.to_owned()),
+                None => cluster.election.transfer_leadership().await,
             };
             done.map_err(|error| match error {
                 ClusterError::TransferUnanswered { .. } => MembershipError::OutcomeUnknown(error.to_string()),

@@ -22,8 +22,8 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Cluster;
+use super::election::CatchUp;
 use super::error::ClusterError;
-use super::leadership_transfer::CatchUp;
 use super::peers::{ClusterRequest, MemberEntry};
 use super::replication::LogPositions;
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
@@ -97,7 +97,7 @@ impl Cluster {
         loop {
             let refusal = match self.local.leader() {
                 Some(leader) if leader == listed.node => {
-                    self.transfer_leadership().await?;
+                    self.election.transfer_leadership().await?;
                     ClusterError::LeadsAgain
                 }
                 _ => match self.peers.ask_leader(&ClusterRequest::Remove { node: listed.node }).await {
@@ -110,11 +110,6 @@ impl Cluster {
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Asks the leader to transfer its leadership to this node.
-    pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
-        self.peers.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
@@ -174,7 +169,7 @@ impl Cluster {
         let newest = self.peers.newest_membership();
         let [_, .., wanted] = &newest.membership().get_joint_config()[..] else { return Ok(()) };
         if !wanted.contains(&self.local.id()) {
-            self.transfer_leadership().await?;
+            self.election.transfer_leadership().await?;
             return Err(ClusterError::InterruptedChange);
         }
         tracing::info!("finishing interrupted membership change");

@@ -51,10 +51,7 @@ mod bootstrap;
 mod departure;
 mod election;
 pub(crate) mod error;
-mod handover;
 mod health;
-mod leader_loss;
-mod leadership_transfer;
 mod local;
 mod membership_change;
 mod peers;
@@ -65,8 +62,6 @@ mod rpc_handler;
 mod state_check;
 mod state_repair;
 mod upgrade;
-mod verdict;
-mod vote_round;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -75,6 +70,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 pub use self::append_queue::AppendQueue;
+use self::election::Election;
 use self::health::{Health, Link};
 use self::local::Local;
 use self::peers::{NodeInfo, Peers};
@@ -100,11 +96,8 @@ pub(crate) struct Cluster {
     pub(crate) health: Arc<Health>,
     pub(crate) replication: Arc<Replication>,
     pub(crate) reads: Arc<Reads>,
+    pub(crate) election: Arc<Election>,
     origin: Option<Origin>,
-    /// Notified when a connection from the leader has ended.
-    leader_disconnected: tokio::sync::Notify,
-    /// Allows one election at a time.
-    election_lock: tokio::sync::Mutex<()>,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
     /// See [`NodeInfo::called_by`].
@@ -139,19 +132,19 @@ impl Cluster {
             acked_heartbeats,
         );
         let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
+        let election = Election::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let cluster = Arc::new(Self {
             local,
             peers,
             health,
             replication,
             reads,
+            election,
             origin,
-            leader_disconnected: tokio::sync::Notify::new(),
             survivor: OnceLock::new(),
             archive: OnceLock::new(),
             has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
-            election_lock: tokio::sync::Mutex::default(),
             repair_lock: Arc::default(),
             membership_lock: tokio::sync::Mutex::default(),
         });
@@ -160,14 +153,14 @@ impl Cluster {
         cluster.local.leadership_state.set_raft_view(cluster.local.raft_view());
         cluster.local.transport.set_handler(cluster.rpc_handler());
         let tasks = vec![
-            spawn("heartbeat task", cluster.clone().lead()),
+            spawn("heartbeat task", cluster.election.clone().lead()),
             spawn("connection task", cluster.peers.clone().keep_connections_open()),
             spawn("catch-up task", cluster.reads.clone().catch_up_after_step_down()),
-            spawn("election task", cluster.clone().run_election_timer()),
-            spawn("handover task", cluster.clone().run_handover()),
+            spawn("election task", cluster.election.clone().run_election_timer()),
+            spawn("handover task", cluster.election.clone().run_handover()),
             spawn("stall task", cluster.health.clone().detect_stalls()),
             spawn("reachability task", cluster.health.clone().poll_link()),
-            spawn("leader loss task", cluster.clone().detect_leader_loss()),
+            spawn("leader loss task", cluster.election.clone().detect_leader_loss()),
             spawn("disk speed task", cluster.health.clone().measure_disk()),
             spawn("time task", cluster.reads.clone().sync_time()),
             spawn("bootstrap task", cluster.clone().maintain()),

@@ -75,9 +75,9 @@ impl RpcHandler {
                 }
                 PeerCall::Vote => Ok(match decode(&body)? {
                     VoteRpc::PreVote { node, last_log } => {
-                        encode(&Box::pin(self.0.handle_pre_vote(node, last_log)).await)
+                        encode(&Box::pin(self.0.election.handle_pre_vote(node, last_log)).await)
                     }
-                    VoteRpc::Vote(request) => encode(&Box::pin(self.0.handle_vote(request)).await),
+                    VoteRpc::Vote(request) => encode(&Box::pin(self.0.election.handle_vote(request)).await),
                 }),
                 PeerCall::Heartbeat => self.0.replication.handle_heartbeat(decode(&body)?).await,
                 PeerCall::Append => {
@@ -132,8 +132,8 @@ impl RpcHandler {
             ClusterRequest::Rejoin { node, member } => self.0.replace(node, member).await,
             ClusterRequest::Join { node, member } => self.0.admit(node, member).await,
             ClusterRequest::Remove { node } => self.0.remove_node(node).await,
-            ClusterRequest::TransferLeadership { to } => self.0.transfer_on_request(to).await,
-            ClusterRequest::TimeoutNow { vote } => self.0.handle_timeout_now(vote),
+            ClusterRequest::TransferLeadership { to } => self.0.election.transfer_on_request(to).await,
+            ClusterRequest::TimeoutNow { vote } => self.0.election.handle_timeout_now(vote),
         };
         done.map_or_else(|reason| ClusterResponse::Rejected(reason.to_string()), |()| ClusterResponse::Done)
     }
@@ -143,7 +143,7 @@ impl RpcHandler {
     pub fn connection_ended(&self, caller: &NodeIdentity) {
         if let Some(node) = caller.node() {
             self.0.reads.forget_forward_target(node);
-            self.0.peer_disconnected(node.get());
+            self.0.election.peer_disconnected(node.get());
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) enum Link {
     /// The leader responds, or this node leads.
     Works,
     /// The leader sends heartbeats and does not respond, while a quorum of other voters does. The leader
-    /// [resigns](crate::raft::cluster::handover) when a quorum reports this.
+    /// [resigns](crate::raft::cluster::election) when a quorum reports this.
     LeaderUnreachable,
     /// The leader sends heartbeats, but neither it nor a quorum responds.
     CutOff,

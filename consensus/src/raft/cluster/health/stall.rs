@@ -2,7 +2,7 @@
 //!
 //! Heartbeats do not show this condition, because a node with a full or hanging disk still exchanges them. A
 //! stalled node is not ready, ends its watches, and refuses linearizable reads at once, so that clients move
-//! to another node. A stalled leader [resigns](crate::raft::cluster::handover).
+//! to another node. A stalled leader [resigns](crate::raft::cluster::election).
 //!
 //! The *limit* is two maximum election timeouts.
 //!

@@ -6,7 +6,7 @@
 //! round serves any number of reads.
 //!
 //! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`) or
-//! it has [resigned](crate::raft::cluster::handover).
+//! it has [resigned](crate::raft::cluster::election).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -193,7 +193,7 @@ impl Trio {
     /// On a busy machine the first election may fail, and with long election timeouts no other follows by itself.
     async fn elect_first_leader(&self) {
         while timeout(Duration::from_secs(5), self.leader()).await.is_err() {
-            self.rpc_handler(0).0.run_election().await.unwrap();
+            self.rpc_handler(0).0.election.run_election().await.unwrap();
         }
     }
 

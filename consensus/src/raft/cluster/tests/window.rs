@@ -9,7 +9,7 @@ use vaylix_proto::{Command, Reply};
 use super::trio::{CALM, PATIENCE, Trio, until};
 use crate::fault_injection::Fault;
 use crate::limits::WINDOW_ENTRIES_MAX;
-use crate::raft::cluster::verdict::Reason;
+use crate::raft::cluster::election::Reason;
 use crate::{Payload, Pending, Proposal, ProposeError};
 
 /// Much longer than the work for an entry, also on a busy machine.
@@ -205,7 +205,7 @@ async fn a_leader_that_steps_down_leaves_the_outcome_of_its_whole_window_open() 
     let earlier = proposed_commands(&trio);
     let pending = fill(&trio, WINDOW).await;
     let cluster = trio.rpc_handler(0).0;
-    cluster.give_up(cluster.local.leadership().unwrap(), Reason::NoQuorum).await;
+    cluster.election.give_up(cluster.local.leadership().unwrap(), Reason::NoQuorum).await;
     let mut unknown = 0;
     for pending in pending {
         match answer(pending).await {

@@ -25,16 +25,16 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Cluster;
-use super::error::RpcError;
-use super::peers::{MemberEntry, RaftResponse, VoteRpc};
+use super::Election;
 use super::verdict::Reason;
 use crate::leadership::LeaderId;
 use crate::raft::Member;
+use crate::raft::cluster::error::RpcError;
+use crate::raft::cluster::peers::{MemberEntry, RaftResponse, VoteRpc};
 use crate::raft::membership::is_quorum;
 use crate::transport::PeerCall;
 
-impl Cluster {
+impl Election {
     /// Starts an election if a majority votes for this node. Returns an error when openraft has stopped.
     pub(crate) async fn run_election(self: &Arc<Self>) -> Result<(), Fatal<u64>> {
         let Ok(_running) = self.election_lock.try_lock() else { return Ok(()) };

@@ -1,9 +1,17 @@
+//! Every change of leader. [`verdict`] makes the decisions, and the other files gather facts and wait.
+//!
 //! Election timeout and pre-vote (Raft thesis §9.6): a node that has not heard from a leader for a while starts an
 //! election, but only after a majority has said that it would vote for it.
 //!
 //! openraft's own elections are off. It would increment its term before it asks for votes, and so disturb a working
 //! leader whenever a partitioned node comes back. The election timeout is random and new each time, so two candidates
 //! that split the vote do not do so again. It is cut short when the process of the leader has ended (`leader_loss`).
+
+mod handover;
+mod leader_loss;
+mod leadership_transfer;
+mod verdict;
+mod vote_round;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,16 +22,42 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{LogId, ServerState};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Cluster;
-use super::peers::VoteRpc;
-use super::verdict::{Timer, grants_pre_vote};
+pub(crate) use self::leadership_transfer::CatchUp;
+#[cfg(test)]
+pub(crate) use self::verdict::Reason;
+use self::verdict::{Timer, grants_pre_vote};
+use super::health::Health;
+use super::local::Local;
+use super::peers::{Peers, VoteRpc};
+use super::replication::Replication;
 use crate::config::Timing;
 use crate::host;
 use crate::raft::membership::is_quorum;
 
-impl Cluster {
+pub(crate) struct Election {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    health: Arc<Health>,
+    replication: Arc<Replication>,
+    /// Notified when a connection from the leader has ended.
+    leader_disconnected: tokio::sync::Notify,
+    /// Allows one election at a time.
+    election_lock: tokio::sync::Mutex<()>,
+}
+
+impl Election {
+    pub(super) fn new(
+        local: Arc<Local>,
+        peers: Arc<Peers>,
+        health: Arc<Health>,
+        replication: Arc<Replication>,
+    ) -> Arc<Self> {
+        let (leader_disconnected, election_lock) = Default::default();
+        Arc::new(Self { local, peers, health, replication, leader_disconnected, election_lock })
+    }
+
     /// Starts an election whenever one is due. Runs until the node stops.
-    pub(super) async fn run_election_timer(self: Arc<Self>) {
+    pub(crate) async fn run_election_timer(self: Arc<Self>) {
         let state = &self.local.leadership_state;
         let mut last_attempt = Instant::now();
         // When this node was last leader, or started.
@@ -123,7 +157,7 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn handle_vote(
+    pub(crate) async fn handle_vote(
         &self,
         request: VoteRequest<u64>,
     ) -> Result<VoteResponse<u64>, RaftError<u64>> {
@@ -149,7 +183,7 @@ impl Cluster {
     }
 
     /// Whether this node would vote for the candidate `node` now.
-    pub(super) async fn handle_pre_vote(&self, node: u64, last_log: Option<LogId<u64>>) -> bool {
+    pub(crate) async fn handle_pre_vote(&self, node: u64, last_log: Option<LogId<u64>>) -> bool {
         let election_min = self.local.timing.election_min;
         if self.local.lacks_committed_entries(last_log)
             || self.has_heard_leader_within(election_min).await

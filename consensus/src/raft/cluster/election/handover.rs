@@ -1,7 +1,7 @@
 //! How a leader keeps its leadership, and how it gives it up for one of the [`Reason`]s.
 //!
 //! A leader that is not [ready](crate::readiness) hands over to a voter that is. So does a leader that
-//! [waits to shut down](super::departure), because Kubernetes no longer routes clients to it.
+//! [waits to shut down](crate::raft::cluster::departure), because Kubernetes no longer routes clients to it.
 //!
 //! A handover needs a majority with free space for the election, and disks often fill up together. Without
 //! that majority the leader stays, and still serves reads and the deletes that free space. Even a ready
@@ -9,7 +9,7 @@
 //!
 //! A transfer needs a leader that applies its last entries and receives the request for its vote. So a leader
 //! that is stalled or unreachable *resigns* instead: it stops serving
-//! and stops its heartbeats. A stalled node lets the others stand for [election](super::election) first.
+//! and stops its heartbeats. A stalled node lets the others stand for [election](super) first.
 //!
 //! The successor of an unreachable leader comes from the quorum that has reported it. A voter that still reaches the
 //! leader may be behind the same firewall, and the two would pass leadership back and forth. Such nodes get no entry
@@ -22,16 +22,16 @@ use openraft::raft::VoteRequest;
 use openraft::{CommittedLeaderId, LogId, Vote};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Cluster;
-use super::local::{AbortOnDrop, leads};
-use super::peers::ClusterRequest;
+use super::Election;
 use super::verdict::{Reason, Survey, Tick};
 use crate::clock;
 use crate::leadership::LeaderId;
+use crate::raft::cluster::local::{AbortOnDrop, leads};
+use crate::raft::cluster::peers::ClusterRequest;
 
-impl Cluster {
+impl Election {
     /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
-    pub(super) async fn run_handover(self: Arc<Self>) {
+    pub(crate) async fn run_handover(self: Arc<Self>) {
         let state = &self.local.leadership_state;
         let mut ticks = clock::ticks(self.local.timing.election_min);
         loop {
@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     /// Sends heartbeats while this node leads, and steps down when it must. Runs until the node stops.
-    pub(super) async fn lead(self: Arc<Self>) {
+    pub(crate) async fn lead(self: Arc<Self>) {
         let state = &self.local.leadership_state;
         let mut metrics = self.local.raft.server_metrics();
         let mut tasks = BTreeMap::new();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use openraft::LogId;
 use tokio::time::Instant;
 
-use super::peers::{Departure, NodeInfo, Reports};
 use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::Member;
+use crate::raft::cluster::peers::{Departure, NodeInfo, Reports};
 use crate::raft::membership::is_quorum;
 
 /// A quarantined leader stays for at most this many maximum election timeouts, so that another node can get its log.

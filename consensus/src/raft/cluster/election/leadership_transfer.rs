@@ -13,12 +13,12 @@ use std::time::Duration;
 use openraft::Vote;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Cluster;
-use super::error::{ClusterError, RpcError};
-use super::peers::{ClusterRequest, ClusterResponse, NodeInfo};
-use super::replication::LogPositions;
+use super::Election;
 use super::verdict::{starts_election, target_rank};
 use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::raft::cluster::error::{ClusterError, RpcError};
+use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, NodeInfo};
+use crate::raft::cluster::replication::LogPositions;
 use crate::raft::raft_status::matched;
 use crate::readiness::Obstacle;
 use crate::transport::PeerCall;
@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A node that has missed this many heartbeats is asked last.
 const HEARTBEATS_MISSED: u32 = 3;
 
-impl Cluster {
+impl Election {
     /// Transfers leadership, if this node has it, to the best prepared voter, or else to the next one. Returns the name
     /// of the new leader; empty if it is unknown.
     pub(crate) async fn transfer_leadership(&self) -> Result<String, ClusterError> {
@@ -63,7 +63,7 @@ impl Cluster {
 
     /// Transfers leadership to a voter that the operator has chosen, unless that voter would hand the
     /// leadership back at once.
-    pub(super) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
+    pub(crate) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.health.condition().reason_not_to_lead().is_none()
             && !self.health.is_reported_ready(target)
             && self.peers.table().responds(target, self.local.timing.election_min)
@@ -198,7 +198,7 @@ impl Cluster {
     }
 
     /// Starts an election at the request of the leader with this vote.
-    pub(super) fn handle_timeout_now(self: &Arc<Self>, vote: Vote<u64>) -> Result<(), ClusterError> {
+    pub(crate) fn handle_timeout_now(self: &Arc<Self>, vote: Vote<u64>) -> Result<(), ClusterError> {
         let rejected = |reason: &str| ClusterError::Rejected(reason.to_owned());
         if let Some(reason) = self.health.condition().reason_to_refuse_transfer() {
             return Err(rejected(reason));
@@ -211,19 +211,24 @@ impl Cluster {
         }
         Ok(())
     }
+
+    /// Asks the leader to transfer its leadership to this node.
+    pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
+        self.peers.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
+    }
 }
 
 /// Decides whether a member has nearly caught up. A distant member always lacks the entries of one round
 /// trip. So it is enough that the member reaches, within [`ROUND_TIME_MAX`], the index at which the log ended
 /// when the round began.
 #[derive(Default)]
-pub(super) struct CatchUp {
+pub(crate) struct CatchUp {
     /// The last log index at the start of the current round, and the time of that start.
     round: Option<(u64, Instant)>,
 }
 
 impl CatchUp {
-    pub(super) fn is_near(
+    pub(crate) fn is_near(
         &mut self,
         last: Option<u64>,
         matched: Option<u64>,

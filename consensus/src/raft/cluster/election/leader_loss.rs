@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Cluster;
+use super::Election;
 use crate::leader_contact::Loss;
 
 /// The check ends after this many connection attempts that were not refused. An exiting process closes its
@@ -23,9 +23,9 @@ const CONNECTS_MAX: u32 = 3;
 /// from this node.
 const REFUSALS_MAX: u32 = 5;
 
-impl Cluster {
+impl Election {
     /// Starts a check of the leader if the closed connection came from it.
-    pub(super) fn peer_disconnected(&self, node: u64) {
+    pub(crate) fn peer_disconnected(&self, node: u64) {
         if self.local.current_leader() == Some(node) {
             self.leader_disconnected.notify_one();
         }
@@ -41,7 +41,7 @@ impl Cluster {
     }
 
     /// Checks the leader whenever a connection from it has ended. Runs until the node stops.
-    pub(super) async fn detect_leader_loss(self: Arc<Self>) {
+    pub(crate) async fn detect_leader_loss(self: Arc<Self>) {
         let loss = &self.local.contact().loss;
         loop {
             self.leader_disconnected.notified().await;
