@@ -159,7 +159,7 @@ impl Node {
         let worker = Mutex::new(Some((stop, worker)));
         let inner = Inner { node, cluster, snapshots, keys, leases, lease_ttl_min, worker, background };
         if let Some(cluster) = &inner.cluster {
-            cluster.check_foreign_cluster().await?;
+            cluster.membership.check_foreign_cluster().await?;
         }
         inner.node.leadership_state.serve();
         tracing::info!(
@@ -377,7 +377,7 @@ impl Node {
         Box::pin(async move {
             let Parts { reader, queue, .. } = &*self.0.node;
             let is_known = async || match &self.0.cluster {
-                Some(cluster) => cluster.common_level().await.is_some(),
+                Some(cluster) => cluster.membership.common_level().await.is_some(),
                 None => true,
             };
             if reader.is_new() && self.is_leader() && is_known().await {
@@ -633,7 +633,7 @@ impl Node {
     /// Whether this node of a cluster has no log yet, and is not meant to restore one.
     #[must_use]
     pub fn is_newcomer(&self) -> bool {
-        self.0.cluster.as_ref().is_some_and(|cluster| cluster.is_newcomer())
+        self.0.cluster.as_ref().is_some_and(|cluster| cluster.membership.is_newcomer())
     }
 
     /// The handler for requests of other nodes; `None` for a standalone node.
@@ -652,7 +652,12 @@ impl Node {
         address: &'a str,
     ) -> BoxFuture<'a, Result<(), MembershipError>> {
         Box::pin(async move {
-            self.cluster_if_leader()?.check_new_member(name, address).await.map(drop).map_err(refused)
+            self.cluster_if_leader()?
+                .membership
+                .check_new_member(name, address)
+                .await
+                .map(drop)
+                .map_err(refused)
         })
     }
 
@@ -661,7 +666,9 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn join<'a>(&'a self, name: &'a str, address: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.cluster_if_leader()?.join(name, address).await.map_err(refused) })
+        Box::pin(
+            async move { self.cluster_if_leader()?.membership.join(name, address).await.map_err(refused) },
+        )
     }
 
     /// Removes the member called `name` from the cluster. If that is this node itself, it transfers its leadership
@@ -670,7 +677,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.cluster_if_leader()?.remove(name).await.map_err(refused) })
+        Box::pin(async move { self.cluster_if_leader()?.membership.remove(name).await.map_err(refused) })
     }
 
     /// Asks the leader to transfer its leadership to this node.
@@ -729,7 +736,7 @@ impl Node {
     pub fn wait_until_dispensable(&self) -> BoxFuture<'_, &'static str> {
         Box::pin(async move {
             match &self.0.cluster {
-                Some(cluster) => cluster.wait_until_dispensable().await,
+                Some(cluster) => cluster.membership.wait_until_dispensable().await,
                 None => "this node is standalone",
             }
         })
@@ -738,7 +745,7 @@ impl Node {
     /// From now on, members in [`Node::wait_until_dispensable`] do not rely on this node.
     pub fn announce_shutdown(&self) {
         if let Some(cluster) = &self.0.cluster {
-            cluster.announce_shutdown();
+            cluster.membership.announce_shutdown();
         }
     }
 
@@ -864,7 +871,7 @@ impl Node {
     pub fn releases(&self) -> BoxFuture<'_, Vec<MemberRelease>> {
         Box::pin(async move {
             match &self.0.cluster {
-                Some(cluster) => cluster.releases().await,
+                Some(cluster) => cluster.membership.releases().await,
                 None => vec![MemberRelease {
                     name: self.identity().node.to_string(),
                     node: Some(self.identity().node),
@@ -883,15 +890,16 @@ impl Node {
     /// it is [`MembershipError::OutcomeUnknown`].
     pub fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FeatureLevel, MembershipError>> {
         Box::pin(async move {
-            let _membership_lock = match self.0.cluster {
-                Some(_) => {
-                    Some(self.cluster_if_leader()?.prepare_upgrade().await.map_err(|error| match error {
-                        ClusterError::NotLeader => MembershipError::NotLeader { leader: self.leader() },
-                        error => refused(error),
-                    })?)
-                }
-                None => None,
-            };
+            let _membership_lock =
+                match self.0.cluster {
+                    Some(_) => Some(self.cluster_if_leader()?.membership.prepare_upgrade().await.map_err(
+                        |error| match error {
+                            ClusterError::NotLeader => MembershipError::NotLeader { leader: self.leader() },
+                            error => refused(error),
+                        },
+                    )?),
+                    None => None,
+                };
             let activated = self.0.node.queue.commit(Change::Activate(FeatureLevel::LATEST)).await;
             activated.map(drop).or_else(activation_outcome)?;
             Ok(FeatureLevel::LATEST)

@@ -382,7 +382,7 @@ impl Worker {
     async fn initial_level(&self) -> Option<FeatureLevel> {
         let level = match &self.member {
             _ if !self.node.reader.is_new() => return None,
-            Some(member) => member.initial_level().await,
+            Some(member) => member.membership.initial_level().await,
             None => FeatureLevel::LATEST,
         };
         Some(level).filter(|level| *level > FeatureLevel::BASE)

@@ -47,13 +47,11 @@
 //!   ends its leadership.
 
 mod append_queue;
-mod bootstrap;
-mod departure;
 mod election;
 pub(crate) mod error;
 mod health;
 mod local;
-mod membership_change;
+mod membership;
 mod peers;
 pub(crate) mod reads;
 pub(crate) mod rejoin;
@@ -61,9 +59,7 @@ pub(crate) mod replication;
 mod rpc_handler;
 mod state_check;
 mod state_repair;
-mod upgrade;
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -73,6 +69,7 @@ pub use self::append_queue::AppendQueue;
 use self::election::Election;
 use self::health::{Health, Link};
 use self::local::Local;
+use self::membership::{Membership, PHASE_LAG_ENTRIES};
 use self::peers::{NodeInfo, Peers};
 use self::reads::Reads;
 use self::replication::Replication;
@@ -86,9 +83,6 @@ use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
 use crate::status::{ClusterStatus, Fill, MemberStatus, Phase, Role};
 use crate::{BoxFuture, host};
 
-/// A follower that is more than this many entries behind is reported as catching up.
-const PHASE_LAG_ENTRIES: u64 = 1_000;
-
 /// This node as a cluster member.
 pub(crate) struct Cluster {
     pub(crate) local: Arc<Local>,
@@ -97,19 +91,13 @@ pub(crate) struct Cluster {
     pub(crate) replication: Arc<Replication>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) election: Arc<Election>,
-    origin: Option<Origin>,
+    pub(crate) membership: Arc<Membership>,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
-    /// See [`NodeInfo::called_by`].
-    survivor: OnceLock<String>,
-    /// See [`NodeInfo::has_founding_file`].
-    has_founding_file: AtomicBool,
     /// See [`NodeInfo::fill`].
     fill: Mutex<Option<Fill>>,
     /// See [`NodeInfo::archive`].
     archive: OnceLock<String>,
-    /// Allows one membership change at a time.
-    membership_lock: tokio::sync::Mutex<()>,
 }
 
 impl Cluster {
@@ -133,6 +121,14 @@ impl Cluster {
         );
         let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let election = Election::new(local.clone(), peers.clone(), health.clone(), replication.clone());
+        let membership = Membership::new(
+            local.clone(),
+            peers.clone(),
+            health.clone(),
+            replication.clone(),
+            election.clone(),
+            origin,
+        );
         let cluster = Arc::new(Self {
             local,
             peers,
@@ -140,13 +136,10 @@ impl Cluster {
             replication,
             reads,
             election,
-            origin,
-            survivor: OnceLock::new(),
+            membership,
             archive: OnceLock::new(),
-            has_founding_file: AtomicBool::new(false),
             fill: Mutex::default(),
             repair_lock: Arc::default(),
-            membership_lock: tokio::sync::Mutex::default(),
         });
         let weak = Arc::downgrade(&cluster);
         cluster.peers.set_reporter(Box::new(move || Some(weak.upgrade()?.node_info())));
@@ -163,7 +156,7 @@ impl Cluster {
             spawn("leader loss task", cluster.election.clone().detect_leader_loss()),
             spawn("disk speed task", cluster.health.clone().measure_disk()),
             spawn("time task", cluster.reads.clone().sync_time()),
-            spawn("bootstrap task", cluster.clone().maintain()),
+            spawn("bootstrap task", cluster.membership.clone().maintain()),
             spawn("state check task", cluster.clone().check_states()),
             spawn("state repair task", cluster.clone().repair_state()),
             spawn("received-heartbeat task", cluster.replication.clone().forward_heartbeats(acked_receiver)),
@@ -235,18 +228,6 @@ impl Cluster {
         *self.fill.lock() = Some(fill);
     }
 
-    pub(crate) fn is_newcomer(&self) -> bool {
-        !self.local.is_initialized() && !self.restores()
-    }
-
-    fn restores_chosen(&self) -> bool {
-        self.origin.as_ref().is_some_and(|origin| origin.is_chosen)
-    }
-
-    fn restores(&self) -> bool {
-        self.origin.as_ref().is_some_and(|origin| origin.restores)
-    }
-
     fn node_info(&self) -> NodeInfo {
         let identity = self.local.log_store.identity();
         let status = raft_status::current_status(&self.local.raft);
@@ -272,10 +253,10 @@ impl Cluster {
             clock_ms: Some(host::wall_ms()),
             forwards: self.reads.executes_forwarded(),
             forwards_commands: self.reads.executes_forwarded(),
-            restores: self.restores(),
-            restores_chosen: self.restores_chosen(),
-            called_by: self.survivor(),
-            has_founding_file: self.has_founding_file.load(Ordering::Acquire),
+            restores: self.membership.restores(),
+            restores_chosen: self.membership.restores_chosen(),
+            called_by: self.membership.survivor(),
+            has_founding_file: self.membership.has_founding_file(),
             reason_not_to_lead: self.health.condition().reason_not_to_lead().map(str::to_owned),
             has_bad_disk: self.health.has_bad_disk(),
             is_leader_unreachable: self.health.link() == Link::LeaderUnreachable,

@@ -5,7 +5,7 @@
 //!
 //! 1. The node asks its seeds for the leader, and asks the leader for its [`consent`].
 //! 2. It [moves its Raft files](vaylix_engine::set_aside) to `damaged/`.
-//! 3. It starts without them, draws a new id, and [replaces](super::membership_change) its old one.
+//! 3. It starts without them, draws a new id, and [replaces](crate::raft::cluster::membership) its old one.
 //!
 //! # Why it is safe
 //! This is the manual's procedure for a lost disk, with checks that an operator could forget.
@@ -236,20 +236,20 @@ impl Cluster {
     pub(crate) async fn consent(&self, request: RejoinRequest) -> Result<(), ClusterError> {
         let RejoinRequest { member, level, applied } = request;
         self.local.leadership()?;
-        let _guard = self.lock_membership().await?;
+        let _guard = self.membership.lock_membership().await?;
         let listed = self.peers.members_named(&member.name);
         if !listed.iter().any(|listed| listed.member.addr == member.addr) {
             return Err(ClusterError::NotListed { name: member.name, address: member.addr });
         }
-        self.check_release(&member.addr, level)?;
+        self.membership.check_release(&member.addr, level)?;
         let ids: Vec<_> = listed.iter().map(|listed| listed.node).collect();
-        self.ensure_silent(&member.name, &ids)?;
+        self.membership.ensure_silent(&member.name, &ids)?;
         if let Some(applied) = applied
             && !self.has_entry(applied).await?
         {
             return Err(ClusterError::OtherHistory);
         }
-        self.ensure_quorum_without(&ids).await?;
+        self.membership.ensure_quorum_without(&ids).await?;
         tracing::warn!(name = %member.name, "a member cannot start on its files, and may rejoin without them");
         Ok(())
     }

@@ -30,7 +30,7 @@ impl RpcHandler {
     /// `SRV-030` when the caller belongs to another cluster or looks for another node.
     pub fn check_peer(&self, caller: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
         let own = self.identity();
-        self.0.note_survivor(caller, wanted);
+        self.0.membership.note_survivor(caller, wanted);
         own.check_same_cluster(caller)?;
         check_node_id(&own, wanted)
     }
@@ -129,9 +129,9 @@ impl RpcHandler {
             ClusterRequest::Mark => return self.0.report_digest(),
             ClusterRequest::FetchState { node } => self.0.send_state(node),
             ClusterRequest::MayRejoin(request) => self.0.consent(request).await,
-            ClusterRequest::Rejoin { node, member } => self.0.replace(node, member).await,
-            ClusterRequest::Join { node, member } => self.0.admit(node, member).await,
-            ClusterRequest::Remove { node } => self.0.remove_node(node).await,
+            ClusterRequest::Rejoin { node, member } => self.0.membership.replace(node, member).await,
+            ClusterRequest::Join { node, member } => self.0.membership.admit(node, member).await,
+            ClusterRequest::Remove { node } => self.0.membership.remove_node(node).await,
             ClusterRequest::TransferLeadership { to } => self.0.election.transfer_on_request(to).await,
             ClusterRequest::TimeoutNow { vote } => self.0.election.handle_timeout_now(vote),
         };

@@ -1,7 +1,7 @@
 //! How a leader keeps its leadership, and how it gives it up for one of the [`Reason`]s.
 //!
 //! A leader that is not [ready](crate::readiness) hands over to a voter that is. So does a leader that
-//! [waits to shut down](crate::raft::cluster::departure), because Kubernetes no longer routes clients to it.
+//! [waits to shut down](crate::raft::cluster::membership), because Kubernetes no longer routes clients to it.
 //!
 //! A handover needs a majority with free space for the election, and disks often fill up together. Without
 //! that majority the leader stays, and still serves reads and the deletes that free space. Even a ready

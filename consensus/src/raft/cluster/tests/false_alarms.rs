@@ -39,7 +39,7 @@ async fn an_empty_node_does_not_replace_a_member_that_responds() {
     let leader = trio.rpc_handler(0).0;
     let members = leader.peers.members();
     let outcome = loop {
-        match leader.replace(7, Member::new("n2", "elsewhere")).await {
+        match leader.membership.replace(7, Member::new("n2", "elsewhere")).await {
             Err(ClusterError::ChangeInProgress) => tokio::task::yield_now().await,
             outcome => break outcome,
         }

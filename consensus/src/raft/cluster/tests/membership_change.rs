@@ -98,7 +98,7 @@ async fn a_replacement_that_loses_its_disk_again_leaves_one_member_of_its_name()
 async fn the_leader_removes_dead_ids_that_have_the_name_of_a_live_voter() {
     let trio = Trio::start([CALM; 3]).await;
     let cluster = trio.rpc_handler(0).0;
-    let guard = cluster.lock_membership().await.unwrap();
+    let guard = cluster.membership.lock_membership().await.unwrap();
     let dead = |id| BTreeMap::from([(id, Member::new("n2", "2"))]);
     for change in [ChangeMembers::AddNodes(dead(7)), ChangeMembers::AddVoters(dead(8))] {
         cluster.local.raft.change_membership(change, true).await.unwrap();

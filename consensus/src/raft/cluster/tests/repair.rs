@@ -112,7 +112,7 @@ async fn the_leader_agrees_to_a_rejoin_only_if_the_cluster_needs_nothing_of_the_
     }
     let id = trio.node(2).identity().node.get();
     trio.crash(2);
-    until("it is silent", || leader.ensure_silent("n2", &[id]).ok()).await;
+    until("it is silent", || leader.membership.ensure_silent("n2", &[id]).ok()).await;
     for (name, address) in [("n3", "2"), ("n2", "elsewhere")] {
         assert!(matches!(ask(name, address, level, last).await, Err(ClusterError::NotListed { .. })));
     }

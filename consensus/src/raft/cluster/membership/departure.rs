@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::health::STATE_DIVERGED;
-use super::peers::{Departure, MemberEntry, NodeInfo, Reports};
-use super::{Cluster, PHASE_LAG_ENTRIES};
+use super::Membership;
 use crate::host;
+use crate::raft::cluster::health::STATE_DIVERGED;
+use crate::raft::cluster::peers::{Departure, MemberEntry, NodeInfo, Reports};
 use crate::readiness::Obstacle;
 
 /// The time between two decisions is at least this, and less than twice this.
@@ -28,6 +28,9 @@ const QUORUM_LOST_TIME: Duration = Duration::from_secs(10);
 /// How often an unchanged reason for the wait is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A follower that is more than this many entries behind is reported as catching up.
+pub(crate) const PHASE_LAG_ENTRIES: u64 = 1_000;
+
 /// Whether a node may shut down.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -37,7 +40,7 @@ enum Verdict {
     Needed(String),
 }
 
-impl Cluster {
+impl Membership {
     /// Tells the members that they cannot rely on this node any more.
     pub(crate) fn announce_shutdown(&self) {
         self.health.set_departure(Departure::Leaving);

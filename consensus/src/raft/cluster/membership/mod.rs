@@ -14,18 +14,27 @@
 //! - If a voter answers, the leader removes the silent ids of the same name. They remain when the original disk returns
 //!   during a replacement, and releases up to 0.14 left them after a repeated one.
 
+mod bootstrap;
+mod departure;
+mod upgrade;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Cluster;
-use super::election::CatchUp;
+pub(crate) use self::departure::PHASE_LAG_ENTRIES;
+use super::election::{CatchUp, Election};
 use super::error::ClusterError;
-use super::peers::{ClusterRequest, MemberEntry};
-use super::replication::LogPositions;
+use super::health::Health;
+use super::local::Local;
+use super::peers::{ClusterRequest, MemberEntry, Peers};
+use super::replication::{LogPositions, Replication};
+use crate::config::Origin;
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
 use crate::raft::Member;
 use crate::raft::raft_status::matched;
@@ -41,7 +50,44 @@ const QUORUM_CHECK_TIME_MAX: Duration = Duration::from_secs(5);
 /// Both wait for disks.
 const SUCCESSOR_TIME_MAX: Duration = Duration::from_secs(15);
 
-impl Cluster {
+pub(crate) struct Membership {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    health: Arc<Health>,
+    replication: Arc<Replication>,
+    election: Arc<Election>,
+    origin: Option<Origin>,
+    /// Allows one membership change at a time.
+    membership_lock: tokio::sync::Mutex<()>,
+    /// See [`NodeInfo::called_by`].
+    survivor: OnceLock<String>,
+    /// See [`NodeInfo::has_founding_file`].
+    has_founding_file: AtomicBool,
+}
+
+impl Membership {
+    pub(super) fn new(
+        local: Arc<Local>,
+        peers: Arc<Peers>,
+        health: Arc<Health>,
+        replication: Arc<Replication>,
+        election: Arc<Election>,
+        origin: Option<Origin>,
+    ) -> Arc<Self> {
+        let (membership_lock, survivor, has_founding_file) = Default::default();
+        Arc::new(Self {
+            local,
+            peers,
+            health,
+            replication,
+            election,
+            origin,
+            membership_lock,
+            survivor,
+            has_founding_file,
+        })
+    }
+
     /// The id of the node at `address`, if it can become a member called `name`.
     ///
     /// # Errors
@@ -113,7 +159,7 @@ impl Cluster {
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
-    pub(super) async fn update_own_address(&self) -> Result<(), ClusterError> {
+    async fn update_own_address(&self) -> Result<(), ClusterError> {
         let (own, wanted) = (self.local.id(), self.local.as_member());
         let [only] = &self.peers.members()[..] else { return Ok(()) };
         if only.node == own && only.member.has_same_name_and_address(&wanted) {
@@ -123,7 +169,7 @@ impl Cluster {
     }
 
     /// Removes one silent id that has the name of a voter that answers.
-    pub(super) async fn remove_replaced_id(&self) -> Result<(), ClusterError> {
+    async fn remove_replaced_id(&self) -> Result<(), ClusterError> {
         for voter in self.peers.voters() {
             let name = &voter.member.name;
             let replaced = self.namesakes(name, voter.node).into_iter().find(|node| self.is_silent(*node));
@@ -165,7 +211,7 @@ impl Cluster {
 
     /// Finishes a change of voters that another leader began, or whose caller is gone. A joint configuration
     /// needs two majorities, and so tolerates fewer failures.
-    pub(super) async fn finish_joint_config(&self) -> Result<(), ClusterError> {
+    async fn finish_joint_config(&self) -> Result<(), ClusterError> {
         let newest = self.peers.newest_membership();
         let [_, .., wanted] = &newest.membership().get_joint_config()[..] else { return Ok(()) };
         if !wanted.contains(&self.local.id()) {
@@ -254,7 +300,7 @@ impl Cluster {
 
     /// Checks that a majority of the voters without `nodes` can write a new entry. Asking them is not enough: a voter
     /// whose disk hangs answers, yet no entry could be committed with it.
-    pub(super) async fn ensure_quorum_without(&self, nodes: &[u64]) -> Result<(), ClusterError> {
+    pub(crate) async fn ensure_quorum_without(&self, nodes: &[u64]) -> Result<(), ClusterError> {
         let remaining = self.peers.voters_without(nodes);
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
@@ -280,7 +326,7 @@ impl Cluster {
     }
 
     /// Removes a member. Only the leader can do that, and not to itself.
-    pub(super) async fn remove_node(&self, node: u64) -> Result<(), ClusterError> {
+    pub(crate) async fn remove_node(&self, node: u64) -> Result<(), ClusterError> {
         if node == self.local.id() {
             return Err(ClusterError::RemovesItself);
         }
@@ -299,7 +345,7 @@ impl Cluster {
     }
 
     /// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
-    pub(super) async fn admit(&self, node: u64, member: Member) -> Result<(), ClusterError> {
+    pub(crate) async fn admit(&self, node: u64, member: Member) -> Result<(), ClusterError> {
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
         let found = self.query_node_info(&member.addr).await?;

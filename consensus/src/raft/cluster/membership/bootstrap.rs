@@ -13,7 +13,7 @@
 //! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that joined later are
 //! not seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and is deleted once the
 //! cluster exists. Without a configured founding file, a weaker guard remains: a call from a *survivor*, a
-//! member of the earlier cluster that is not a seed. A seed that has [set its files aside](super::rejoin) is proof that
+//! member of the earlier cluster that is not a seed. A seed that has set its files aside is proof that
 //! a cluster exists, with or without a founding file.
 
 use std::collections::BTreeMap;
@@ -25,15 +25,15 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Cluster;
-use super::error::{ClusterError, RpcError};
-use super::peers::{ClusterRequest, MemberEntry, NodeInfo};
+use super::Membership;
 use crate::config::Seed;
 use crate::error::StartError;
 use crate::fatal::refuse_data;
 use crate::host;
 use crate::identity::{ClusterId, NodeId};
 use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::cluster::error::{ClusterError, RpcError};
+use crate::raft::cluster::peers::{ClusterRequest, MemberEntry, NodeInfo};
 use crate::raft::{Member, origin};
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
@@ -46,9 +46,9 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged reason for waiting is logged again after this many rounds, some 30 seconds.
 const LOG_EVERY_ROUNDS: u32 = 150;
 
-impl Cluster {
+impl Membership {
     /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
-    pub(super) async fn maintain(self: Arc<Self>) {
+    pub(crate) async fn maintain(self: Arc<Self>) {
         let mut rounds = 0_u32;
         let mut logged = None;
         while !self.local.is_initialized() {
@@ -152,7 +152,7 @@ impl Cluster {
     /// Acts on a call from a survivor. An empty node then founds no cluster until it restarts. A node whose
     /// cluster has never had a key exits if the survivor's cluster has a member at this address: the seeds
     /// founded a second cluster before the survivor reached them.
-    pub(super) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
+    pub(crate) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
         let is_seed = self.local.config.seeds.iter().any(|seed| seed.name == caller.name);
         if is_seed || caller.cluster().is_none_or(|other| other == self.local.log_store.identity().cluster) {
             return;
@@ -174,7 +174,7 @@ impl Cluster {
     }
 
     /// A node that is known to have data of a cluster, although this one may have no log.
-    pub(super) fn survivor(&self) -> Option<String> {
+    pub(crate) fn survivor(&self) -> Option<String> {
         if self.local.applied_state.repairs.status().has_files_set_aside {
             return Some(self.local.config.name.clone());
         }
@@ -485,6 +485,22 @@ impl Cluster {
             answer = self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await;
         }
         answer.map_err(|error| ClusterError::NoAnswer { address: peer.address, error })
+    }
+
+    pub(crate) fn is_newcomer(&self) -> bool {
+        !self.local.is_initialized() && !self.restores()
+    }
+
+    pub(crate) fn restores(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.restores)
+    }
+
+    pub(crate) fn restores_chosen(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.is_chosen)
+    }
+
+    pub(crate) fn has_founding_file(&self) -> bool {
+        self.has_founding_file.load(Ordering::Acquire)
     }
 }
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use vaylix_engine::FeatureLevel;
 
-use super::Cluster;
-use super::error::ClusterError;
-use super::peers::MemberEntry;
+use super::Membership;
 use crate::identity::NodeId;
+use crate::raft::cluster::error::ClusterError;
+use crate::raft::cluster::peers::MemberEntry;
 use crate::status::MemberRelease;
 
 /// How long the first write of a new cluster waits for the answers of all members.
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The release that sends no feature level.
 const FIRST_RELEASE: &str = "0.10.0";
 
-impl Cluster {
+impl Membership {
     /// The releases of all members. A member that does not answer has none.
     pub(crate) async fn releases(self: &Arc<Self>) -> Vec<MemberRelease> {
         let mut releases = Vec::new();
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Refuses a node that could not apply the entries of this cluster.
-    pub(super) fn check_release(&self, address: &str, level: u8) -> Result<(), ClusterError> {
+    pub(crate) fn check_release(&self, address: &str, level: u8) -> Result<(), ClusterError> {
         let supported = FeatureLevel::new(level);
         let current = self.local.applied_state.reader().feature_level();
         if supported < current {
