@@ -1,7 +1,7 @@
 //! Repairs the files of a running node from its memory.
 //!
 //! Verification records its findings here, and a repair replaces the files that they name. A node that cannot start has
-//! no memory to repair from, and [rejoins](crate::raft::cluster::rejoin) instead.
+//! no memory to repair from, and [rejoins](crate::raft::cluster::recovery) instead.
 //!
 //! | Damaged | Repair |
 //! |---|---|

@@ -3,7 +3,7 @@
 //! The log says what the state was ([`Op::Check`](vaylix_engine::op::Op::Check)). A node that applies such a check and
 //! had another state enters quarantine at once, before it answers any request. Its log and its vote are not in doubt:
 //! it continues to store entries and to vote. But it answers no reads, does not serve as leader, and takes no snapshot
-//! of its state. See `cluster::state_repair` for the repair.
+//! of its state. See `cluster::recovery` for the repair.
 
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -34,7 +34,7 @@ use crate::limits::{APPEND_TIME_MAX, LOG_READ_BYTES_MAX, REPLICATED_ENTRIES_MAX}
 use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::raft::cluster::reads::log_jump;
-use crate::raft::cluster::rejoin::set_files_aside;
+use crate::raft::cluster::recovery::set_files_aside;
 use crate::raft::cluster::replication::check_marker;
 use crate::raft::cluster::replication::{Network, PeerReplicators};
 use crate::status::Recovery;

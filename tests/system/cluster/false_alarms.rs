@@ -23,7 +23,7 @@ Rewrite a file | tests/system/cluster/false_alarms.rs | a_device_error_in_a_veri
 Delete a corrupt log | consensus/tests/recovery/false_alarms.rs | a_failed_read_during_a_verification_deletes_no_history
 Truncate the log | consensus/tests/recovery/false_alarms.rs | a_failed_read_at_startup_is_no_damage_and_changes_no_file
 Move the data aside | tests/system/cluster/false_alarms.rs | a_member_that_cannot_read_its_snapshot_does_not_rejoin
-Replace the state | consensus/src/raft/cluster/state_check.rs | no_state_is_right_without_a_majority
+Replace the state | consensus/src/raft/cluster/recovery/state_check.rs | no_state_is_right_without_a_majority
 Remove a member | consensus/src/raft/cluster/tests/false_alarms.rs | an_empty_node_does_not_replace_a_member_that_responds
 Transfer leadership | tests/system/cluster/false_alarms.rs | findings_neither_cause_nor_prevent_a_failover
 Step down | consensus/src/raft/cluster/tests/gray_failures.rs | a_follower_that_cannot_connect_to_its_leader_is_stalled

@@ -54,11 +54,9 @@ mod local;
 mod membership;
 mod peers;
 pub(crate) mod reads;
-pub(crate) mod rejoin;
+pub(crate) mod recovery;
 pub(crate) mod replication;
 mod rpc_handler;
-mod state_check;
-mod state_repair;
 
 use std::sync::{Arc, OnceLock};
 
@@ -72,6 +70,7 @@ use self::local::Local;
 use self::membership::{Membership, PHASE_LAG_ENTRIES};
 use self::peers::{NodeInfo, Peers};
 use self::reads::Reads;
+use self::recovery::Recovery;
 use self::replication::Replication;
 pub use self::rpc_handler::RpcHandler;
 use crate::config::{ClusterConfig, Origin, Timing};
@@ -92,8 +91,7 @@ pub(crate) struct Cluster {
     pub(crate) reads: Arc<Reads>,
     pub(crate) election: Arc<Election>,
     pub(crate) membership: Arc<Membership>,
-    /// Held while this leader sends its state to a diverged member.
-    repair_lock: Arc<tokio::sync::Mutex<()>>,
+    recovery: Arc<Recovery>,
     /// See [`NodeInfo::fill`].
     fill: Mutex<Option<Fill>>,
     /// See [`NodeInfo::archive`].
@@ -129,18 +127,11 @@ impl Cluster {
             election.clone(),
             origin,
         );
-        let cluster = Arc::new(Self {
-            local,
-            peers,
-            health,
-            replication,
-            reads,
-            election,
-            membership,
-            archive: OnceLock::new(),
-            fill: Mutex::default(),
-            repair_lock: Arc::default(),
-        });
+        let recovery = Recovery::new(local.clone(), peers.clone(), replication.clone(), membership.clone());
+        let (fill, archive) = Default::default();
+        let cluster =
+            Self { local, peers, health, replication, reads, election, membership, recovery, fill, archive };
+        let cluster = Arc::new(cluster);
         let weak = Arc::downgrade(&cluster);
         cluster.peers.set_reporter(Box::new(move || Some(weak.upgrade()?.node_info())));
         cluster.local.leadership_state.set_raft_view(cluster.local.raft_view());
@@ -157,8 +148,8 @@ impl Cluster {
             spawn("disk speed task", cluster.health.clone().measure_disk()),
             spawn("time task", cluster.reads.clone().sync_time()),
             spawn("bootstrap task", cluster.membership.clone().maintain()),
-            spawn("state check task", cluster.clone().check_states()),
-            spawn("state repair task", cluster.clone().repair_state()),
+            spawn("state check task", cluster.recovery.clone().check_states()),
+            spawn("state repair task", cluster.recovery.clone().repair_state()),
             spawn("received-heartbeat task", cluster.replication.clone().forward_heartbeats(acked_receiver)),
         ];
         (cluster, tasks)

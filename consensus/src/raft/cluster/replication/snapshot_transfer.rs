@@ -11,7 +11,7 @@
 //! covers or conflicts with. After a crash in between, the next start does that (`conflicting_log`).
 //!
 //! The follower then frees its own state, and loads the stored one: it needs the memory of one state. An
-//! empty node decodes the state while it arrives instead. Only a [repair](crate::raft::cluster::state_repair) decodes the
+//! empty node decodes the state while it arrives instead. Only a [repair](crate::raft::cluster::recovery) decodes the
 //! state beside the present one.
 
 use std::hash::{BuildHasher, RandomState};

@@ -101,7 +101,7 @@ async fn the_leader_agrees_to_a_rejoin_only_if_the_cluster_needs_nothing_of_the_
     let ask = async |name: &str, address: &str, level, applied| {
         loop {
             let request = RejoinRequest { member: Member::new(name, address), level, applied: Some(applied) };
-            match leader.consent(request).await {
+            match leader.recovery.consent(request).await {
                 Err(ClusterError::ChangeInProgress) => tokio::task::yield_now().await,
                 answer => return answer,
             }

@@ -1,6 +1,6 @@
-//! State repair: how a node in quarantine replaces its diverged state.
+//! Recovery of a node whose files are [damaged](rejoin), or whose state has [diverged](state_check).
 //!
-//! The node asks the leader for its state, which the leader sends as a snapshot transfer. The node waits
+//! A diverged node asks the leader for its state, which the leader sends as a snapshot transfer. The node waits
 //! until its own applied index has reached the end of the received state. It then applies the later entries
 //! of its log to the received state, and replaces its own state with the result, in memory and on disk.
 //! openraft is not involved, because no promise of the node changes: it keeps its vote and every entry that
@@ -8,15 +8,20 @@
 //! the node is in quarantine again, because the check that imposed the quarantine is still in the log after
 //! the snapshot.
 
+mod rejoin;
+mod state_check;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Cluster;
+pub(crate) use self::rejoin::set_files_aside;
 use super::error::ClusterError;
-use super::peers::ClusterRequest;
-use super::replication::send_snapshot;
+use super::local::Local;
+use super::membership::Membership;
+use super::peers::{ClusterRequest, Peers};
+use super::replication::{Replication, send_snapshot};
 use crate::limits::REPAIR_IDLE_MAX;
 
 /// The pause before the leader is asked again.
@@ -24,9 +29,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the node checks whether the repair makes progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Cluster {
+pub(crate) struct Recovery {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    replication: Arc<Replication>,
+    membership: Arc<Membership>,
+    /// Held while this leader sends its state to a diverged member.
+    repair_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Recovery {
+    pub(super) fn new(
+        local: Arc<Local>,
+        peers: Arc<Peers>,
+        replication: Arc<Replication>,
+        membership: Arc<Membership>,
+    ) -> Arc<Self> {
+        let repair_lock = Default::default();
+        Arc::new(Self { local, peers, replication, membership, repair_lock })
+    }
+
     /// Repairs the state whenever this node is in quarantine. Runs until the node stops.
-    pub(super) async fn repair_state(self: Arc<Self>) {
+    pub(crate) async fn repair_state(self: Arc<Self>) {
         let mut imposed = self.local.applied_state.quarantine.watch();
         loop {
             if imposed.wait_for(Option::is_some).await.is_err() {
@@ -56,7 +80,7 @@ impl Cluster {
     }
 
     /// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
-    pub(super) fn send_state(&self, node: u64) -> Result<(), ClusterError> {
+    pub(crate) fn send_state(&self, node: u64) -> Result<(), ClusterError> {
         let vote = self.local.leadership()?.vote();
         let listed = self.peers.member(node).ok_or(ClusterError::RepairOfNonMember)?;
         let guard = Arc::clone(&self.repair_lock).try_lock_owned();

@@ -41,14 +41,14 @@ use vaylix_engine::kek::Kek;
 use vaylix_engine::wal::ReadOnlyLog;
 use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set_aside, snapshot};
 
-use super::Cluster;
-use super::error::{ClusterError, RpcError};
-use super::peers::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
-use super::replication::can_share_log;
+use super::Recovery;
 use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
+use crate::raft::cluster::error::{ClusterError, RpcError};
+use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
+use crate::raft::cluster::replication::can_share_log;
 use crate::raft::hard_state::HardState;
 use crate::raft::{Member, codec};
 use crate::transport::{NodeIdentity, Peer, PeerTransport};
@@ -231,7 +231,7 @@ impl Caller {
     }
 }
 
-impl Cluster {
+impl Recovery {
     /// The leader's part: agrees if the cluster does not need the files of the member, and would take it back.
     pub(crate) async fn consent(&self, request: RejoinRequest) -> Result<(), ClusterError> {
         let RejoinRequest { member, level, applied } = request;

@@ -18,11 +18,11 @@ use tokio::time::{Instant, sleep};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{Mark, StateDigest};
 
-use super::Cluster;
-use super::peers::{ClusterRequest, ClusterResponse, MemberEntry};
+use super::Recovery;
 use crate::error::ProposeError;
 use crate::limits::{DIGEST_RESPONSE_TIME_MAX, STATE_CHECK_INTERVAL_MAX};
 use crate::proposal::Change;
+use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, MemberEntry};
 use crate::transport::PeerCall;
 
 /// How often the leader checks whether a comparison is due.
@@ -31,9 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before a node that has not applied the digest checkpoint yet is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Cluster {
+impl Recovery {
     /// Compares the states whenever that is due while this node leads. Runs until the node stops.
-    pub(super) async fn check_states(self: Arc<Self>) {
+    pub(crate) async fn check_states(self: Arc<Self>) {
         let mut leadership = self.local.leadership_state.watch_leadership();
         // Where the last comparison ended.
         let mut compared_index = 0;
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     /// The state digest at the last digest checkpoint, for the leader.
-    pub(super) fn report_digest(&self) -> ClusterResponse {
+    pub(crate) fn report_digest(&self) -> ClusterResponse {
         match self.local.applied_state.quarantine.mark() {
             _ if self.local.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
             Some(mark) => {
