@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 use vaylix_engine::FeatureLevel;
 
 use super::error::ClusterError;
+use super::thresholds::Silence;
 use crate::config::{ClusterConfig, Timing};
 use crate::error::{LeaderHint, ReadError};
 use crate::leader_contact::LeaderContact;
@@ -22,6 +23,7 @@ use crate::transport::{NodeIdentity, PeerTransport};
 pub(crate) struct Local {
     pub(crate) config: ClusterConfig,
     pub(crate) timing: Timing,
+    pub(crate) silence: Silence,
     pub(crate) transport: Arc<dyn PeerTransport>,
     pub(crate) raft: Raft,
     pub(crate) applied_state: Arc<AppliedState>,
@@ -35,6 +37,7 @@ impl Local {
         Arc::new(Self {
             config,
             timing,
+            silence: Silence::new(timing),
             transport: node.peers.transport.clone(),
             raft: node.raft.clone(),
             applied_state: node.applied_state.clone(),
@@ -139,7 +142,7 @@ impl Local {
 
     /// How long a leader may go without responses of a majority.
     pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.timing.election_max * 3 / 2
+        self.silence.lost
     }
 
     pub(crate) fn not_leader(&self) -> ReadError {

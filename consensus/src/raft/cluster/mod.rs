@@ -57,6 +57,7 @@ pub(crate) mod reads;
 pub(crate) mod recovery;
 pub(crate) mod replication;
 mod rpc_handler;
+mod thresholds;
 
 use std::sync::{Arc, OnceLock};
 
@@ -67,12 +68,13 @@ pub use self::append_queue::AppendQueue;
 use self::election::Election;
 use self::health::{Health, Link};
 use self::local::Local;
-use self::membership::{Membership, PHASE_LAG_ENTRIES};
+use self::membership::Membership;
 use self::peers::{NodeInfo, Peers};
 use self::reads::Reads;
 use self::recovery::Recovery;
 use self::replication::Replication;
 pub use self::rpc_handler::RpcHandler;
+use self::thresholds::CATCHING_UP_LAG;
 use crate::config::{ClusterConfig, Origin, Timing};
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
@@ -172,7 +174,7 @@ impl Cluster {
         } else if is_stale {
             Phase::Stale
         } else if !self.local.leadership_state.is_caught_up()
-            || known > self.local.applied_state.applied_record_index() + PHASE_LAG_ENTRIES
+            || known > self.local.applied_state.applied_record_index() + CATCHING_UP_LAG
         {
             Phase::CatchingUp
         } else {

@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Election;
 use super::verdict::{starts_election, target_rank};
-use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::cluster::error::{ClusterError, RpcError};
 use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, NodeInfo};
 use crate::raft::cluster::replication::LogPositions;
+use crate::raft::cluster::thresholds::TRANSFER_LAG;
 use crate::raft::raft_status::matched;
 use crate::readiness::Obstacle;
 use crate::transport::PeerCall;
@@ -26,17 +26,12 @@ use crate::transport::PeerCall;
 /// How long a transfer target may take to get the log, and again to become leader.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Writes pause when the transfer target lacks no more than this many entries; the rest is sent while no new ones are
-/// added.
-const LAG_ENTRIES_MAX: u64 = 16 + WINDOW_ENTRIES_MAX as u64;
 /// A member keeps up if it gets the newest entry within this time, however many entries follow meanwhile.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(400);
 /// How long the transfer target may take to get the rest of the log once writes are paused.
 const FINAL_CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 /// Time between two attempts to reach a transfer target whose connection breaks.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A node that has missed this many heartbeats is asked last.
-const HEARTBEATS_MISSED: u32 = 3;
 
 impl Election {
     /// Transfers leadership, if this node has it, to the best prepared voter, or else to the next one. Returns the name
@@ -66,7 +61,7 @@ impl Election {
     pub(crate) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
         if self.health.condition().reason_not_to_lead().is_none()
             && !self.health.is_reported_ready(target)
-            && self.peers.table().responds(target, self.local.timing.election_min)
+            && self.peers.table().responds(target, self.local.silence.unresponsive)
             && let Some(NodeInfo { name: to, reason_not_to_lead: Some(reason), .. }) = self.peers.query_member(target).await
             // A new voter learns a moment later than the leader that its promotion is committed.
             && reason != Obstacle::NoVote.name()
@@ -86,10 +81,6 @@ impl Election {
         targets
     }
 
-    pub(super) fn responds(&self, node: u64) -> bool {
-        self.peers.table().responds(node, self.local.timing.heartbeat * HEARTBEATS_MISSED)
-    }
-
     pub(super) async fn transfer_to(&self, target: u64) -> Result<(), ClusterError> {
         let own = self.local.id();
         let leadership = self.local.leadership()?;
@@ -97,7 +88,7 @@ impl Election {
         if target == own {
             return Ok(());
         }
-        if !self.peers.table().responds(target, self.local.timing.election_min) {
+        if !self.peers.table().responds(target, self.local.silence.unresponsive) {
             return Err(ClusterError::Unresponsive(listed.member.name));
         }
         if timeout(TRANSFER_TIME_MAX, self.wait_until_nearly_caught_up(target)).await.is_err() {
@@ -169,7 +160,7 @@ impl Election {
         let mut catch_up = CatchUp::default();
         loop {
             let LogPositions { last, matched, .. } = self.replication.log_positions(target);
-            if catch_up.is_near(last, matched, LAG_ENTRIES_MAX, Instant::now()) {
+            if catch_up.is_near(last, matched, TRANSFER_LAG, Instant::now()) {
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -216,6 +207,10 @@ impl Election {
     pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
         self.peers.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
     }
+
+    pub(super) fn responds(&self, node: u64) -> bool {
+        self.peers.table().responds(node, self.local.silence.suspect)
+    }
 }
 
 /// Decides whether a member has nearly caught up. A distant member always lacks the entries of one round
@@ -255,7 +250,7 @@ mod tests {
                 catch_up.is_near(
                     Some(ms),
                     Some(ms - delay_ms),
-                    LAG_ENTRIES_MAX,
+                    TRANSFER_LAG,
                     start + Duration::from_millis(ms),
                 )
             })

@@ -7,15 +7,13 @@ use std::time::Duration;
 use openraft::LogId;
 use tokio::time::Instant;
 
-use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::raft::Member;
 use crate::raft::cluster::peers::{Departure, NodeInfo, Reports};
+use crate::raft::cluster::thresholds::SUCCESSOR_LAG;
 use crate::raft::membership::is_quorum;
 
 /// A quarantined leader stays for at most this many maximum election timeouts, so that another node can get its log.
 const STEP_DOWN_AFTER: u32 = 5;
-/// A voter is current if it has applied all but this many of the committed entries.
-const SUCCESSOR_LAG: u64 = 2 * WINDOW_ENTRIES_MAX as u64;
 
 pub(super) struct Timer {
     /// The last message from a leader, or a later vote for another node.

@@ -13,6 +13,7 @@ use super::Membership;
 use crate::host;
 use crate::raft::cluster::health::STATE_DIVERGED;
 use crate::raft::cluster::peers::{Departure, MemberEntry, NodeInfo, Reports};
+use crate::raft::cluster::thresholds::CATCHING_UP_LAG;
 use crate::readiness::Obstacle;
 
 /// The time between two decisions is at least this, and less than twice this.
@@ -27,9 +28,6 @@ const QUORUM_LOST_TIME: Duration = Duration::from_secs(10);
 
 /// How often an unchanged reason for the wait is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// A follower that is more than this many entries behind is reported as catching up.
-pub(crate) const PHASE_LAG_ENTRIES: u64 = 1_000;
 
 /// Whether a node may shut down.
 #[derive(Debug, PartialEq, Eq)]
@@ -137,7 +135,7 @@ fn decide(
 /// It need not serve: one that is drained or cannot write its audit log still counts.
 fn fault(report: Option<&NodeInfo>, newest_index: u64) -> Option<&'static str> {
     let Some(info) = report else { return Some("does not respond") };
-    let lags = info.applied_index.is_some_and(|index| index + PHASE_LAG_ENTRIES < newest_index);
+    let lags = info.applied_index.is_some_and(|index| index + CATCHING_UP_LAG < newest_index);
     if info.departure == Some(Departure::Leaving) {
         Some("is shutting down")
     } else if !info.can_store_entries() {

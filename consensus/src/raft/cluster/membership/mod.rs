@@ -27,23 +27,19 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::departure::PHASE_LAG_ENTRIES;
 use super::election::{CatchUp, Election};
 use super::error::ClusterError;
 use super::health::Health;
 use super::local::Local;
 use super::peers::{ClusterRequest, MemberEntry, Peers};
 use super::replication::{LogPositions, Replication};
+use super::thresholds::PROMOTION_LAG;
 use crate::config::Origin;
-use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
+use crate::limits::CATCH_UP_TIME_MAX;
 use crate::raft::Member;
 use crate::raft::raft_status::matched;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A learner at most this many entries behind counts as caught up.
-const CAUGHT_UP_ENTRIES: u64 = 64 + WINDOW_ENTRIES_MAX as u64;
-/// A member that has answered within this time counts as reachable.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 /// How long a majority of the remaining voters may take to write an entry before a removal is refused.
 const QUORUM_CHECK_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the nodes may take to elect the successor of a leader that is to be removed, and the successor to remove it.
@@ -198,7 +194,7 @@ impl Membership {
 
     /// Whether this leader has had no response from another member for a while.
     fn is_silent(&self, node: u64) -> bool {
-        self.peers.table().since_last_response(node).is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER)
+        self.peers.table().since_last_response(node).is_some_and(|elapsed| elapsed >= self.local.silence.down)
     }
 
     /// Checks that none of these ids of the member `name` still responds.
@@ -264,7 +260,7 @@ impl Membership {
         let mut catch_up = CatchUp::default();
         loop {
             let LogPositions { last, matched, .. } = self.replication.log_positions(node);
-            if catch_up.is_near(last, matched, CAUGHT_UP_ENTRIES, Instant::now()) {
+            if catch_up.is_near(last, matched, PROMOTION_LAG, Instant::now()) {
                 return Ok(());
             }
             let last = last.unwrap_or(0);

@@ -17,9 +17,6 @@ use crate::raft::codec;
 use crate::status::LeaderReport;
 use crate::transport::{ForwardHandler, ForwardTarget, Peer, PeerCall, Unreachable};
 
-/// A leader counts as silent after this many heartbeat intervals without a message.
-const HEARTBEATS_MISSED_MAX: u32 = 2;
-
 /// How many leaders in a row a node asks, if each is replaced before it answers.
 const LEADERS_ASKED_MAX: usize = 3;
 
@@ -62,7 +59,7 @@ impl Reads {
 
     /// Whether this node follows `leader`, and has had one of its last heartbeats.
     fn hears(&self, leader: u64) -> bool {
-        let is_recent = |silence| silence < self.local.timing.heartbeat * HEARTBEATS_MISSED_MAX;
+        let is_recent = |silence| silence < self.local.silence.late;
         self.local.current_leader() == Some(leader)
             && self.local.contact().since_last_contact().is_some_and(is_recent)
     }

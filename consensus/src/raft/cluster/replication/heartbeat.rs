@@ -237,7 +237,7 @@ impl Replication {
 
     /// Whether a majority has answered one of the last two heartbeats.
     pub(crate) fn has_recent_quorum(&self) -> bool {
-        self.heartbeats.has_quorum(2 * self.local.timing.heartbeat)
+        self.heartbeats.has_quorum(self.local.silence.late)
     }
 
     /// Whether this leader may keep its followers from electing another one.

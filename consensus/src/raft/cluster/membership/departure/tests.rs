@@ -15,8 +15,8 @@ fn report(node: u64, words: &str) -> Option<NodeInfo> {
             "leaving" => info.departure = Some(Departure::Leaving),
             "leaderless" => info.leader = None,
             "restarted" => info.is_catching_up = true,
-            "near" => info.applied_index = Some(APPLIED_INDEX - PHASE_LAG_ENTRIES),
-            "far" => info.applied_index = Some(APPLIED_INDEX - PHASE_LAG_ENTRIES - 1),
+            "near" => info.applied_index = Some(APPLIED_INDEX - CATCHING_UP_LAG),
+            "far" => info.applied_index = Some(APPLIED_INDEX - CATCHING_UP_LAG - 1),
             "0.13" => info.applied_index = None,
             "0.15-finding" => info.has_bad_disk = true,
             reason => {
