@@ -36,6 +36,8 @@ use crate::parts::Parts;
 use crate::proposal::{Change, Proposal};
 use crate::queue;
 use crate::raft::cluster::error::ClusterError;
+use crate::raft::cluster::membership::Membership;
+use crate::raft::cluster::reads::Reads;
 use crate::raft::cluster::{Cluster, RpcHandler};
 use crate::raft::start::start;
 use crate::raft::{self, Raft};
@@ -490,7 +492,7 @@ impl Node {
     /// Whether this node is a cluster member and not the leader.
     #[must_use]
     pub fn is_follower(&self) -> bool {
-        self.0.cluster.as_ref().is_some_and(|cluster| !cluster.local.is_elected())
+        self.0.cluster.as_ref().is_some_and(|cluster| !cluster.local.state.is_elected())
     }
 
     /// The leader, as far as this node knows.
@@ -553,12 +555,7 @@ impl Node {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, Unreachable>> {
-        Box::pin(async move {
-            match &self.0.cluster {
-                Some(cluster) => cluster.reads.forward(leader, request, timeout).await,
-                None => Err(Unreachable::new("this node has no peers")),
-            }
-        })
+        Box::pin(async move { self.reads()?.forward(leader, request, timeout).await })
     }
 
     /// Sends a read-only request to another member, and returns the response.
@@ -571,11 +568,7 @@ impl Node {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes, Unreachable>> {
-        Box::pin(async move {
-            let cluster =
-                self.0.cluster.as_ref().ok_or_else(|| Unreachable::new("this node has no peers"))?;
-            cluster.reads.ask_member(node, request, timeout).await
-        })
+        Box::pin(async move { self.reads()?.ask_member(node, request, timeout).await })
     }
 
     /// Sends this leader's commit index to its followers at once.
@@ -652,12 +645,7 @@ impl Node {
         address: &'a str,
     ) -> BoxFuture<'a, Result<(), MembershipError>> {
         Box::pin(async move {
-            self.cluster_if_leader()?
-                .membership
-                .check_new_member(name, address)
-                .await
-                .map(drop)
-                .map_err(refused)
+            self.membership()?.check_new_member(name, address).await.map(drop).map_err(refused)
         })
     }
 
@@ -666,9 +654,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn join<'a>(&'a self, name: &'a str, address: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(
-            async move { self.cluster_if_leader()?.membership.join(name, address).await.map_err(refused) },
-        )
+        Box::pin(async move { self.membership()?.join(name, address).await.map_err(refused) })
     }
 
     /// Removes the member called `name` from the cluster. If that is this node itself, it transfers its leadership
@@ -677,7 +663,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.cluster_if_leader()?.membership.remove(name).await.map_err(refused) })
+        Box::pin(async move { self.membership()?.remove(name).await.map_err(refused) })
     }
 
     /// Asks the leader to transfer its leadership to this node.
@@ -693,9 +679,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn transfer_leadership(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(
-            async move { self.cluster()?.election.transfer_leadership().await.map(drop).map_err(refused) },
-        )
+        Box::pin(async { self.cluster()?.election.transfer_leadership().await.map(drop).map_err(refused) })
     }
 
     /// Transfers leadership, which this node must have, to the member called `name`, or to the best prepared one.
@@ -756,7 +740,7 @@ impl Node {
     /// [`MembershipError`] on a leader and on a standalone node.
     pub fn pause_replication(&self) -> Result<(), MembershipError> {
         let cluster = self.cluster()?;
-        if cluster.local.is_elected() {
+        if cluster.local.state.is_elected() {
             return Err(MembershipError::Refused(
                 "the leader cannot pause: transfer leadership first".to_owned(),
             ));
@@ -783,6 +767,14 @@ impl Node {
 
     fn cluster(&self) -> Result<&Arc<Cluster>, MembershipError> {
         self.0.cluster.as_ref().ok_or(MembershipError::Alone)
+    }
+
+    fn membership(&self) -> Result<&Arc<Membership>, MembershipError> {
+        Ok(&self.cluster_if_leader()?.membership)
+    }
+
+    fn reads(&self) -> Result<&Reads, Unreachable> {
+        Ok(&self.0.cluster.as_ref().ok_or_else(|| Unreachable::new("this node has no peers"))?.reads)
     }
 
     fn cluster_if_leader(&self) -> Result<&Arc<Cluster>, MembershipError> {
@@ -822,7 +814,8 @@ impl Node {
         let applied_index = inner.node.applied_state.applied_record_index();
         let mut wal = inner.node.wal.stats();
         wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
-        let commit_index = inner.cluster.as_ref().map_or(0, |cluster| cluster.local.commit_index());
+        let local = inner.cluster.as_ref().map(|cluster| &cluster.local);
+        let commit_index = local.map_or(0, |local| local.state.commit_index());
         // Copied first: a guard in the struct literal would be held during the wait for the keyring, and the
         // worker needs these locks.
         let (batches, sweeps) = (*inner.node.batches.lock(), *inner.node.sweeps.lock());
@@ -834,10 +827,7 @@ impl Node {
             role: if wal.is_directory_gone && !self.is_leader() { Role::Follower } else { status.role },
             obstacle: readiness::obstacle(&wal, &inner.node.applied_state),
             term: status.term,
-            leader: inner
-                .cluster
-                .as_ref()
-                .map_or(status.leader, |cluster| cluster.local.leader().and_then(NodeId::new)),
+            leader: local.map_or(status.leader, |local| local.leader().and_then(NodeId::new)),
             leader_changes: inner.node.leadership_state.leader_changes(),
             voters: status.voters,
             membership_index: status.membership_index,
@@ -890,16 +880,13 @@ impl Node {
     /// it is [`MembershipError::OutcomeUnknown`].
     pub fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FeatureLevel, MembershipError>> {
         Box::pin(async move {
-            let _membership_lock =
-                match self.0.cluster {
-                    Some(_) => Some(self.cluster_if_leader()?.membership.prepare_upgrade().await.map_err(
-                        |error| match error {
-                            ClusterError::NotLeader => MembershipError::NotLeader { leader: self.leader() },
-                            error => refused(error),
-                        },
-                    )?),
-                    None => None,
-                };
+            let _membership_lock = match self.0.cluster {
+                Some(_) => Some(self.membership()?.prepare_upgrade().await.map_err(|error| match error {
+                    ClusterError::NotLeader => MembershipError::NotLeader { leader: self.leader() },
+                    error => refused(error),
+                })?),
+                None => None,
+            };
             let activated = self.0.node.queue.commit(Change::Activate(FeatureLevel::LATEST)).await;
             activated.map(drop).or_else(activation_outcome)?;
             Ok(FeatureLevel::LATEST)

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-#[cfg(test)]
-use openraft::error::ForwardToLeader;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::{LogId, RaftMetrics, ServerState};
 use tokio::time::timeout;
@@ -130,40 +128,13 @@ pub(crate) async fn propose(raft: &Raft, body: EntryBody) -> BoxFuture<'static, 
     })
 }
 
-/// Returns when this node has proved to a quorum that it leads, and has applied everything that was committed
-/// when it did.
-#[cfg(test)]
-pub(crate) async fn confirm_leadership(raft: &Raft) -> Result<(), crate::error::ReadError> {
-    use openraft::error::{CheckIsLeaderError, RaftError};
-
-    use crate::error::ReadError;
-    match raft.ensure_linearizable().await {
-        Ok(_) => Ok(()),
-        Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {
-            Err(ReadError::NotLeader { leader: leader_hint(forward) })
-        }
-        Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => Err(ReadError::Unconfirmed),
-        Err(RaftError::Fatal(_)) => Err(ReadError::Closed),
-    }
-}
-
-#[cfg(test)]
-fn leader_hint(forward: ForwardToLeader<u64, Member>) -> Option<LeaderHint> {
-    hint(forward.leader_id?, forward.leader_node)
-}
-
 /// The leader as openraft last reported it.
 pub(crate) fn leader_hint_of(raft: &Raft) -> Option<LeaderHint> {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow();
     let leader = metrics.current_leader?;
-    hint(leader, metrics.membership_config.membership().get_node(&leader).cloned())
-}
-
-fn hint(leader: u64, member: Option<Member>) -> Option<LeaderHint> {
-    let node = NodeId::new(leader)?;
-    let member = member.unwrap_or_default();
-    Some(LeaderHint { node, name: member.name_or_id(leader), address: member.addr })
+    let member = metrics.membership_config.membership().get_node(&leader).cloned().unwrap_or_default();
+    Some(LeaderHint { node: NodeId::new(leader)?, name: member.name_or_id(leader), address: member.addr })
 }
 
 /// Tells openraft of a snapshot that has been stored, and waits until openraft knows it.

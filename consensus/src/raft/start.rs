@@ -33,7 +33,7 @@ use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{APPEND_TIME_MAX, LOG_READ_BYTES_MAX, REPLICATED_ENTRIES_MAX};
 use crate::parts::Parts;
 use crate::queue::Queue;
-use crate::raft::cluster::reads::log_jump;
+use crate::raft::cluster::reads::learn_time;
 use crate::raft::cluster::recovery::set_files_aside;
 use crate::raft::cluster::replication::check_marker;
 use crate::raft::cluster::replication::{Network, PeerReplicators};
@@ -66,17 +66,7 @@ pub(crate) async fn start(
     #[cfg(feature = "simulation")]
     let log_driver = host::simulated::LogDriver::attach(&mut settings.wal);
     let opened = open_or_rejoin(settings, &transport).await?;
-    let Opened {
-        dir,
-        keyring,
-        wal,
-        hard_state,
-        leadership_state,
-        applied_state,
-        mut recovery,
-        newer_access,
-        has_remembered_state,
-    } = opened;
+    let Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, mut recovery, .. } = opened;
     #[cfg(feature = "simulation")]
     if let Some(driver) = log_driver {
         tokio::spawn(driver.run(wal.clone()));
@@ -116,8 +106,8 @@ pub(crate) async fn start(
         keyring,
         log_store,
         recovery,
-        newer_access,
-        has_remembered_state,
+        newer_access: opened.newer_access,
+        has_remembered_state: opened.has_remembered_state,
         peers,
         batches: Mutex::default(),
         sweeps: Mutex::default(),
@@ -301,10 +291,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
     let committed = remembered_commit(&wal, &dir, &found, snapshot_index)?;
     replay(&wal, &applied_state, &dir, &found, committed.unwrap_or(0), &tracker)?;
     if config.cluster.is_none() {
-        let last_stamp_ms = applied_state.reader().now(0);
-        let now_ms = host::wall_ms();
-        log_jump(applied_state.reader(), now_ms, last_stamp_ms);
-        leadership_state.log_time.learn(now_ms, last_stamp_ms);
+        learn_time(&applied_state, host::wall_ms());
     }
     let newer_access = newer_access(&wal, &applied_state, &dir, &found)?;
     let recovery = Recovery {
@@ -441,8 +428,6 @@ mod tests {
     use vaylix_proto::{Command, SetOptions};
 
     use super::*;
-    use crate::error::ReadError;
-    use crate::raft::raft_status::confirm_leadership;
     use crate::transport::NoPeers;
     use crate::{Node, Payload, Proposal};
 
@@ -509,13 +494,14 @@ mod tests {
         let raft_config = openraft::Config { enable_elect: false, ..raft_config(config.timing) };
         let network = Network(Arc::new(PeerReplicators::new(Arc::new(NoPeers), applied_state.clone())));
         let raft = Raft::new(node, Arc::new(raft_config), network, log_store, state_machine).await.unwrap();
-        assert_eq!(confirm_leadership(&raft).await, Err(ReadError::NotLeader { leader: None }));
+        let refusal = raft.ensure_linearizable().await.unwrap_err();
+        assert_eq!(refusal.forward_to_leader::<Member>().map(|to| to.leader_id), Some(None));
         assert_eq!(raft.metrics().borrow().state, ServerState::Follower);
         assert!(!leadership_state.are_reads_open());
 
         raft.trigger().elect().await.unwrap();
         leadership_state.wait_until_reads_open().await;
-        assert_eq!(confirm_leadership(&raft).await, Ok(()));
+        raft.ensure_linearizable().await.unwrap();
         assert!(applied_state.applied_record_index() > applied, "it has an entry of its new term");
         raft.shutdown().await.unwrap();
     }

@@ -5,21 +5,20 @@
 //! into one.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesResponse;
 use tokio::sync::mpsc;
 use vaylix_proto::ErrorReply;
 
 use super::peers::{decode, encode};
+use super::replication::AppendRequest;
 use super::rpc_handler::RpcHandler;
 use crate::limits::{LOG_READ_BYTES_MAX, WINDOW_ENTRIES_MAX};
-use crate::raft::{TypeConfig, codec};
+use crate::raft::codec;
 use crate::transport::{NodeIdentity, PeerCall};
 
 /// The maximum number of waiting requests. Each entry in flight may be followed by a request with a new
 /// commit index.
 const WAITING_MAX: usize = 2 * WINDOW_ENTRIES_MAX;
-
-type Request = AppendEntriesRequest<TypeConfig>;
 
 /// Takes the answer to one request.
 type Respond = Box<dyn FnOnce(Result<Bytes, ErrorReply>) + Send>;
@@ -50,10 +49,10 @@ impl AppendQueue {
 async fn serve(handler: RpcHandler, caller: NodeIdentity, mut receiver: mpsc::Receiver<(Bytes, Respond)>) {
     let mut arrived = Vec::new();
     while receiver.recv_many(&mut arrived, WAITING_MAX).await > 0 {
-        let mut run: Vec<(Request, Respond)> = Vec::new();
-        let mut whole: Option<Request> = None;
+        let mut run: Vec<(AppendRequest, Respond)> = Vec::new();
+        let mut whole: Option<AppendRequest> = None;
         for (body, respond) in arrived.drain(..) {
-            let request: Request = match decode(&body) {
+            let request: AppendRequest = match decode(&body) {
                 Ok(request) => request,
                 Err(malformed) => {
                     respond(Err(malformed));
@@ -78,7 +77,7 @@ async fn serve(handler: RpcHandler, caller: NodeIdentity, mut receiver: mpsc::Re
 ///
 /// The requests of one leadership are parts of one log. So a follower that has an entry of that log has all
 /// earlier entries.
-fn extend(whole: &mut Request, next: &Request) -> bool {
+fn extend(whole: &mut AppendRequest, next: &AppendRequest) -> bool {
     let last = whole.entries.last().map_or(whole.prev_log_id, |entry| Some(entry.log_id));
     let follows = if next.entries.is_empty() { next.prev_log_id <= last } else { next.prev_log_id == last };
     let bytes: usize = whole.entries.iter().chain(&next.entries).map(codec::body_len).sum();
@@ -91,7 +90,12 @@ fn extend(whole: &mut Request, next: &Request) -> bool {
 }
 
 /// Answers the requests of `run`, which together are `whole`.
-async fn answer(handler: &RpcHandler, caller: &NodeIdentity, whole: Request, run: Vec<(Request, Respond)>) {
+async fn answer(
+    handler: &RpcHandler,
+    caller: &NodeIdentity,
+    whole: AppendRequest,
+    run: Vec<(AppendRequest, Respond)>,
+) {
     if let Err(refusal) = handler.admit(caller, PeerCall::Append).await {
         return run.into_iter().for_each(|(_, respond)| respond(Err(refusal.clone())));
     }

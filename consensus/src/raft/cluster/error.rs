@@ -6,6 +6,8 @@ use crate::error::ProposeError;
 use crate::identity::ClusterId;
 use crate::transport::Unreachable;
 
+pub(crate) type ClusterResult<T = ()> = Result<T, ClusterError>;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClusterError {
     #[error("this node is not the leader")]

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{ServerState, Vote};
+use openraft::{LogId, ServerState, Vote};
 use tokio::task::JoinHandle;
 use vaylix_engine::FeatureLevel;
 
-use super::error::ClusterError;
+use super::error::{ClusterError, ClusterResult};
 use super::thresholds::Silence;
 use crate::config::{ClusterConfig, Timing};
 use crate::error::{LeaderHint, ReadError};
-use crate::leader_contact::LeaderContact;
 use crate::leadership::{LeaderId, LeadershipState, RaftView};
 use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::raft::applied_state::AppliedState;
 use crate::raft::log_store::LogStore;
-use crate::raft::{Member, Raft, codec, raft_status};
+use crate::raft::raft_status::{self, matched};
+use crate::raft::{Member, Raft, codec};
 use crate::transport::{NodeIdentity, PeerTransport};
 
 pub(crate) struct Local {
@@ -27,7 +27,7 @@ pub(crate) struct Local {
     pub(crate) transport: Arc<dyn PeerTransport>,
     pub(crate) raft: Raft,
     pub(crate) applied_state: Arc<AppliedState>,
-    pub(crate) leadership_state: Arc<LeadershipState>,
+    pub(crate) state: Arc<LeadershipState>,
     pub(crate) log_store: LogStore,
     pub(crate) queue: Arc<Queue>,
 }
@@ -41,7 +41,7 @@ impl Local {
             transport: node.peers.transport.clone(),
             raft: node.raft.clone(),
             applied_state: node.applied_state.clone(),
-            leadership_state: node.leadership_state.clone(),
+            state: node.leadership_state.clone(),
             log_store: node.log_store.clone(),
             queue: node.queue.clone(),
         })
@@ -52,12 +52,8 @@ impl Local {
     }
 
     pub(crate) fn identity(&self) -> NodeIdentity {
-        #[cfg_attr(not(test), expect(unused_mut, reason = "tests change it"))]
         let mut identity = NodeIdentity::new(&self.config.name, self.log_store.identity());
-        #[cfg(test)]
-        if self.supported_level() < vaylix_engine::FeatureLevel::LATEST {
-            identity.takes_window = false;
-        }
+        identity.takes_window = !has_fault!(self.state, EarlierRelease);
         identity
     }
 
@@ -70,7 +66,7 @@ impl Local {
     pub(crate) fn is_initialized(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
+        metrics.last_log_index.is_some() || metrics.vote != Vote::default()
     }
 
     /// The leader that this node follows, even if it may be gone.
@@ -80,11 +76,7 @@ impl Local {
 
     /// See [`LeadershipState::who_leads`].
     pub(crate) fn leader(&self) -> Option<u64> {
-        self.leadership_state.who_leads()
-    }
-
-    pub(crate) fn contact(&self) -> &LeaderContact {
-        &self.leadership_state.contact
+        self.state.who_leads()
     }
 
     /// The leader's id, name and address, for redirecting clients.
@@ -93,28 +85,13 @@ impl Local {
         raft_status::leader_hint_of(&self.raft).filter(|hint| hint.node.get() == leader)
     }
 
-    /// Whether a majority has elected this node. It may still lack what was acknowledged before, see
-    /// [`LeadershipState::may_write`].
-    pub(crate) fn is_elected(&self) -> bool {
-        self.leadership_state.is_elected()
-    }
-
     /// The leadership under which this node may write.
-    pub(crate) fn leadership(&self) -> Result<LeaderId, ClusterError> {
-        self.leadership_state.may_write().ok_or(ClusterError::NotLeader)
+    pub(crate) fn leadership(&self) -> ClusterResult<LeaderId> {
+        self.state.may_write().ok_or(ClusterError::NotLeader)
     }
 
-    pub(crate) fn is_quarantined(&self) -> bool {
-        self.leadership_state.is_quarantined()
-    }
-
-    pub(crate) fn last_log(&self) -> Option<openraft::LogId<u64>> {
+    pub(crate) fn last_log(&self) -> Option<LogId<u64>> {
         self.raft.data_metrics().borrow().last_log
-    }
-
-    /// See [`LeadershipState::commit_index`].
-    pub(crate) fn commit_index(&self) -> u64 {
-        self.leadership_state.commit_index()
     }
 
     /// Whether a log that ends here lacks an entry that this node knows to be committed.
@@ -122,8 +99,8 @@ impl Local {
     /// A majority had the entry on disk, so no node is elected without it unless one of that majority has lost it. This
     /// check keeps a node with an old copy of its data from helping to lose acknowledged entries, as long as one voter
     /// remembers the commit index.
-    pub(crate) fn lacks_committed_entries(&self, last_log: Option<openraft::LogId<u64>>) -> bool {
-        codec::record_index(last_log) < self.commit_index()
+    pub(crate) fn lacks_committed_entries(&self, last_log: Option<LogId<u64>>) -> bool {
+        codec::record_index(last_log) < self.state.commit_index()
     }
 
     pub(crate) fn raft_view(&self) -> RaftView {
@@ -151,11 +128,21 @@ impl Local {
 
     /// The highest feature level that this node supports.
     pub(crate) fn supported_level(&self) -> FeatureLevel {
-        #[cfg(test)]
-        if self.leadership_state.injected_fault.is(crate::fault_injection::Fault::EarlierRelease) {
-            return FeatureLevel::BASE;
+        if has_fault!(self.state, EarlierRelease) { FeatureLevel::BASE } else { FeatureLevel::LATEST }
+    }
+
+    pub(crate) fn has_heard_leader(&self, within: Duration) -> bool {
+        self.state.contact.since_last_contact().is_some_and(|elapsed| elapsed < within)
+    }
+
+    pub(crate) fn log_positions(&self, target: u64) -> LogPositions {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        LogPositions {
+            last: metrics.last_log_index,
+            applied: metrics.last_applied.map(|id| id.index),
+            matched: matched(&metrics, target).map(|id| id.index),
         }
-        FeatureLevel::LATEST
     }
 }
 
@@ -173,4 +160,12 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+/// Log positions, as openraft counts them (from 0).
+pub(crate) struct LogPositions {
+    pub(crate) last: Option<u64>,
+    pub(crate) applied: Option<u64>,
+    /// The last entry that the member has.
+    pub(crate) matched: Option<u64>,
 }

@@ -51,7 +51,7 @@ mod election;
 pub(crate) mod error;
 mod health;
 mod local;
-mod membership;
+pub(crate) mod membership;
 mod peers;
 pub(crate) mod reads;
 pub(crate) mod recovery;
@@ -108,17 +108,11 @@ impl Cluster {
         timing: Timing,
         origin: Option<Origin>,
     ) -> (Arc<Self>, Vec<AbortHandle>) {
-        let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
+        let (acked, acked_receiver) = tokio::sync::mpsc::channel(1);
         let local = Local::new(node, config, timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
         let health = Health::new(local.clone(), peers.clone());
-        let replication = Replication::new(
-            local.clone(),
-            peers.clone(),
-            health.clone(),
-            node.peers.clone(),
-            acked_heartbeats,
-        );
+        let replication = Replication::new(local.clone(), peers.clone(), health.clone(), node, acked);
         let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let election = Election::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let membership = Membership::new(
@@ -136,7 +130,7 @@ impl Cluster {
         let cluster = Arc::new(cluster);
         let weak = Arc::downgrade(&cluster);
         cluster.peers.set_reporter(Box::new(move || Some(weak.upgrade()?.node_info())));
-        cluster.local.leadership_state.set_raft_view(cluster.local.raft_view());
+        cluster.local.state.set_raft_view(cluster.local.raft_view());
         cluster.local.transport.set_handler(cluster.rpc_handler());
         let tasks = vec![
             spawn("heartbeat task", cluster.election.clone().lead()),
@@ -162,18 +156,18 @@ impl Cluster {
     }
 
     pub(crate) fn status(&self, status: &RaftStatus) -> ClusterStatus {
-        let is_leader = self.local.leadership_state.holds_leadership() || status.role == Role::Leader;
-        let since_leader_contact = self.local.contact().since_last_contact().filter(|_| !is_leader);
+        let is_leader = self.local.state.holds_leadership() || status.role == Role::Leader;
+        let since_leader_contact = self.local.state.contact.since_last_contact().filter(|_| !is_leader);
         let is_stale = status.leader.is_none()
             || since_leader_contact.is_some_and(|elapsed| elapsed > self.local.quorum_timeout());
-        let known = status.last_index.max(self.local.commit_index());
+        let known = status.last_index.max(self.local.state.commit_index());
         let phase = if !self.local.is_initialized() {
             Phase::Bootstrap
         } else if is_leader {
             Phase::Streaming
         } else if is_stale {
             Phase::Stale
-        } else if !self.local.leadership_state.is_caught_up()
+        } else if !self.local.state.is_caught_up()
             || known > self.local.applied_state.applied_record_index() + CATCHING_UP_LAG
         {
             Phase::CatchingUp
@@ -194,23 +188,23 @@ impl Cluster {
                 snapshot_transfer: self.local.applied_state.sent_snapshots.progress(listed.node),
                 since_last_contact: match self.local.leader() {
                     Some(_) => self.peers.table().since_last_response(listed.node),
-                    None => self.peers.table().since_pre_vote(self.local.contact().last(), listed.node),
+                    None => self.peers.table().since_pre_vote(self.local.state.contact.last(), listed.node),
                 },
             }
         };
         ClusterStatus {
             members: status.members.iter().map(member).collect(),
             phase,
-            is_caught_up: self.local.leadership_state.is_caught_up(),
-            has_quorum: self.local.leadership_state.holds_leadership()
+            is_caught_up: self.local.state.is_caught_up(),
+            has_quorum: self.local.state.holds_leadership()
                 && self.replication.heartbeats().has_quorum(self.local.quorum_timeout()),
             since_leader_contact,
             is_leader_silent: self.local.current_leader().is_some() && self.local.leader().is_none(),
             calls: self.replication.counts(),
             incoming_bytes: self.replication.snapshot_receiver().bytes(),
-            is_stalled: self.local.leadership_state.readiness.is_stalled(),
-            is_quarantined: self.local.is_quarantined(),
-            is_removed: self.local.leadership_state.is_removed(),
+            is_stalled: self.local.state.readiness.is_stalled(),
+            is_quarantined: self.local.state.is_quarantined(),
+            is_removed: self.local.state.is_removed(),
             slow_disk: self.health.disk_speed().slow_disk(),
             is_paused: self.local.applied_state.apply_pause.is_active(),
             agreement: self.local.applied_state.quarantine.counts(),
@@ -222,25 +216,19 @@ impl Cluster {
     }
 
     fn node_info(&self) -> NodeInfo {
-        let identity = self.local.log_store.identity();
+        let (config, identity) = (&self.local.config, self.local.log_store.identity());
         let status = raft_status::current_status(&self.local.raft);
         let led = status.members.iter().filter(|_| status.role == Role::Leader);
-        let log_time = &self.local.leadership_state.log_time;
+        let log_time = &self.local.state.log_time;
         NodeInfo {
-            name: self.local.config.name.clone(),
+            name: config.name.clone(),
             node: identity.node.get(),
             cluster: identity.cluster.to_bytes(),
             initialized: self.local.is_initialized(),
-            seeds: self
-                .local
-                .config
-                .seeds
-                .iter()
-                .map(|seed| (seed.name.clone(), seed.address.clone()))
-                .collect(),
+            seeds: config.seeds.iter().map(|seed| (seed.name.clone(), seed.address.clone())).collect(),
             leader: self.local.leader(),
             members: self.peers.members(),
-            admin: self.local.config.admin_address.clone(),
+            admin: config.admin_address.clone(),
             heard: led.map(|member| self.health.member_contact(member, status.last_index)).collect(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(host::wall_ms()),
@@ -258,7 +246,7 @@ impl Cluster {
             is_short_of_space: self.health.is_short_of_space(),
             fill: *self.fill.lock(),
             applied_index: Some(self.local.applied_state.applied_record_index()),
-            is_catching_up: !self.local.leadership_state.is_caught_up(),
+            is_catching_up: !self.local.state.is_caught_up(),
             departure: self.health.departure(),
             archive: self.archive.get().cloned(),
             level: self.local.supported_level().get(),

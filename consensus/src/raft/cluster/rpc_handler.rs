@@ -62,6 +62,7 @@ impl RpcHandler {
     ) -> BoxFuture<'a, Result<Bytes, ErrorReply>> {
         Box::pin(async move {
             self.admit(caller, call).await?;
+            let Cluster { replication, election, .. } = &*self.0;
             // The rare calls are boxed, or each forwarded request would allocate their large futures.
             match call {
                 PeerCall::Ask => {
@@ -75,15 +76,15 @@ impl RpcHandler {
                 }
                 PeerCall::Vote => Ok(match decode(&body)? {
                     VoteRpc::PreVote { node, last_log } => {
-                        encode(&Box::pin(self.0.election.handle_pre_vote(node, last_log)).await)
+                        encode(&Box::pin(election.handle_pre_vote(node, last_log)).await)
                     }
-                    VoteRpc::Vote(request) => encode(&Box::pin(self.0.election.handle_vote(request)).await),
+                    VoteRpc::Vote(request) => encode(&Box::pin(election.handle_vote(request)).await),
                 }),
-                PeerCall::Heartbeat => self.0.replication.handle_heartbeat(decode(&body)?).await,
-                PeerCall::Append => {
-                    Ok(encode(&Box::pin(self.0.replication.handle_append(decode(&body)?)).await?))
+                PeerCall::Heartbeat => replication.handle_heartbeat(decode(&body)?).await,
+                PeerCall::Append => Ok(encode(&Box::pin(replication.handle_append(decode(&body)?)).await?)),
+                PeerCall::Snapshot => {
+                    Ok(encode(&Box::pin(replication.receive_snapshot(decode(&body)?)).await?))
                 }
-                PeerCall::Snapshot => Box::pin(self.0.replication.receive_snapshot(decode(&body)?)).await,
                 PeerCall::Forward => self.0.reads.execute_forwarded(body).await,
             }
         })

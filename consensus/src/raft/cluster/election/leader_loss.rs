@@ -10,6 +10,7 @@
 //! connections silently; then the election timeout decides.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -31,18 +32,21 @@ impl Election {
         }
     }
 
-    /// Whether the leader is lost. Waits briefly for a check that is in progress.
-    pub(super) async fn is_leader_lost(&self) -> bool {
-        let mut loss = self.local.contact().loss.subscribe();
+    /// Whether a leader was heard within this time and is not lost. Waits briefly for a check in progress.
+    pub(super) async fn has_live_leader(&self, within: Duration) -> bool {
+        if !self.local.has_heard_leader(within) {
+            return false;
+        }
+        let mut loss = self.local.state.contact.loss.subscribe();
         let checked = loss.wait_for(|loss| *loss != Loss::Suspected);
         // After the timeout the result is "not lost".
         drop(timeout(self.local.timing.heartbeat * 2, checked).await);
-        self.local.contact().lost_at().is_some()
+        self.local.state.contact.lost_at().is_none()
     }
 
     /// Checks the leader whenever a connection from it has ended. Runs until the node stops.
     pub(crate) async fn detect_leader_loss(self: Arc<Self>) {
-        let loss = &self.local.contact().loss;
+        let loss = &self.local.state.contact.loss;
         loop {
             self.leader_disconnected.notified().await;
             let leader = self.local.current_leader();
@@ -55,7 +59,7 @@ impl Election {
                 let lost_at = Instant::now();
                 loss.send_replace(Loss::Confirmed(lost_at));
                 // On a busy machine, the leader's last messages may arrive even now. Check again if one does.
-                while self.local.current_leader() == leader && self.local.contact().last() < lost_at {
+                while self.local.current_leader() == leader && self.local.state.contact.last() < lost_at {
                     sleep(self.local.timing.heartbeat).await;
                 }
                 if self.local.current_leader() != leader {
@@ -67,9 +71,7 @@ impl Election {
 
     async fn has_leader_exited(&self) -> bool {
         let leader = self.local.current_leader().filter(|leader| *leader != self.local.id());
-        let Some(listed) = leader.and_then(|leader| self.peers.member(leader)) else {
-            return false;
-        };
+        let Some(listed) = leader.and_then(|leader| self.peers.member(leader)) else { return false };
         let peer = listed.peer();
         let mut connects = 0;
         for _ in 0..REFUSALS_MAX {
@@ -86,7 +88,7 @@ impl Election {
             if self.local.current_leader() != leader {
                 return false;
             }
-            if self.local.contact().last() < refused_at {
+            if self.local.state.contact.last() < refused_at {
                 tracing::info!(leader = %listed.member.name, "the leader's process has exited");
                 return true;
             }

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Election;
 use super::verdict::{starts_election, target_rank};
-use crate::raft::cluster::error::{ClusterError, RpcError};
+use crate::raft::cluster::error::{ClusterError, ClusterResult, RpcError};
+use crate::raft::cluster::local::{Local, LogPositions};
 use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, NodeInfo};
-use crate::raft::cluster::replication::LogPositions;
 use crate::raft::cluster::thresholds::TRANSFER_LAG;
 use crate::raft::raft_status::matched;
 use crate::readiness::Obstacle;
@@ -36,11 +36,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 impl Election {
     /// Transfers leadership, if this node has it, to the best prepared voter, or else to the next one. Returns the name
     /// of the new leader; empty if it is unknown.
-    pub(crate) async fn transfer_leadership(&self) -> Result<String, ClusterError> {
+    pub(crate) async fn transfer_leadership(&self) -> ClusterResult<String> {
         let name = |node| self.peers.member(node).map(|listed| listed.member.name).unwrap_or_default();
         let mut why = ClusterError::NoOtherVoter;
         for target in self.transfer_targets() {
-            if !self.local.is_elected() {
+            if !self.local.state.is_elected() {
                 break;
             }
             match self.transfer_to(target).await {
@@ -48,17 +48,22 @@ impl Election {
                 Err(error) => why = error,
             }
         }
-        if self.local.is_elected() { Err(why) } else { Ok(self.local.leader().map(name).unwrap_or_default()) }
+        if self.local.state.is_elected() {
+            Err(why)
+        } else {
+            Ok(self.local.leader().map(name).unwrap_or_default())
+        }
     }
 
     /// Transfers leadership to the voter called `name`.
-    pub(crate) async fn transfer_leadership_to(&self, name: &str) -> Result<(), ClusterError> {
-        self.transfer_on_request(self.peers.member_named(name)?.node).await
+    pub(crate) async fn transfer_leadership_to(&self, name: &str) -> ClusterResult {
+        let listed = self.peers.members_named(name).into_iter().max_by_key(|listed| listed.voter);
+        self.transfer_on_request(listed.ok_or_else(|| ClusterError::UnknownMember(name.into()))?.node).await
     }
 
     /// Transfers leadership to a voter that the operator has chosen, unless that voter would hand the
     /// leadership back at once.
-    pub(crate) async fn transfer_on_request(&self, target: u64) -> Result<(), ClusterError> {
+    pub(crate) async fn transfer_on_request(&self, target: u64) -> ClusterResult {
         if self.health.condition().reason_not_to_lead().is_none()
             && !self.health.is_reported_ready(target)
             && self.peers.table().responds(target, self.local.silence.unresponsive)
@@ -81,7 +86,8 @@ impl Election {
         targets
     }
 
-    pub(super) async fn transfer_to(&self, target: u64) -> Result<(), ClusterError> {
+    pub(super) async fn transfer_to(&self, target: u64) -> ClusterResult {
+        let Local { state, timing, .. } = &*self.local;
         let own = self.local.id();
         let leadership = self.local.leadership()?;
         let listed = self.peers.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
@@ -97,10 +103,10 @@ impl Election {
         // The transfer target needs the vote of this node. openraft refuses it while the leadership is younger than the
         // lease, because it counts the election as contact with a leader.
         if let Some(age) = self.replication.heartbeats().leadership_age() {
-            sleep(self.local.timing.raft_lease().saturating_sub(age)).await;
+            sleep(timing.raft_lease().saturating_sub(age)).await;
         }
         // This also keeps this node from becoming a candidate against the transfer target.
-        let _write_pause = self.local.leadership_state.pause_writes();
+        let _write_pause = state.pause_writes();
         if timeout(FINAL_CATCH_UP_TIME_MAX, self.wait_for_whole_log(target)).await.is_err() {
             return Err(ClusterError::FallingBehind(listed.member.name));
         }
@@ -109,22 +115,19 @@ impl Election {
         let begun = Instant::now();
         let mut metrics = self.local.raft.server_metrics();
         // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
-        let election_time = self.local.timing.lease() + self.health.vote_timeout();
+        let election_time = timing.lease() + self.health.vote_timeout();
         let mut may_have_arrived = false;
-        while begun.elapsed() < TRANSFER_TIME_MAX
-            || !self.local.is_elected() && begun.elapsed() < election_time
-        {
+        while begun.elapsed() < TRANSFER_TIME_MAX || !state.is_elected() && begun.elapsed() < election_time {
             let to = listed.member.name.clone();
             // Writes are paused, so this request has a shorter timeout than others.
-            let response =
-                self.peers.call(&at, PeerCall::Ask, &request, self.local.timing.election_max).await;
+            let response = self.peers.call(&at, PeerCall::Ask, &request, timing.election_max).await;
             may_have_arrived |= !matches!(&response, Err(RpcError::Unreachable(error)) if error.is_unsent);
             let failure = match response {
                 Ok(ClusterResponse::Done) => None,
                 Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
                 Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
                 // The connection may date from before a restart of the target. Asking twice does no harm.
-                Err(_) if begun.elapsed() < self.local.timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
+                Err(_) if begun.elapsed() < timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
@@ -133,14 +136,12 @@ impl Election {
             };
             // A target that an earlier request has made leader refuses the next one. So once this node has lost its
             // leadership, only the election decides the result.
-            if let Some(failure) = failure
-                && self.local.is_elected()
-            {
+            if let Some(failure) = failure.filter(|_| state.is_elected()) {
                 return Err(failure);
             }
             let new_leader =
                 metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
-            match timeout(self.local.timing.election_min / 2, new_leader).await {
+            match timeout(timing.election_min / 2, new_leader).await {
                 Ok(Ok(elected)) if elected.current_leader == Some(target) => {
                     tracing::info!(to = %listed.member.name, "leadership transferred");
                     return Ok(());
@@ -158,11 +159,7 @@ impl Election {
     /// Returns when the transfer target has the log but for the last few entries.
     async fn wait_until_nearly_caught_up(&self, target: u64) {
         let mut catch_up = CatchUp::default();
-        loop {
-            let LogPositions { last, matched, .. } = self.replication.log_positions(target);
-            if catch_up.is_near(last, matched, TRANSFER_LAG, Instant::now()) {
-                return;
-            }
+        while !catch_up.is_near(&self.local.log_positions(target), TRANSFER_LAG, Instant::now()) {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -170,7 +167,7 @@ impl Election {
     /// Returns when the transfer target has the whole log, and all of it is applied here. Never returns
     /// on a node that stops.
     async fn wait_for_whole_log(&self, target: u64) {
-        self.local.leadership_state.wait_for_allowed_entries().await;
+        self.local.state.wait_for_allowed_entries().await;
         // openraft works in order, so the metrics that it reports after this call include those entries.
         let mut metrics = self.local.raft.metrics();
         let marked = self.local.raft.with_raft_state(move |_| {
@@ -179,7 +176,7 @@ impl Election {
         });
         if let Ok(mut metrics) = marked.await {
             while metrics.changed().await.is_ok() {
-                let LogPositions { last, applied, matched } = self.replication.log_positions(target);
+                let LogPositions { last, applied, matched } = self.local.log_positions(target);
                 if matched.is_some() && matched >= last && applied >= last {
                     return;
                 }
@@ -189,7 +186,7 @@ impl Election {
     }
 
     /// Starts an election at the request of the leader with this vote.
-    pub(crate) fn handle_timeout_now(self: &Arc<Self>, vote: Vote<u64>) -> Result<(), ClusterError> {
+    pub(crate) fn handle_timeout_now(self: &Arc<Self>, vote: Vote<u64>) -> ClusterResult {
         let rejected = |reason: &str| ClusterError::Rejected(reason.to_owned());
         if let Some(reason) = self.health.condition().reason_to_refuse_transfer() {
             return Err(rejected(reason));
@@ -204,7 +201,7 @@ impl Election {
     }
 
     /// Asks the leader to transfer its leadership to this node.
-    pub(crate) async fn request_leadership(&self) -> Result<(), ClusterError> {
+    pub(crate) async fn request_leadership(&self) -> ClusterResult {
         self.peers.ask_leader(&ClusterRequest::TransferLeadership { to: self.local.id() }).await
     }
 
@@ -223,14 +220,8 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    pub(crate) fn is_near(
-        &mut self,
-        last: Option<u64>,
-        matched: Option<u64>,
-        lag_max: u64,
-        now: Instant,
-    ) -> bool {
-        let (last, Some(matched)) = (last.unwrap_or(0), matched) else { return false };
+    pub(crate) fn is_near(&mut self, log: &LogPositions, lag_max: u64, now: Instant) -> bool {
+        let (last, Some(matched)) = (log.last.unwrap_or(0), log.matched) else { return false };
         self.round.take_if(|(_, since)| now - *since > ROUND_TIME_MAX);
         let (goal, _) = *self.round.get_or_insert((last, now));
         last <= matched + lag_max || goal <= matched
@@ -247,12 +238,8 @@ mod tests {
         let catches_up = |delay_ms: u64| {
             let (mut catch_up, start) = (CatchUp::default(), Instant::now());
             (1000..4000).any(|ms| {
-                catch_up.is_near(
-                    Some(ms),
-                    Some(ms - delay_ms),
-                    TRANSFER_LAG,
-                    start + Duration::from_millis(ms),
-                )
+                let log = LogPositions { last: Some(ms), applied: None, matched: Some(ms - delay_ms) };
+                catch_up.is_near(&log, TRANSFER_LAG, start + Duration::from_millis(ms))
             })
         };
         assert_eq!([10, 300, 600].map(catches_up), [true, true, false]);

@@ -58,14 +58,14 @@ impl Election {
 
     /// Starts an election whenever one is due. Runs until the node stops.
     pub(crate) async fn run_election_timer(self: Arc<Self>) {
-        let state = &self.local.leadership_state;
+        let state = &self.local.state;
         let mut last_attempt = Instant::now();
         // When this node was last leader, or started.
         let mut last_led = last_attempt;
         let mut lacked_entries = false;
         loop {
             let election_timeout = random_election_timeout(self.local.timing);
-            let mut loss = self.local.contact().loss.subscribe();
+            let mut loss = state.contact.loss.subscribe();
             while let due = self.timer(last_attempt).due(election_timeout, self.local.timing.heartbeat)
                 && due > Instant::now()
             {
@@ -75,7 +75,7 @@ impl Election {
                 }
             }
             last_attempt = Instant::now();
-            if self.local.is_elected() {
+            if state.is_elected() {
                 last_led = last_attempt;
                 continue;
             }
@@ -94,12 +94,10 @@ impl Election {
                 );
             }
             lacked_entries = condition.lacks_entries;
-            let without_leader = self.local.contact().last().max(last_led).elapsed();
+            let without_leader = state.contact.last().max(last_led).elapsed();
             let delay = condition.candidate_after().map(|timeouts| self.local.timing.election_max * timeouts);
-            if delay.is_none_or(|delay| without_leader < delay)
-                || state.are_writes_paused()
-                || !state.is_serving()
-            {
+            let is_too_early = delay.is_none_or(|delay| without_leader < delay);
+            if is_too_early || state.are_writes_paused() || !state.is_serving() {
                 sleep(self.local.timing.heartbeat).await;
                 continue;
             }
@@ -108,8 +106,7 @@ impl Election {
             // storing that vote. An election in the next term would depose that candidate, and the two nodes
             // would keep deposing each other.
             let is_still_due = || {
-                state.last_vote() == voted_before
-                    && self.local.contact().election_timeout_began() <= last_attempt
+                state.last_vote() == voted_before && state.contact.election_timeout_began() <= last_attempt
             };
             if self.run_pre_vote().await && is_still_due() {
                 tracing::info!("no leader, and this node won the pre-vote: starting an election");
@@ -127,9 +124,9 @@ impl Election {
     }
 
     /// Runs a pre-vote: whether a majority would vote for this node.
-    async fn run_pre_vote(self: &Arc<Self>) -> bool {
+    async fn run_pre_vote(&self) -> bool {
         let Some((_, membership)) = self.raft_state().await else { return false };
-        let leader_contact = self.local.contact().last();
+        let leader_contact = self.local.state.contact.last();
         let request = VoteRpc::PreVote { node: self.local.id(), last_log: self.local.last_log() };
         let mut calls = self.call_voters::<bool>(&membership, &request, self.local.timing.election_min);
         let mut granted = BTreeSet::from([self.local.id()]);
@@ -148,10 +145,10 @@ impl Election {
     fn timer(&self, last_attempt: Instant) -> Timer {
         let candidates = self.peers.voters_without(self.local.current_leader().as_slice());
         Timer {
-            began: self.local.contact().election_timeout_began(),
-            last_contact: self.local.contact().last(),
+            began: self.local.state.contact.election_timeout_began(),
+            last_contact: self.local.state.contact.last(),
             last_attempt,
-            lost_at: self.local.contact().lost_at(),
+            lost_at: self.local.state.contact.lost_at(),
             rank: u32::try_from(candidates.range(..self.local.id()).count()).unwrap_or(u32::MAX),
             disk_factor: self.health.disk_speed().common_factor(),
         }
@@ -163,7 +160,7 @@ impl Election {
     ) -> Result<VoteResponse<u64>, RaftError<u64>> {
         // A follower votes for no other node during its leader's lease. A leader may vote for the target of a transfer.
         if self.local.lacks_committed_entries(request.last_log_id)
-            || !self.local.is_elected() && self.has_heard_leader_within(self.local.timing.lease()).await
+            || !self.local.state.is_elected() && self.has_live_leader(self.local.timing.lease()).await
         {
             let vote = self.local.raft.metrics().borrow().vote;
             return Ok(VoteResponse::new(vote, self.local.last_log(), false));
@@ -172,22 +169,17 @@ impl Election {
         let response = self.local.raft.vote(request).await?;
         if response.vote_granted {
             self.health.disk_speed().record_vote(begun.elapsed());
-            self.local.contact().record_vote();
+            self.local.state.contact.record_vote();
         }
         Ok(response)
-    }
-
-    async fn has_heard_leader_within(&self, time: Duration) -> bool {
-        self.local.contact().since_last_contact().is_some_and(|elapsed| elapsed < time)
-            && !self.is_leader_lost().await
     }
 
     /// Whether this node would vote for the candidate `node` now.
     pub(crate) async fn handle_pre_vote(&self, node: u64, last_log: Option<LogId<u64>>) -> bool {
         let election_min = self.local.timing.election_min;
         if self.local.lacks_committed_entries(last_log)
-            || self.has_heard_leader_within(election_min).await
-            || self.local.is_elected() && self.replication.heartbeats().has_quorum(election_min)
+            || self.has_live_leader(election_min).await
+            || self.local.state.is_elected() && self.replication.heartbeats().has_quorum(election_min)
         {
             return false;
         }

@@ -14,7 +14,6 @@
 //! term that its voters have left.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ use crate::transport::PeerCall;
 
 impl Election {
     /// Starts an election if a majority votes for this node. Returns an error when openraft has stopped.
-    pub(crate) async fn run_election(self: &Arc<Self>) -> Result<(), Fatal<u64>> {
+    pub(crate) async fn run_election(&self) -> Result<(), Fatal<u64>> {
         let Ok(_running) = self.election_lock.try_lock() else { return Ok(()) };
         self.local.applied_state.apply_pause.end("this node may become leader");
         let begun = Instant::now();
@@ -82,8 +81,8 @@ impl Election {
         let (is_stored, responses) = tokio::join!(store, collect);
         let Some(responses) = responses.filter(|_| is_stored) else { return Ok(()) };
         // A distant leader that hands over goes on sending heartbeats until the request for its vote has arrived.
-        let is_vote_unchanged = self.local.leadership_state.last_vote() == Some(last_vote.leader_id.into());
-        if self.local.contact().last() > begun && !is_vote_unchanged {
+        let is_vote_unchanged = self.local.state.last_vote() == Some(last_vote.leader_id.into());
+        if self.local.state.contact.last() > begun && !is_vote_unchanged {
             // Another node leads by now.
             return Ok(());
         }
@@ -99,19 +98,16 @@ impl Election {
 
     /// Sends a request for a vote or a pre-vote to the other voters.
     pub(super) fn call_voters<A: DeserializeOwned + Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         membership: &openraft::Membership<u64, Member>,
         request: &VoteRpc,
         wait: Duration,
     ) -> JoinSet<(u64, Result<A, RpcError>)> {
         let mut calls = JoinSet::new();
-        for to in
-            MemberEntry::list(membership).into_iter().filter(|to| to.voter && to.node != self.local.id())
-        {
-            let (this, request) = (self.clone(), request.clone());
-            calls.spawn(async move {
-                (to.node, this.peers.call(&to.peer(), PeerCall::Vote, &request, wait).await)
-            });
+        let voters = MemberEntry::list(membership).into_iter().filter(|listed| listed.voter);
+        for to in voters.filter(|listed| listed.node != self.local.id()) {
+            let (peers, rpc) = (self.peers.clone(), request.clone());
+            calls.spawn(async move { (to.node, peers.call(&to.peer(), PeerCall::Vote, &rpc, wait).await) });
         }
         calls
     }

@@ -137,20 +137,16 @@ impl Health {
             before = now;
             let slow_disk = find_slow_disk(average, self.local.timing.election_min);
             *self.disk_speed.slow_disk.lock() = slow_disk;
-            match slow_disk {
-                Some(SlowDisk { sync_time, election_timeout_min }) => {
-                    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                        warned_at = Some(Instant::now());
-                        tracing::warn!(
-                            sync_ms = clock::millis(sync_time),
-                            "disk syncs are nearly too slow to elect a leader: set \
-                             --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice \
-                             that value",
-                            election_timeout_min.as_millis()
-                        );
-                    }
-                }
-                None => warned_at = None,
+            warned_at.take_if(|at| slow_disk.is_none() || at.elapsed() >= WARNING_INTERVAL);
+            if let (None, Some(SlowDisk { sync_time, election_timeout_min })) = (warned_at, slow_disk) {
+                warned_at = Some(Instant::now());
+                tracing::warn!(
+                    sync_ms = clock::millis(sync_time),
+                    "disk syncs are nearly too slow to elect a leader: set \
+                     --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice \
+                     that value",
+                    election_timeout_min.as_millis()
+                );
             }
         }
     }

@@ -1,11 +1,11 @@
 //! The condition of this node and of the other voters. It decides what is useful, never what is safe.
 //!
-//! The health of a voter is the answer to two questions, both from its [`NodeInfo`].
+//! The health of a voter is the answer to two questions, both from its `NodeInfo`.
 //!
 //! | Question | Decides |
 //! |---|---|
-//! | [Can it store entries?](NodeInfo::can_store_entries) | whether it counts towards a quorum: for a failover, a shutdown and the status |
-//! | [Can it serve?](NodeInfo::can_serve) | whether it should lead |
+//! | Can it store entries? | whether it counts towards a quorum: for a failover, a shutdown and the status |
+//! | Can it serve? | whether it should lead |
 //!
 //! Findings of a verification affect neither answer. A running node does not need those files, and a finding can last
 //! until an operator acts.
@@ -39,28 +39,26 @@ pub(crate) struct Health {
     peers: Arc<Peers>,
     disk_speed: DiskSpeed,
     /// The leader that this node knew when its last poll began, and the result.
-    polled_link: Mutex<(Option<u64>, Link)>,
+    link: Mutex<(Option<u64>, Link)>,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
-    /// See [`NodeInfo::departure`].
     departure: Mutex<Option<Departure>>,
-    /// See [`NodeInfo::is_short_of_space`].
     is_short_of_space: AtomicBool,
 }
 
 impl Health {
     pub(super) fn new(local: Arc<Local>, peers: Arc<Peers>) -> Arc<Self> {
         let disk_speed = DiskSpeed::new(local.timing.election_min);
-        let (polled_link, drained, departure, is_short_of_space) = Default::default();
-        Arc::new(Self { local, peers, disk_speed, polled_link, drained, departure, is_short_of_space })
+        let (link, drained, departure, is_short_of_space) = Default::default();
+        Arc::new(Self { local, peers, disk_speed, link, drained, departure, is_short_of_space })
     }
 
     pub(crate) fn condition(&self) -> Condition {
         Condition {
             obstacle: readiness::obstacle(&self.local.log_store.wal().stats(), &self.local.applied_state),
-            is_stalled: self.local.leadership_state.readiness.is_stalled(),
+            is_stalled: self.local.state.readiness.is_stalled(),
             is_drained: self.drained.load(Ordering::Acquire),
-            is_quarantined: self.local.is_quarantined(),
+            is_quarantined: self.local.state.is_quarantined(),
             lacks_entries: self.local.lacks_committed_entries(self.local.last_log()),
         }
     }
@@ -105,7 +103,7 @@ impl Health {
 
     /// A file system that does not tell its space counts as having enough.
     async fn measure_space(&self) -> bool {
-        if has_fault!(self.local.leadership_state, FindingBlocksFailover)
+        if has_fault!(self.local.state, FindingBlocksFailover)
             && self.local.applied_state.repairs.status().history_findings > 0
         {
             return true;
@@ -115,7 +113,6 @@ impl Health {
         matches!(space, Ok(Ok(space)) if space.total_bytes > 0 && space.free_bytes < FREE_BYTES_MIN)
     }
 
-    /// Sets whether this node is drained: a drained node leaves leadership to the others.
     pub(crate) fn set_drained(&self, drained: bool) {
         self.drained.store(drained, Ordering::Release);
     }

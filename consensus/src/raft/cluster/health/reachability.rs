@@ -47,17 +47,14 @@ impl Link {
     /// A follower's report counts too, because only the link to the leader may be broken. Followers name a failed
     /// leader only until their quorum timeout, which is shorter than the limit for a stall.
     fn without_leader(reports: &Reports) -> Self {
-        if reports.values().any(|info| info.leader.is_some()) {
-            Self::LeaderElsewhere
-        } else {
-            Self::NoLeader
-        }
+        let has_leader = reports.values().any(|info| info.leader.is_some());
+        if has_leader { Self::LeaderElsewhere } else { Self::NoLeader }
     }
 }
 
 impl Health {
     pub(crate) fn link(&self) -> Link {
-        let (polled_leader, link) = *self.polled_link.lock();
+        let (polled_leader, link) = *self.link.lock();
         match self.local.leader() {
             leader if leader == polled_leader => link,
             Some(_) => Link::Works,
@@ -74,10 +71,10 @@ impl Health {
             let link = match leader {
                 Some(leader) if leader == self.local.id() => Link::Works,
                 Some(leader) => self.check_leader(leader).await,
-                None if self.local.leadership_state.is_removed() => Link::NoLeader,
+                None if self.local.state.is_removed() => Link::NoLeader,
                 None => Link::without_leader(&self.poll_others().await),
             };
-            *self.polled_link.lock() = (leader, link);
+            *self.link.lock() = (leader, link);
         }
     }
 
@@ -96,7 +93,7 @@ impl Health {
         let reports = self.poll_others().await;
         sleep_until(repeated + timing.heartbeat * 2).await;
         let responds = reports.contains_key(&leader);
-        let sends = self.local.contact().last() >= repeated + timing.heartbeat / 2;
+        let sends = self.local.state.contact.last() >= repeated + timing.heartbeat / 2;
         let reached = reports.into_keys().chain([self.local.id()]).collect();
         Link::with_leader(responds, sends, self.peers.is_quorum(&reached))
     }

@@ -41,23 +41,19 @@ const COSTLY_ENTRY_FACTOR: u32 = 15;
 impl Health {
     /// Decides whether the node is stalled. Runs until the node stops.
     pub(crate) async fn detect_stalls(self: Arc<Self>) {
-        let state = &self.local.leadership_state;
+        let state = &self.local.state;
         let mut ticks = clock::ticks(self.local.timing.heartbeat);
         let mut progress = Progress::default();
         let mut without_connection = Duration::ZERO;
         loop {
             ticks.tick().await;
             let link = self.link();
-            let elapsed = if self.local.applied_state.is_applying_costly_entry() {
-                self.local.timing.heartbeat / COSTLY_ENTRY_FACTOR
-            } else {
-                self.local.timing.heartbeat
-            };
+            let is_costly = self.local.applied_state.is_applying_costly_entry();
             let observation = Observation {
                 applied: state.applied_index(),
                 committed: state.commit_index(),
-                is_elected: self.local.is_elected(),
-                elapsed,
+                is_elected: self.local.state.is_elected(),
+                elapsed: self.local.timing.heartbeat / if is_costly { COSTLY_ENTRY_FACTOR } else { 1 },
                 limit: self.local.timing.election_max * STALLED_AFTER * self.disk_speed.common_factor(),
             };
             match link {

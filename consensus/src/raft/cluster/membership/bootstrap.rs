@@ -32,7 +32,7 @@ use crate::fatal::refuse_data;
 use crate::host;
 use crate::identity::{ClusterId, NodeId};
 use crate::limits::PEER_REQUEST_TIME_MAX;
-use crate::raft::cluster::error::{ClusterError, RpcError};
+use crate::raft::cluster::error::{ClusterError, ClusterResult, RpcError};
 use crate::raft::cluster::peers::{ClusterRequest, MemberEntry, NodeInfo};
 use crate::raft::{Member, origin};
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
@@ -76,7 +76,7 @@ impl Membership {
             if let Err(obstacle) = self.reconcile_membership().await {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
             }
-            self.replication.expire_snapshots().await;
+            self.replication.expire_snapshots();
             let next_round = Instant::now() + RECONCILE_INTERVAL;
             self.call_founders(next_round).await;
             sleep_until(next_round).await;
@@ -85,18 +85,18 @@ impl Membership {
 
     /// Calls the seeds until this time, while this node is the only member. A survivor that was
     /// restored as a cluster of one has no other reason to call the founders.
-    async fn call_founders(self: &Arc<Self>, until: Instant) {
+    async fn call_founders(&self, until: Instant) {
         let config = &self.local.config;
         let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
         while has_other_seeds && self.is_seed() && self.peers.members().len() == 1 && Instant::now() < until {
             // An unreachable seed must not delay the next call to the others.
-            let _calls = self.query_seeds(PEER_REQUEST_TIME_MAX);
+            let _calls = self.query_seeds();
             sleep(DISCOVERY_INTERVAL).await;
         }
     }
 
     /// Whether the founding file of this node exists. The other seeds get this answer too.
-    async fn look_for_founding_file(&self) -> Result<bool, ClusterError> {
+    async fn look_for_founding_file(&self) -> ClusterResult<bool> {
         let Some(file) = self.local.config.founding_file.clone() else { return Ok(false) };
         let exists = host::blocking(move || allows_bootstrap(&file)).await.map_err(ClusterError::failed)?;
         self.has_founding_file.store(exists, Ordering::Release);
@@ -131,12 +131,12 @@ impl Membership {
     ///
     /// # Errors
     /// What a seed of another cluster answers. Seeds that do not respond are ignored.
-    pub(crate) async fn check_foreign_cluster(self: &Arc<Self>) -> Result<(), StartError> {
+    pub(crate) async fn check_foreign_cluster(&self) -> Result<(), StartError> {
         let is_alone = matches!(&self.peers.members()[..], [only] if only.node == self.local.id());
         if !is_alone || !self.is_seed() {
             return Ok(());
         }
-        let mut responses = self.query_seeds(PEER_REQUEST_TIME_MAX);
+        let mut responses = self.query_seeds();
         while let Some(response) = responses.join_next().await {
             match response {
                 Ok((_, Err(error))) if error.is_of_another_cluster() => {
@@ -160,7 +160,7 @@ impl Membership {
         if !self.local.is_initialized() {
             self.survivor.get_or_init(|| caller.name.clone());
         } else if wanted.is_some()
-            && self.local.leadership_state.is_caught_up()
+            && self.local.state.is_caught_up()
             && self.local.applied_state.reader().try_root().is_some_and(|state| state.is_unused())
         {
             let survivor = &caller.name;
@@ -182,19 +182,10 @@ impl Membership {
     }
 
     /// Checks that the node at `address` has this name, and belongs to no other cluster.
-    pub(super) fn check_identity(
-        &self,
-        name: &str,
-        address: &str,
-        info: &NodeInfo,
-    ) -> Result<(), ClusterError> {
+    pub(super) fn check_identity(&self, name: &str, address: &str, info: &NodeInfo) -> ClusterResult {
         let (address, cluster) = (address.to_owned(), ClusterId::from_bytes(info.cluster));
         if info.name != name {
-            return Err(ClusterError::OtherName {
-                address,
-                found: info.name.clone(),
-                expected: name.to_owned(),
-            });
+            return Err(ClusterError::OtherName { address, found: info.name.clone(), expected: name.into() });
         }
         if cluster != ClusterId::NONE && cluster != self.local.log_store.identity().cluster {
             return Err(ClusterError::OtherCluster { address, cluster });
@@ -203,34 +194,28 @@ impl Membership {
     }
 
     /// Asks all other seeds for their identity.
-    fn query_seeds(self: &Arc<Self>, timeout: Duration) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
+    fn query_seeds(&self) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
         let mut responses = JoinSet::new();
         let others = self.local.config.seeds.iter().filter(|seed| seed.name != self.local.config.name);
         for seed in others {
-            let (this, seed) = (self.clone(), seed.clone());
-            responses.spawn(async move {
-                let peer = Peer { node: None, address: seed.address.clone() };
-                (seed, this.peers.query(&peer, timeout).await)
-            });
+            let (peers, seed) = (self.peers.clone(), seed.clone());
+            let peer = Peer { node: None, address: seed.address.clone() };
+            responses.spawn(async move { (seed, peers.query(&peer, PEER_REQUEST_TIME_MAX).await) });
         }
         responses
     }
 
     /// Checks whether this node was removed. Members do not call a removed node, so no message says so.
     async fn check_removed(&self) {
-        let hears_leader = self
-            .local
-            .contact()
-            .since_last_contact()
-            .is_some_and(|elapsed| elapsed < self.local.quorum_timeout());
-        let is_removed = if hears_leader || self.local.is_elected() {
+        let hears_leader = self.local.has_heard_leader(self.local.quorum_timeout());
+        let is_removed = if hears_leader || self.local.state.is_elected() {
             false
         } else {
             // Without a leader the membership does not change.
             let Some(is_member) = self.is_member().await else { return };
             !is_member
         };
-        if !self.local.leadership_state.set_removed(is_removed) {
+        if !self.local.state.set_removed(is_removed) {
             return;
         }
         if is_removed {
@@ -264,11 +249,11 @@ impl Membership {
     /// leader finishes an interrupted change and removes replaced ids.
     /// A node that has lost its disk and is not a voter yet asks again to
     /// replace its old id, because an earlier leader may have left the replacement unfinished.
-    async fn reconcile_membership(self: &Arc<Self>) -> Result<(), ClusterError> {
-        if self.local.leadership_state.may_write().is_some() {
+    async fn reconcile_membership(&self) -> ClusterResult {
+        if self.local.state.may_write().is_some() {
             self.update_own_address().await?;
             // A change in progress on this node finishes by itself.
-            if let Ok(_guard) = self.membership_lock.try_lock() {
+            if let Ok(_guard) = self.lock.try_lock() {
                 self.finish_joint_config().await?;
             }
             return self.remove_replaced_id().await;
@@ -276,9 +261,8 @@ impl Membership {
         let members = self.peers.members();
         let own = self.local.id();
         let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
-        let is_replacing = members
-            .iter()
-            .any(|listed| listed.node != own && listed.voter && listed.member.name == self.local.config.name);
+        let namesakes = members.iter().filter(|listed| listed.member.name == self.local.config.name);
+        let is_replacing = namesakes.filter(|listed| listed.voter).any(|listed| listed.node != own);
         if self.local.config.joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
             // The leader that has added this node may have failed before giving it a vote.
             return self.ask_to_join(&self.peers.listed_leader()?).await;
@@ -288,22 +272,20 @@ impl Membership {
             return Ok(());
         }
         if let Ok(leader) = self.peers.listed_leader() {
-            return self
-                .peers
-                .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: self.local.as_member() })
-                .await;
+            let request = ClusterRequest::Rejoin { node: own, member: self.local.as_member() };
+            return self.peers.delegate(&leader, &request).await;
         }
         // The entry that added this node may be lost, and then the next leader never calls it.
-        let responses = self.query_seeds(PEER_REQUEST_TIME_MAX).join_all().await.into_iter();
+        let responses = self.query_seeds().join_all().await.into_iter();
         let present: Vec<_> = responses.filter_map(|(seed, info)| Some((seed, info.ok()?))).collect();
         self.rejoin(&present).await
     }
 
     /// One round of the discovery. Fails with the reason why this node has no cluster yet.
-    async fn discover(self: &Arc<Self>) -> Result<(), ClusterError> {
+    async fn discover(&self) -> ClusterResult {
         let has_founding_file = self.look_for_founding_file().await?;
         let seeds = &self.local.config.seeds;
-        let mut responses = self.query_seeds(PEER_REQUEST_TIME_MAX);
+        let mut responses = self.query_seeds();
         let mut present = Vec::new();
         let mut absent = Vec::new();
         while let Some(response) = responses.join_next().await {
@@ -326,20 +308,17 @@ impl Membership {
             };
         }
         if self.local.applied_state.repairs.status().has_files_set_aside {
-            return Err(ClusterError::FilesSetAside(
-                self.local.log_store.dir().damaged().display().to_string(),
-            ));
+            let damaged = self.local.log_store.dir().damaged();
+            return Err(ClusterError::FilesSetAside(damaged.display().to_string()));
         }
         let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
-        if let Some(survivor) = called_by.chain(self.survivor.get().cloned()).min()
-            && !self.restores()
-        {
+        let survivor = called_by.chain(self.survivor.get().cloned()).min();
+        if let Some(survivor) = survivor.filter(|_| !self.restores()) {
             return Err(ClusterError::Survivor(survivor));
         }
         // The responses arrive in any order. Picking the first name keeps the logged reason for waiting stable.
-        if let Some((seed, error)) = absent.iter().min_by_key(|(seed, _)| &seed.name) {
-            let (name, address, error) = (seed.name.clone(), seed.address.clone(), error.clone());
-            return Err(ClusterError::SeedAbsent { name, address, error });
+        if let Some((seed, error)) = absent.into_iter().min_by_key(|(seed, _)| seed.name.clone()) {
+            return Err(ClusterError::SeedAbsent { name: seed.name, address: seed.address, error });
         }
         if seeds.is_empty() {
             let Member { name, addr: address, .. } = self.local.as_member();
@@ -354,7 +333,7 @@ impl Membership {
         let is_wanted = has_founding_file
             || self.restores()
             || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
-            || has_fault!(self.local.leadership_state, FoundingFileIgnored);
+            || has_fault!(self.local.state, FoundingFileIgnored);
         if !is_wanted && let Some(file) = &self.local.config.founding_file {
             return Err(ClusterError::NoFoundingFile(file.display().to_string()));
         }
@@ -374,7 +353,7 @@ impl Membership {
     }
 
     /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
-    fn check_seed(&self, seed: &Seed, info: &NodeInfo) -> Result<(), ClusterError> {
+    fn check_seed(&self, seed: &Seed, info: &NodeInfo) -> ClusterResult {
         self.check_identity(&seed.name, &seed.address, info)?;
         let own: Vec<_> = self.local.config.seeds.iter().map(|seed| (&seed.name, &seed.address)).collect();
         let theirs: Vec<_> = info.seeds.iter().map(|(name, address)| (name, address)).collect();
@@ -385,15 +364,13 @@ impl Membership {
         Ok(())
     }
 
-    async fn initialize_cluster(&self, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
+    async fn initialize_cluster(&self, others: &[(Seed, NodeInfo)]) -> ClusterResult {
         let own =
             Member { founding_level: Some(self.local.supported_level().get()), ..self.local.as_member() };
         let mut members = BTreeMap::from([(self.local.id(), own)]);
         for (seed, info) in others {
-            members.insert(
-                info.node,
-                Member { founding_level: Some(info.level), ..Member::new(&seed.name, &seed.address) },
-            );
+            let member = Member::new(&seed.name, &seed.address);
+            members.insert(info.node, Member { founding_level: Some(info.level), ..member });
         }
         if members.len() != others.len() + 1 {
             return Err(ClusterError::SameId);
@@ -416,8 +393,9 @@ impl Membership {
     }
 
     /// Asks the leader to add this node under its new id, if it was a member that has lost its disk.
-    async fn rejoin(&self, present: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
-        let name = &self.local.config.name;
+    async fn rejoin(&self, present: &[(Seed, NodeInfo)]) -> ClusterResult {
+        let Member { name, addr: address, .. } = self.local.as_member();
+        let joins = self.local.config.joins;
         let known = present.iter().map(|(_, info)| info).filter(|info| !info.members.is_empty());
         let own = self.local.id();
         let mut is_listed = false;
@@ -425,57 +403,48 @@ impl Membership {
             if info.members.iter().any(|listed| listed.node == own) {
                 return Err(ClusterError::WaitingForLog);
             }
-            let namesakes = info.members.iter().filter(|listed| listed.member.name == *name);
-            let namesake = namesakes.max_by_key(|listed| listed.member.addr == self.local.config.address);
+            let namesakes = info.members.iter().filter(|listed| listed.member.name == name);
+            let namesake = namesakes.max_by_key(|listed| listed.member.addr == address);
             is_listed |= namesake.is_some();
             // A node that was meant as a further one must not take the vote of a member that is down.
-            if let Some(other) = namesake.filter(|other| other.member.addr != self.local.config.address)
-                && self.local.config.joins
-            {
-                return Err(ClusterError::NameTaken {
-                    name: name.clone(),
-                    address: other.member.addr.clone(),
-                });
+            if let Some(other) = namesake.filter(|other| joins && other.member.addr != address) {
+                return Err(ClusterError::NameTaken { name, address: other.member.addr.clone() });
             }
             let Some(leader) = info.leader_entry() else { continue };
-            if !is_listed && self.local.config.joins {
+            if !is_listed && joins {
                 return self.ask_to_join(leader).await;
             }
             if !is_listed {
                 continue;
             }
             let request = ClusterRequest::Rejoin { node: own, member: self.local.as_member() };
-            let rejoined = self.peers.delegate(leader, &request).await;
-            return rejoined.map_err(|reason| ClusterError::NotRejoined {
-                leader: leader.member.name.clone(),
-                reason: Box::new(reason),
-            });
+            let rejoined = self.peers.delegate(leader, &request).await.map_err(Box::new);
+            let leader = leader.member.name.clone();
+            return rejoined.map_err(|reason| ClusterError::NotRejoined { leader, reason });
         }
-        let Member { name, addr: address, .. } = self.local.as_member();
         Err(if is_listed {
             ClusterError::KnownUnderOtherId(name)
-        } else if self.local.config.joins {
+        } else if joins {
             ClusterError::NoLeader
         } else {
             ClusterError::NotAdded { name, address }
         })
     }
 
-    async fn ask_to_join(&self, leader: &MemberEntry) -> Result<(), ClusterError> {
+    async fn ask_to_join(&self, leader: &MemberEntry) -> ClusterResult {
         let request = ClusterRequest::Join { node: self.local.id(), member: self.local.as_member() };
-        self.peers.delegate(leader, &request).await.map_err(|reason| {
-            let Member { name, addr: address, .. } = self.local.as_member();
-            ClusterError::NotJoined {
-                leader: leader.member.name.clone(),
-                reason: Box::new(reason),
-                name,
-                address,
-            }
+        let joined = self.peers.delegate(leader, &request).await.map_err(Box::new);
+        let Member { name, addr: address, .. } = self.local.as_member();
+        joined.map_err(|reason| ClusterError::NotJoined {
+            leader: leader.member.name.clone(),
+            reason,
+            name,
+            address,
         })
     }
 
     /// Asks the node at `address` for its identity.
-    pub(super) async fn query_node_info(&self, address: &str) -> Result<NodeInfo, ClusterError> {
+    pub(super) async fn query_node_info(&self, address: &str) -> ClusterResult<NodeInfo> {
         let peer = Peer { node: None, address: address.to_owned() };
         let pause_end = Instant::now() + CONNECT_PAUSE_MAX;
         let mut answer = self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await;

@@ -80,8 +80,7 @@ impl Membership {
 
     async fn query_verdict(&self) -> Verdict {
         // A removed node still has the membership from before its removal.
-        let members =
-            if self.local.leadership_state.is_removed() { Vec::new() } else { self.peers.members() };
+        let members = if self.local.state.is_removed() { Vec::new() } else { self.peers.members() };
         let reports = self.peers.query_all(members.clone()).await;
         decide(self.local.id(), &members, &reports, |nodes| self.peers.is_quorum(nodes))
     }
@@ -135,26 +134,23 @@ fn decide(
 /// It need not serve: one that is drained or cannot write its audit log still counts.
 fn fault(report: Option<&NodeInfo>, newest_index: u64) -> Option<&'static str> {
     let Some(info) = report else { return Some("does not respond") };
+    let reason = info.reason_not_to_lead.as_deref();
     let lags = info.applied_index.is_some_and(|index| index + CATCHING_UP_LAG < newest_index);
     if info.departure == Some(Departure::Leaving) {
         Some("is shutting down")
     } else if !info.can_store_entries() {
         Some("has a bad disk")
-    } else if info.reason_not_to_lead.as_deref() == Some(STATE_DIVERGED) {
+    } else if reason == Some(STATE_DIVERGED) {
         Some("has a diverged state")
-    } else if has_obstacle(info, Obstacle::Stalled) {
+    } else if reason == Some(Obstacle::Stalled.name()) {
         Some("is stalled")
     } else if info.leader.is_none() {
         Some("has no leader")
-    } else if info.is_catching_up || lags || has_obstacle(info, Obstacle::NoVote) {
+    } else if info.is_catching_up || lags || reason == Some(Obstacle::NoVote.name()) {
         Some("is catching up")
     } else {
         None
     }
-}
-
-fn has_obstacle(info: &NodeInfo, obstacle: Obstacle) -> bool {
-    info.reason_not_to_lead.as_deref() == Some(obstacle.name())
 }
 
 #[cfg(test)]

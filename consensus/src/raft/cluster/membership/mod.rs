@@ -28,11 +28,11 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::election::{CatchUp, Election};
-use super::error::ClusterError;
+use super::error::{ClusterError, ClusterResult};
 use super::health::Health;
 use super::local::Local;
-use super::peers::{ClusterRequest, MemberEntry, Peers};
-use super::replication::{LogPositions, Replication};
+use super::peers::{ClusterRequest, MemberEntry, NodeInfo, Peers};
+use super::replication::Replication;
 use super::thresholds::PROMOTION_LAG;
 use crate::config::Origin;
 use crate::limits::CATCH_UP_TIME_MAX;
@@ -54,10 +54,9 @@ pub(crate) struct Membership {
     election: Arc<Election>,
     origin: Option<Origin>,
     /// Allows one membership change at a time.
-    membership_lock: tokio::sync::Mutex<()>,
-    /// See [`NodeInfo::called_by`].
+    lock: tokio::sync::Mutex<()>,
+    /// A member of an earlier cluster that has called this node while it was empty.
     survivor: OnceLock<String>,
-    /// See [`NodeInfo::has_founding_file`].
     has_founding_file: AtomicBool,
 }
 
@@ -70,7 +69,7 @@ impl Membership {
         election: Arc<Election>,
         origin: Option<Origin>,
     ) -> Arc<Self> {
-        let (membership_lock, survivor, has_founding_file) = Default::default();
+        let (lock, survivor, has_founding_file) = Default::default();
         Arc::new(Self {
             local,
             peers,
@@ -78,21 +77,18 @@ impl Membership {
             replication,
             election,
             origin,
-            membership_lock,
+            lock,
             survivor,
             has_founding_file,
         })
     }
 
-    /// The id of the node at `address`, if it can become a member called `name`.
-    ///
-    /// # Errors
-    /// Why the node cannot become a member, or that no node answers there.
-    pub(crate) async fn check_new_member(&self, name: &str, address: &str) -> Result<u64, ClusterError> {
+    /// The report of the node at `address`, if it can become a member called `name`.
+    pub(crate) async fn check_new_member(&self, name: &str, address: &str) -> ClusterResult<NodeInfo> {
         let found = self.query_node_info(address).await?;
         self.check_identity(name, address, &found)?;
         self.check_release(address, found.level)?;
-        Ok(found.node)
+        Ok(found)
     }
 
     /// Makes the node called `name` at `address` a voter, or updates the address of an existing voter.
@@ -101,11 +97,11 @@ impl Membership {
     /// # Errors
     /// Why the node is not a voter. A node that has not caught up in time stays a learner; the caller can try
     /// again.
-    pub(crate) async fn join(&self, name: &str, address: &str) -> Result<(), ClusterError> {
-        let node = self.check_new_member(name, address).await?;
+    pub(crate) async fn join(&self, name: &str, address: &str) -> ClusterResult {
+        let node = self.check_new_member(name, address).await?.node;
         let member = Member::new(name, address);
         // Waits for a change in progress, because the node may be joining at its own request.
-        let guard = timeout(CATCH_UP_TIME_MAX, self.membership_lock.lock()).await;
+        let guard = timeout(CATCH_UP_TIME_MAX, self.lock.lock()).await;
         let guard = guard.map_err(|_elapsed| ClusterError::ChangeInProgress)?;
         if !self.namesakes(name, node).is_empty() {
             drop(guard);
@@ -116,10 +112,7 @@ impl Membership {
     }
 
     /// Removes the node called `name`, with all its ids.
-    ///
-    /// # Errors
-    /// Why the removal was refused or not finished.
-    pub(crate) async fn remove(&self, name: &str) -> Result<(), ClusterError> {
+    pub(crate) async fn remove(&self, name: &str) -> ClusterResult {
         // The id that works goes last: the removal of the others may need its vote.
         let works = |listed: &MemberEntry| {
             (listed.node == self.local.id(), !self.is_silent(listed.node), listed.voter)
@@ -155,7 +148,7 @@ impl Membership {
     }
 
     /// Updates the name and address of this node in the membership, if it is the only member.
-    async fn update_own_address(&self) -> Result<(), ClusterError> {
+    async fn update_own_address(&self) -> ClusterResult {
         let (own, wanted) = (self.local.id(), self.local.as_member());
         let [only] = &self.peers.members()[..] else { return Ok(()) };
         if only.node == own && only.member.has_same_name_and_address(&wanted) {
@@ -165,13 +158,13 @@ impl Membership {
     }
 
     /// Removes one silent id that has the name of a voter that answers.
-    async fn remove_replaced_id(&self) -> Result<(), ClusterError> {
+    async fn remove_replaced_id(&self) -> ClusterResult {
         for voter in self.peers.voters() {
             let name = &voter.member.name;
             let replaced = self.namesakes(name, voter.node).into_iter().find(|node| self.is_silent(*node));
             // A new leader counts every member as responsive at first, so the voter has to answer a query.
             if let Some(replaced) = replaced
-                && !has_fault!(self.local.leadership_state, NamesakeKept)
+                && !has_fault!(self.local.state, NamesakeKept)
                 && self.peers.query_member(voter.node).await.is_some()
             {
                 self.remove_node(replaced).await?;
@@ -184,12 +177,8 @@ impl Membership {
 
     /// The ids of the members called `name`, except `node`.
     fn namesakes(&self, name: &str, node: u64) -> Vec<u64> {
-        self.peers
-            .members_named(name)
-            .iter()
-            .map(|listed| listed.node)
-            .filter(|listed| *listed != node)
-            .collect()
+        let ids = self.peers.members_named(name).into_iter().map(|listed| listed.node);
+        ids.filter(|listed| *listed != node).collect()
     }
 
     /// Whether this leader has had no response from another member for a while.
@@ -198,7 +187,7 @@ impl Membership {
     }
 
     /// Checks that none of these ids of the member `name` still responds.
-    pub(crate) fn ensure_silent(&self, name: &str, ids: &[u64]) -> Result<(), ClusterError> {
+    pub(crate) fn ensure_silent(&self, name: &str, ids: &[u64]) -> ClusterResult {
         if ids.iter().all(|node| self.is_silent(*node)) {
             return Ok(());
         }
@@ -207,7 +196,7 @@ impl Membership {
 
     /// Finishes a change of voters that another leader began, or whose caller is gone. A joint configuration
     /// needs two majorities, and so tolerates fewer failures.
-    async fn finish_joint_config(&self) -> Result<(), ClusterError> {
+    async fn finish_joint_config(&self) -> ClusterResult {
         let newest = self.peers.newest_membership();
         let [_, .., wanted] = &newest.membership().get_joint_config()[..] else { return Ok(()) };
         if !wanted.contains(&self.local.id()) {
@@ -219,28 +208,21 @@ impl Membership {
     }
 
     /// Locks the membership for one change, after finishing an interrupted one.
-    pub(crate) async fn lock_membership(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
-        let guard = self.membership_lock.try_lock();
-        let guard = guard.map_err(|_| ClusterError::ChangeInProgress)?;
+    pub(crate) async fn lock_membership(&self) -> ClusterResult<tokio::sync::MutexGuard<'_, ()>> {
+        let guard = self.lock.try_lock().map_err(|_| ClusterError::ChangeInProgress)?;
         self.finish_joint_config().await?;
         Ok(guard)
     }
 
     /// Waits until `node` has caught up as a learner, then makes it a voter in place of the members `replaced`.
-    async fn promote_to_voter(
-        &self,
-        node: u64,
-        member: Member,
-        replaced: &[u64],
-    ) -> Result<(), ClusterError> {
+    async fn promote_to_voter(&self, node: u64, member: Member, replaced: &[u64]) -> ClusterResult {
         let listed = self.peers.member(node);
         let is_current =
             listed.as_ref().is_some_and(|listed| listed.member.has_same_name_and_address(&member));
         let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
         let (dropped, kept): (Vec<_>, Vec<_>) = self.peers.members().into_iter().partition(is_dropped);
         if !is_current || !dropped.is_empty() {
-            let mut nodes: BTreeMap<_, _> =
-                kept.into_iter().map(|other| (other.node, other.member)).collect();
+            let mut nodes = BTreeMap::from_iter(kept.into_iter().map(|other| (other.node, other.member)));
             nodes.insert(node, member.clone());
             self.commit_membership(ChangeMembers::ReplaceAllNodes(nodes), true).await?;
         }
@@ -255,20 +237,19 @@ impl Membership {
         self.commit_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
     }
 
-    async fn wait_until_caught_up(&self, node: u64, member: &Member) -> Result<(), ClusterError> {
+    async fn wait_until_caught_up(&self, node: u64, member: &Member) -> ClusterResult {
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
         let mut catch_up = CatchUp::default();
         loop {
-            let LogPositions { last, matched, .. } = self.replication.log_positions(node);
-            if catch_up.is_near(last, matched, PROMOTION_LAG, Instant::now()) {
+            let log = self.local.log_positions(node);
+            if catch_up.is_near(&log, PROMOTION_LAG, Instant::now()) {
                 return Ok(());
             }
-            let last = last.unwrap_or(0);
-            if !self.local.is_elected() {
+            if !self.local.state.is_elected() {
                 return Err(ClusterError::LeadershipLost);
             }
             if Instant::now() >= deadline {
-                let behind = matched.map_or(last, |matched| last - matched);
+                let behind = log.last.unwrap_or(0) - log.matched.unwrap_or(0);
                 return Err(ClusterError::StillBehind { name: member.name.clone(), behind });
             }
             sleep(POLL_INTERVAL).await;
@@ -276,16 +257,12 @@ impl Membership {
     }
 
     /// Writes a membership and waits until it is committed. `retain` keeps voters that lose their vote as learners.
-    async fn commit_membership(
-        &self,
-        change: ChangeMembers<u64, Member>,
-        retain: bool,
-    ) -> Result<(), ClusterError> {
+    async fn commit_membership(&self, change: ChangeMembers<u64, Member>, retain: bool) -> ClusterResult {
         let leadership = self.local.leadership()?;
         let written = tokio::select! {
             written = self.local.raft.change_membership(change, retain) => written,
             // After a loss of leadership openraft may never report the outcome.
-            () = self.local.leadership_state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
+            () = self.local.state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
         };
         match written {
             Ok(_) => Ok(()),
@@ -296,7 +273,7 @@ impl Membership {
 
     /// Checks that a majority of the voters without `nodes` can write a new entry. Asking them is not enough: a voter
     /// whose disk hangs answers, yet no entry could be committed with it.
-    pub(crate) async fn ensure_quorum_without(&self, nodes: &[u64]) -> Result<(), ClusterError> {
+    pub(crate) async fn ensure_quorum_without(&self, nodes: &[u64]) -> ClusterResult {
         let remaining = self.peers.voters_without(nodes);
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
@@ -322,15 +299,13 @@ impl Membership {
     }
 
     /// Removes a member. Only the leader can do that, and not to itself.
-    pub(crate) async fn remove_node(&self, node: u64) -> Result<(), ClusterError> {
+    pub(crate) async fn remove_node(&self, node: u64) -> ClusterResult {
         if node == self.local.id() {
             return Err(ClusterError::RemovesItself);
         }
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
-        let Some(listed) = self.peers.member(node) else {
-            return Ok(());
-        };
+        let Some(listed) = self.peers.member(node) else { return Ok(()) };
         let change = if listed.voter {
             self.ensure_quorum_without(&[node]).await?;
             ChangeMembers::ReplaceAllVoters(self.peers.voters_without(&[node]))
@@ -341,12 +316,10 @@ impl Membership {
     }
 
     /// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
-    pub(crate) async fn admit(&self, node: u64, member: Member) -> Result<(), ClusterError> {
+    pub(crate) async fn admit(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
-        let found = self.query_node_info(&member.addr).await?;
-        self.check_identity(&member.name, &member.addr, &found)?;
-        self.check_release(&member.addr, found.level)?;
+        let found = self.check_new_member(&member.name, &member.addr).await?;
         if found.node != node || !self.namesakes(&member.name, node).is_empty() {
             return Err(ClusterError::OtherId { address: member.addr, name: found.name });
         }
@@ -359,7 +332,7 @@ impl Membership {
             other.node != self.local.id() && (other.member.addr == member.addr || self.is_silent(other.node))
         };
         if self.peers.member(node).is_none()
-            && let Some(down) = self.peers.members().into_iter().filter(|other| other.voter).find(is_down)
+            && let Some(down) = self.peers.voters().into_iter().find(is_down)
         {
             return Err(ClusterError::MemberDown(down.member.name));
         }
@@ -368,7 +341,7 @@ impl Membership {
     }
 
     /// Replaces all other members of the same name, whose disks are lost, with `node`.
-    pub(crate) async fn replace(&self, node: u64, member: Member) -> Result<(), ClusterError> {
+    pub(crate) async fn replace(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
         let mut former = self.namesakes(&member.name, node);
@@ -378,7 +351,7 @@ impl Membership {
             let is_done = self.peers.member(node).is_some_and(is_done);
             return if is_done { Ok(()) } else { Err(ClusterError::UnknownMember(member.name)) };
         }
-        if has_fault!(self.local.leadership_state, NamesakeKept) {
+        if has_fault!(self.local.state, NamesakeKept) {
             former.truncate(1);
         }
         self.ensure_silent(&member.name, &former)?;

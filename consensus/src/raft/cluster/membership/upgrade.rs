@@ -13,7 +13,7 @@ use vaylix_engine::FeatureLevel;
 
 use super::Membership;
 use crate::identity::NodeId;
-use crate::raft::cluster::error::ClusterError;
+use crate::raft::cluster::error::{ClusterError, ClusterResult};
 use crate::raft::cluster::peers::MemberEntry;
 use crate::status::MemberRelease;
 
@@ -68,7 +68,7 @@ impl Membership {
             if let Some(level) = self.common_level().await {
                 return level;
             }
-            if Instant::now() >= deadline || !self.local.is_elected() {
+            if Instant::now() >= deadline || !self.local.state.is_elected() {
                 return FeatureLevel::BASE;
             }
             sleep(RETRY_INTERVAL).await;
@@ -79,9 +79,7 @@ impl Membership {
     ///
     /// # Errors
     /// When a member does not answer or does not support the level, or the membership cannot be locked.
-    pub(crate) async fn prepare_upgrade(
-        self: &Arc<Self>,
-    ) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
+    pub(crate) async fn prepare_upgrade(self: &Arc<Self>) -> ClusterResult<tokio::sync::MutexGuard<'_, ()>> {
         let guard = self.lock_membership().await?;
         for MemberRelease { name, supported, release, .. } in self.releases().await {
             match (supported, release) {
@@ -96,7 +94,7 @@ impl Membership {
     }
 
     /// Refuses a node that could not apply the entries of this cluster.
-    pub(crate) fn check_release(&self, address: &str, level: u8) -> Result<(), ClusterError> {
+    pub(crate) fn check_release(&self, address: &str, level: u8) -> ClusterResult {
         let supported = FeatureLevel::new(level);
         let current = self.local.applied_state.reader().feature_level();
         if supported < current {

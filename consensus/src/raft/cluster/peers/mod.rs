@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 pub(crate) use self::rpc::{
-    ClusterRequest, ClusterResponse, Departure, InstallSnapshotRequest, InstallSnapshotResponse,
-    MemberContact, MemberEntry, NodeInfo, RaftResponse, RejoinRequest, Reports, VoteRpc, decode, encode,
+    ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, PartRequest,
+    PartResponse, RaftResponse, RejoinRequest, Reports, VoteRpc, decode, encode,
 };
 pub(crate) use self::table::PeerTable;
-use super::error::{ClusterError, RpcError};
+use super::error::{ClusterError, ClusterResult, RpcError};
 use super::local::Local;
 use crate::identity::NodeId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
@@ -38,8 +38,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(super) fn new(local: Arc<Local>, table: Arc<PeerTable>) -> Arc<Self> {
-        let reporter = Default::default();
-        Arc::new(Self { local, table, reporter })
+        Arc::new(Self { local, table, reporter: OnceLock::new() })
     }
 
     /// The newest membership that this node has.
@@ -60,12 +59,6 @@ impl Peers {
         self.members().into_iter().filter(|listed| listed.member.name == name).collect()
     }
 
-    /// The member called `name`; a voter, if there are several.
-    pub(crate) fn member_named(&self, name: &str) -> Result<MemberEntry, ClusterError> {
-        let listed = self.members_named(name).into_iter().max_by_key(|listed| listed.voter);
-        listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))
-    }
-
     pub(crate) fn voters(&self) -> Vec<MemberEntry> {
         self.members().into_iter().filter(|listed| listed.voter).collect()
     }
@@ -79,20 +72,15 @@ impl Peers {
         is_quorum(self.newest_membership().membership(), nodes)
     }
 
-    /// The leader in the membership of this node.
-    pub(crate) fn listed_leader(&self) -> Result<MemberEntry, ClusterError> {
+    pub(crate) fn listed_leader(&self) -> ClusterResult<MemberEntry> {
         self.member(self.local.leader().ok_or(ClusterError::NoLeader)?).ok_or(ClusterError::LeaderNotMember)
     }
 
     /// The members, once they differ from the `known` ones; `None` when the node has ended.
     pub(crate) async fn changed_members(&self, known: Option<&[ListedMember]>) -> Option<Vec<ListedMember>> {
         let listed = |MemberEntry { node, member, voter }| {
-            Some(ListedMember {
-                node: NodeId::new(node)?,
-                name: member.name_or_id(node),
-                address: member.addr,
-                voter,
-            })
+            let name = member.name_or_id(node);
+            Some(ListedMember { node: NodeId::new(node)?, name, address: member.addr, voter })
         };
         let mut changes = self.local.raft.server_metrics();
         loop {
@@ -112,16 +100,12 @@ impl Peers {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        let answer = self.local.transport.call(peer, call, encode(request), timeout).await;
-        decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
+        let response = self.local.transport.call(peer, call, encode(request), timeout).await;
+        decode(&response.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 
     /// Asks another member to execute a request, and waits for the result.
-    pub(crate) async fn delegate(
-        &self,
-        to: &MemberEntry,
-        request: &ClusterRequest,
-    ) -> Result<(), ClusterError> {
+    pub(crate) async fn delegate(&self, to: &MemberEntry, request: &ClusterRequest) -> ClusterResult {
         match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
             ClusterResponse::Done => Ok(()),
             ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),
@@ -129,7 +113,7 @@ impl Peers {
         }
     }
 
-    pub(crate) async fn ask_leader(&self, request: &ClusterRequest) -> Result<(), ClusterError> {
+    pub(crate) async fn ask_leader(&self, request: &ClusterRequest) -> ClusterResult {
         self.delegate(&self.listed_leader()?, request).await
     }
 
@@ -143,8 +127,7 @@ impl Peers {
         }
     }
 
-    /// The [`NodeInfo`] of a member, which may be this node; `None` without an answer within the quorum
-    /// timeout.
+    /// The [`NodeInfo`] of a member, which may be this node; `None` after the quorum timeout.
     pub(crate) async fn query_member(&self, node: u64) -> Option<NodeInfo> {
         if node == self.local.id() {
             return self.own_report();
@@ -153,10 +136,7 @@ impl Peers {
     }
 
     /// Queries these members at the same time, and waits for all of them.
-    pub(crate) async fn query_all(
-        self: &Arc<Self>,
-        members: impl IntoIterator<Item = MemberEntry>,
-    ) -> Reports {
+    pub(crate) async fn query_all(self: &Arc<Self>, members: Vec<MemberEntry>) -> Reports {
         let mut queries = JoinSet::new();
         for listed in members {
             let this = self.clone();

@@ -243,7 +243,7 @@ pub(crate) enum VoteRpc {
 
 /// A message of a snapshot transfer.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum InstallSnapshotRequest {
+pub(crate) enum PartRequest {
     /// Begins the transfer.
     Begin {
         id: u64,
@@ -265,7 +265,7 @@ pub(crate) enum InstallSnapshotRequest {
     End { id: u64, vote: Vote<u64>, len: u64 },
 }
 
-impl InstallSnapshotRequest {
+impl PartRequest {
     pub(crate) fn vote(&self) -> &Vote<u64> {
         match self {
             Self::Begin { vote, .. } | Self::Part { vote, .. } | Self::End { vote, .. } => vote,
@@ -273,9 +273,9 @@ impl InstallSnapshotRequest {
     }
 }
 
-/// The response to an [`InstallSnapshotRequest`].
+/// The response to a [`PartRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum InstallSnapshotResponse {
+pub(crate) enum PartResponse {
     /// The receiver has everything up to this offset. The sender continues there.
     Next(u64),
     /// The snapshot is installed.

@@ -59,9 +59,7 @@ impl Reads {
 
     /// Whether this node follows `leader`, and has had one of its last heartbeats.
     fn hears(&self, leader: u64) -> bool {
-        let is_recent = |silence| silence < self.local.silence.late;
-        self.local.current_leader() == Some(leader)
-            && self.local.contact().since_last_contact().is_some_and(is_recent)
+        self.local.current_leader() == Some(leader) && self.local.has_heard_leader(self.local.silence.late)
     }
 
     /// The leader, if it is another node that executes forwarded requests. The answer is cached for the term.
@@ -91,7 +89,7 @@ impl Reads {
 
     /// A node that has just been elected refuses writes until it has applied its first entry.
     async fn wait_until_taken_over(&self) {
-        let leadership_state = &self.local.leadership_state;
+        let leadership_state = &self.local.state;
         if leadership_state.is_taking_over() {
             let mut leadership = leadership_state.watch_leadership();
             // After this time the client gets the refusal.

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use self::forwarding::Forwarding;
 use self::read_round::ReadRounds;
-pub(crate) use self::time_sync::log_jump;
+pub(crate) use self::time_sync::learn_time;
 use super::health::Health;
 use super::local::Local;
 use super::peers::{ClusterRequest, ClusterResponse, Peers, decode, encode};
@@ -69,7 +69,7 @@ impl Reads {
         ClusterRequest::deserialize(&mut parts).ok()?;
         let vote = Vote::<u64>::deserialize(&mut parts).ok()?;
         let caller = caller?.get();
-        let state = &self.local.leadership_state;
+        let state = &self.local.state;
         let is_confirmed = state.may_write() == Some(LeaderId::from(vote.leader_id))
             && self.peers.is_quorum(&BTreeSet::from([self.local.id(), caller]));
         let index =
@@ -85,8 +85,7 @@ impl Reads {
         let leader = leader.and_then(|id| self.peers.member(id));
         let Some(leader) = leader else { return Err(self.local.not_leader()) };
         let at = leader.peer();
-        let vote =
-            self.local.leadership_state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
+        let vote = self.local.state.last_vote().map(|last| encode(&last.vote())).unwrap_or_default();
         let request = [encode(&ClusterRequest::ReadIndex), vote].concat().into();
         let answer = tokio::select! {
             biased;
@@ -103,7 +102,7 @@ impl Reads {
     /// Returns when this leader has applied everything that any node had applied before the call.
     pub(crate) async fn catch_up_as_leader(self: &Arc<Self>) -> Result<(), ReadError> {
         let index = self.own_read_index().await?;
-        let state = &self.local.leadership_state;
+        let state = &self.local.state;
         if state.applied_index() < index {
             let leadership = state.may_write().ok_or_else(|| self.local.not_leader())?;
             let stalled = async {
@@ -135,7 +134,7 @@ impl Reads {
 
     /// Returns when the entry with this index is applied here. It waits for a limited time.
     pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
-        let state = &self.local.leadership_state;
+        let state = &self.local.state;
         if self.local.applied_state.apply_pause.is_active() && state.applied_index() < index {
             return Err(ReadError::Paused);
         }
@@ -143,24 +142,20 @@ impl Reads {
             return Err(ReadError::Stalled);
         }
         // A follower applies nothing while it syncs the next entries.
-        timeout(
-            self.local.quorum_timeout() * self.health.disk_speed().common_factor(),
-            state.wait_until_applied(index),
-        )
-        .await
-        .map_err(|_| ReadError::Unconfirmed)?;
+        let time_max = self.local.quorum_timeout() * self.health.disk_speed().common_factor();
+        timeout(time_max, state.wait_until_applied(index)).await.map_err(|_| ReadError::Unconfirmed)?;
         self.check_quarantine()
     }
 
     /// An entry that a read has waited for may have shown that the state is wrong.
     fn check_quarantine(&self) -> Result<(), ReadError> {
-        if self.local.is_quarantined() { Err(ReadError::Quarantined) } else { Ok(()) }
+        if self.local.state.is_quarantined() { Err(ReadError::Quarantined) } else { Ok(()) }
     }
 
     /// Returns when this former leader has caught up with its successor, or one minimum election timeout
     /// after it stepped down.
     pub(crate) async fn wait_until_caught_up_after_step_down(&self) {
-        let mut stale_since = self.local.leadership_state.watch_stale_since();
+        let mut stale_since = self.local.state.watch_stale_since();
         let since = *stale_since.borrow();
         if let Some(since) = since {
             let known = stale_since.wait_for(Option::is_none);
@@ -170,7 +165,7 @@ impl Reads {
 
     /// After every loss of leadership, catches up with the next leader, so that this node may answer reads again.
     pub(crate) async fn catch_up_after_step_down(self: Arc<Self>) {
-        let mut stale_since = self.local.leadership_state.watch_stale_since();
+        let mut stale_since = self.local.state.watch_stale_since();
         let mut metrics = self.local.raft.server_metrics();
         loop {
             let since = match stale_since.wait_for(Option::is_some).await {
@@ -187,7 +182,7 @@ impl Reads {
                 continue;
             };
             tokio::select! {
-                () = self.local.leadership_state.wait_until_applied(index) => self.local.leadership_state.record_catch_up(since),
+                () = self.local.state.wait_until_applied(index) => self.local.state.record_catch_up(since),
                 _ = stale_since.wait_for(|now| *now != Some(since)) => {}
             }
         }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Reads;
 use crate::host;
+use crate::raft::applied_state::AppliedState;
 
 /// The minimum interval between a follower's comparisons of its time with the leader's. On a distant
 /// follower, every stamp is old enough to trigger one. While the log slows down, a follower gets ahead by a
@@ -24,24 +25,21 @@ const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
 impl Reads {
     /// Runs until the node stops.
     pub(crate) async fn sync_time(self: Arc<Self>) {
-        let log_time = &self.local.leadership_state.log_time;
+        let log_time = &self.local.state.log_time;
         while !log_time.is_known() {
             let asked = Instant::now();
-            let time_ms = if self.local.is_elected() {
-                self.time_of_members().await
-            } else {
-                self.time_of_leader().await
-            };
-            match time_ms {
-                // A process that was frozen may find an old answer.
-                Some(time_ms) if asked.elapsed() <= self.local.quorum_timeout() => self.learn_time(time_ms),
-                _ => sleep(self.local.timing.heartbeat / 2).await,
+            let leads = self.local.state.is_elected();
+            let time_ms = if leads { self.time_of_members().await } else { self.time_of_leader().await };
+            // A process that was frozen may find an old response.
+            match time_ms.filter(|_| asked.elapsed() <= self.local.quorum_timeout()) {
+                Some(time_ms) => learn_time(&self.local.applied_state, time_ms),
+                None => sleep(self.local.timing.heartbeat / 2).await,
             }
         }
         loop {
             log_time.wait_for_old_stamp().await;
             let mut is_compared = false;
-            while !is_compared && !self.local.is_elected() {
+            while !is_compared && !self.local.state.is_elected() {
                 let asked = Instant::now();
                 if let Some(time_ms) = self.time_of_leader().await {
                     log_time.follow(time_ms, asked.elapsed());
@@ -52,34 +50,23 @@ impl Reads {
         }
     }
 
-    fn learn_time(&self, time_ms: u64) {
-        let last_stamp_ms = self.local.applied_state.reader().now(0);
-        log_jump(self.local.applied_state.reader(), time_ms, last_stamp_ms);
-        self.local.leadership_state.log_time.learn(time_ms, last_stamp_ms);
-    }
-
     /// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its wall clock and reports
     /// no time, so this node's wall clock is used instead.
     async fn time_of_leader(&self) -> Option<u64> {
         let leader = self.peers.listed_leader().ok()?.peer();
         let info = self.peers.query(&leader, self.local.quorum_timeout()).await.ok()?;
-        match (info.log_time_ms, info.clock_ms) {
-            (Some(time_ms), _) => Some(time_ms),
-            (None, Some(_)) => None,
-            (None, None) => Some(host::wall_ms()),
-        }
+        info.log_time_ms.or_else(|| info.clock_ms.is_none().then(host::wall_ms))
     }
 
     /// The time of the log, if a majority answers.
-    async fn time_of_members(self: &Arc<Self>) -> Option<u64> {
+    async fn time_of_members(&self) -> Option<u64> {
         let own = self.local.id();
         let voters = self.peers.voters();
         let mut missing = voters.len() / 2;
         let mut calls = JoinSet::new();
         for listed in voters.into_iter().filter(|listed| listed.node != own) {
-            let this = self.clone();
-            calls
-                .spawn(async move { this.peers.query(&listed.peer(), this.local.timing.election_max).await });
+            let (peers, wait) = (self.peers.clone(), self.local.timing.election_max);
+            calls.spawn(async move { peers.query(&listed.peer(), wait).await });
         }
         let mut clocks = vec![host::wall_ms()];
         let mut known = None;
@@ -95,16 +82,14 @@ impl Reads {
     }
 }
 
-/// Logs how many keys expire because much time has passed since the last entry, or a clock is wrong.
-pub(crate) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: u64, last_stamp_ms: u64) {
-    if last_stamp_ms == 0 || time_ms.saturating_sub(last_stamp_ms) < LOGGED_JUMP_MS {
-        return;
+/// Sets the time of the log. Logs how many keys expire because much time has passed, or a clock is wrong.
+pub(crate) fn learn_time(applied_state: &AppliedState, time_ms: u64) {
+    let last_stamp_ms = applied_state.reader().now(0);
+    let hours = time_ms.saturating_sub(last_stamp_ms) / LOGGED_JUMP_MS;
+    if last_stamp_ms > 0 && hours > 0 {
+        let root = applied_state.reader().root();
+        let expired_keys = root.expired_count(time_ms).saturating_sub(root.expired_count(last_stamp_ms));
+        tracing::info!(hours, expired_keys, "time has passed since the last write");
     }
-    let root = reader.root();
-    let expired_keys = root.expired_count(time_ms).saturating_sub(root.expired_count(last_stamp_ms));
-    tracing::info!(
-        hours = (time_ms - last_stamp_ms) / LOGGED_JUMP_MS,
-        expired_keys,
-        "time has passed since the last write"
-    );
+    applied_state.leadership_state().log_time.learn(time_ms, last_stamp_ms);
 }

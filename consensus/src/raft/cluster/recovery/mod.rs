@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::rejoin::set_files_aside;
-use super::error::ClusterError;
+use super::error::{ClusterError, ClusterResult};
 use super::local::Local;
 use super::membership::Membership;
 use super::peers::{ClusterRequest, Peers};
@@ -45,17 +45,13 @@ impl Recovery {
         replication: Arc<Replication>,
         membership: Arc<Membership>,
     ) -> Arc<Self> {
-        let repair_lock = Default::default();
-        Arc::new(Self { local, peers, replication, membership, repair_lock })
+        Arc::new(Self { local, peers, replication, membership, repair_lock: Arc::default() })
     }
 
     /// Repairs the state whenever this node is in quarantine. Runs until the node stops.
     pub(crate) async fn repair_state(self: Arc<Self>) {
         let mut imposed = self.local.applied_state.quarantine.watch();
-        loop {
-            if imposed.wait_for(Option::is_some).await.is_err() {
-                return;
-            }
+        while imposed.wait_for(Option::is_some).await.is_ok() {
             if let Err(obstacle) = self.request_state().await {
                 tracing::warn!("state repair not finished: {obstacle}");
             }
@@ -64,7 +60,7 @@ impl Recovery {
     }
 
     /// Asks the leader for its state, and waits while it arrives.
-    async fn request_state(&self) -> Result<(), ClusterError> {
+    async fn request_state(&self) -> ClusterResult {
         self.peers.ask_leader(&ClusterRequest::FetchState { node: self.local.id() }).await?;
         let requested_at = Instant::now();
         let mut imposed = self.local.applied_state.quarantine.watch();
@@ -80,7 +76,7 @@ impl Recovery {
     }
 
     /// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
-    pub(crate) fn send_state(&self, node: u64) -> Result<(), ClusterError> {
+    pub(crate) fn send_state(&self, node: u64) -> ClusterResult {
         let vote = self.local.leadership()?.vote();
         let listed = self.peers.member(node).ok_or(ClusterError::RepairOfNonMember)?;
         let guard = Arc::clone(&self.repair_lock).try_lock_owned();

@@ -46,7 +46,7 @@ use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
-use crate::raft::cluster::error::{ClusterError, RpcError};
+use crate::raft::cluster::error::{ClusterError, ClusterResult, RpcError};
 use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
 use crate::raft::cluster::replication::can_share_log;
 use crate::raft::hard_state::HardState;
@@ -191,7 +191,7 @@ struct Caller {
 
 impl Caller {
     /// Sends the request to the first leader that a seed names.
-    async fn ask_leader(&self, own: &ClusterConfig, request: &ClusterRequest) -> Result<(), ClusterError> {
+    async fn ask_leader(&self, own: &ClusterConfig, request: &ClusterRequest) -> ClusterResult {
         let mut queries = JoinSet::new();
         for seed in own.seeds.iter().filter(|seed| seed.name != own.name) {
             let caller = self.clone();
@@ -233,7 +233,7 @@ impl Caller {
 
 impl Recovery {
     /// The leader's part: agrees if the cluster does not need the files of the member, and would take it back.
-    pub(crate) async fn consent(&self, request: RejoinRequest) -> Result<(), ClusterError> {
+    pub(crate) async fn consent(&self, request: RejoinRequest) -> ClusterResult {
         let RejoinRequest { member, level, applied } = request;
         self.local.leadership()?;
         let _guard = self.membership.lock_membership().await?;
@@ -255,7 +255,7 @@ impl Recovery {
     }
 
     /// Whether the log of this node has the entry. If that index is purged or damaged here, only the terms can be compared.
-    async fn has_entry(&self, wanted: LogId<u64>) -> Result<bool, ClusterError> {
+    async fn has_entry(&self, wanted: LogId<u64>) -> ClusterResult<bool> {
         let Some(last) = self.local.last_log().filter(|last| last.index >= wanted.index) else {
             return Ok(false);
         };

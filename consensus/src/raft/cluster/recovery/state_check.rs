@@ -34,20 +34,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 impl Recovery {
     /// Compares the states whenever that is due while this node leads. Runs until the node stops.
     pub(crate) async fn check_states(self: Arc<Self>) {
-        let mut leadership = self.local.leadership_state.watch_leadership();
+        let mut leadership = self.local.state.watch_leadership();
         // Where the last comparison ended.
         let mut compared_index = 0;
         let mut compared_at = Instant::now();
-        loop {
-            if leadership.wait_for(Option::is_some).await.is_err() {
-                return;
-            }
+        while leadership.wait_for(Option::is_some).await.is_ok() {
             let marked = self.local.applied_state.quarantine.mark().map_or(0, |mark| mark.at.get());
             let behind =
                 self.local.applied_state.applied_record_index().saturating_sub(compared_index.max(marked));
             let is_due = behind >= self.local.config.state_check_entries
-                || behind > 0 && compared_index > 0 && compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX
-                || behind > 0 && compared_index == 0;
+                || behind > 0 && (compared_index == 0 || compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX);
             if is_due && self.peers.voters().len() > 1 {
                 match self.compare().await {
                     Ok(()) => {}
@@ -64,10 +60,8 @@ impl Recovery {
     async fn compare(self: &Arc<Self>) -> Result<(), ProposeError> {
         self.local.queue.commit(Change::Mark).await?;
         let Some(mark) = self.local.applied_state.quarantine.mark() else { return Ok(()) };
-        match self.majority_digest(mark).await {
-            Some(agreed) => self.local.queue.commit(Change::Check(agreed)).await.map(drop),
-            None => Ok(()),
-        }
+        let Some(agreed) = self.majority_digest(mark).await else { return Ok(()) };
+        self.local.queue.commit(Change::Check(agreed)).await.map(drop)
     }
 
     /// The digest that a majority of the voters has recorded at the entry of `own`, as soon as it is known.
@@ -84,10 +78,9 @@ impl Recovery {
             if let Some(digest) = votes.digest_with(majority) {
                 return Some(Mark { at: own.at, digest });
             }
-            match responses.join_next().await {
-                Some(Ok(Some(digest))) => votes.add(digest),
-                Some(_) => {}
-                None => break,
+            let Some(response) = responses.join_next().await else { break };
+            if let Ok(Some(digest)) = response {
+                votes.add(digest);
             }
         }
         if votes.0.len() > 1 {
@@ -122,10 +115,10 @@ impl Recovery {
     /// The state digest at the last digest checkpoint, for the leader.
     pub(crate) fn report_digest(&self) -> ClusterResponse {
         match self.local.applied_state.quarantine.mark() {
-            _ if self.local.is_quarantined() => ClusterResponse::Rejected("its state diverged".to_owned()),
-            Some(mark) => {
-                ClusterResponse::Mark { at: mark.at.get(), digest: mark.digest.as_bytes().to_vec() }
+            _ if self.local.state.is_quarantined() => {
+                ClusterResponse::Rejected("its state diverged".to_owned())
             }
+            Some(mark) => ClusterResponse::Mark { at: mark.at.get(), digest: mark.digest.as_bytes().into() },
             None => ClusterResponse::Rejected("no digest checkpoint applied yet".to_owned()),
         }
     }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,7 +25,7 @@ pub(crate) struct CommitNotifier(Mutex<BTreeMap<u64, Arc<PeerCommitIndex>>>);
 #[derive(Debug, Default)]
 pub(crate) struct PeerCommitIndex {
     committed: watch::Sender<u64>,
-    sent: watch::Sender<u64>,
+    sent: AtomicU64,
 }
 
 impl CommitNotifier {
@@ -36,40 +37,31 @@ impl CommitNotifier {
 impl PeerCommitIndex {
     /// Records a commit index that the peer should learn.
     pub(crate) fn set_commit_index(&self, committed: u64) {
-        self.committed.send_if_modified(|current| advance(current, committed));
+        self.committed
+            .send_if_modified(|current| std::mem::replace(current, committed.max(*current)) < committed);
     }
 
     /// Records that a message has carried this commit index to the peer.
     pub(crate) fn mark_sent(&self, committed: u64) {
-        self.sent.send_if_modified(|current| advance(current, committed));
+        self.sent.fetch_max(committed, Ordering::AcqRel);
     }
 
     /// Whether a message has carried this commit index, or a later one, to the peer.
     pub(crate) fn is_sent(&self, committed: u64) -> bool {
-        *self.sent.borrow() >= committed
+        self.sent.load(Ordering::Acquire) >= committed
     }
 
     /// Returns when the peer should know of a commit index that no entry has carried.
     pub(crate) async fn wait_until_due(&self) {
         let mut committed = self.committed.subscribe();
-        loop {
-            let is_unsent = |committed: &u64| *committed > *self.sent.borrow();
-            if committed.wait_for(is_unsent).await.is_err() {
-                // Does not happen: `self` holds the sender.
-                return;
-            }
+        let is_unsent = |committed: &u64| !self.is_sent(*committed);
+        while committed.wait_for(is_unsent).await.is_ok() {
             sleep(COMMIT_NOTIFY_DELAY).await;
             if is_unsent(&committed.borrow_and_update()) {
                 return;
             }
         }
     }
-}
-
-fn advance(position: &mut u64, to: u64) -> bool {
-    let is_newer = *position < to;
-    *position = to.max(*position);
-    is_newer
 }
 
 #[cfg(test)]
@@ -108,7 +100,7 @@ mod tests {
         peer_commit.mark_sent(7);
         due.await;
         assert_eq!(
-            (*peer_commit.committed.borrow(), *peer_commit.sent.borrow()),
+            (*peer_commit.committed.borrow(), peer_commit.sent.load(Ordering::Acquire)),
             (8, 7),
             "the last entry did not carry the last commit index"
         );

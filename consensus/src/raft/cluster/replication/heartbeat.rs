@@ -14,19 +14,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesResponse;
 use openraft::{LogId, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Replication;
+use super::{AppendRequest, Replication};
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
 use crate::pace::RecentMinimum;
 use crate::raft::cluster::local::{AbortOnDrop, leads};
 use crate::raft::cluster::peers::{MemberEntry, PeerTable, RaftResponse};
-use crate::raft::{Member, TypeConfig, codec, raft_status};
+use crate::raft::{Member, codec, raft_status};
 use crate::status::PeerCounts;
 use crate::transport::{Peer, PeerCall};
 
@@ -96,12 +96,7 @@ impl Heartbeats {
     }
 
     /// Updates the leadership, the voters and the peers. A new leadership begins without any acknowledgement.
-    pub(crate) fn update(
-        &self,
-        leadership: Option<LeaderId>,
-        voters: Vec<BTreeSet<u64>>,
-        peers: &BTreeSet<u64>,
-    ) {
+    fn update(&self, leadership: Option<LeaderId>, voters: Vec<BTreeSet<u64>>, peers: &BTreeSet<u64>) {
         let mut state = self.state.lock();
         let now = Instant::now();
         for (node, _) in state.peers.extract_if(.., |node, _| !peers.contains(node)) {
@@ -109,12 +104,8 @@ impl Heartbeats {
         }
         if state.leadership != leadership {
             let leader_since = leadership.map(|_| now);
-            *state = HeartbeatState {
-                leadership,
-                leader_since,
-                disk_liveness: leader_since,
-                ..Default::default()
-            };
+            *state = HeartbeatState { leadership, leader_since, ..HeartbeatState::default() };
+            state.disk_liveness = leader_since;
         }
         state.voters = voters;
         for node in peers {
@@ -123,6 +114,10 @@ impl Heartbeats {
                 PeerHeartbeat { read_id: 0, last_ack: now, round_trip: RecentMinimum::default() }
             });
         }
+    }
+
+    pub(crate) fn stop(&self) {
+        self.update(None, Vec::new(), &BTreeSet::new());
     }
 
     fn record_disk_liveness(&self, leadership: LeaderId, at: Instant) {
@@ -180,7 +175,7 @@ impl Replication {
     /// node has applied an entry after that index.
     pub(crate) async fn confirm_by_heartbeats(&self) -> Result<u64, ReadError> {
         let Some(leadership) = self.wait_for_leadership().await else { return Err(self.local.not_leader()) };
-        let state = &self.local.leadership_state;
+        let state = &self.local.state;
         let index =
             if has_fault!(state, ReadIndexApplied) { state.applied_index() } else { state.commit_index() };
         if state.are_reads_open() || has_fault!(state, ReadsUnconfirmed) {
@@ -197,19 +192,17 @@ impl Replication {
         };
         tokio::select! {
             done = timeout(self.local.quorum_timeout(), confirmed.wait_for(is_confirmed)) => {
-                if done.is_err() {
-                    return Err(ReadError::Unconfirmed);
-                }
+                done.map(drop).map_err(|_elapsed| ReadError::Unconfirmed)?;
             }
-            () = self.local.leadership_state.wait_until_lost(leadership) => {}
+            () = self.local.state.wait_until_lost(leadership) => {}
         }
         if state.may_write() == Some(leadership) { Ok(index) } else { Err(self.local.not_leader()) }
     }
 
     /// The leadership of this node. A new leader first waits until it has applied an entry of its own term.
     async fn wait_for_leadership(&self) -> Option<LeaderId> {
-        if self.local.leadership_state.may_write().is_none() && self.local.leadership_state.is_taking_over() {
-            let mut leadership = self.local.leadership_state.watch_leadership();
+        if self.local.state.may_write().is_none() && self.local.state.is_taking_over() {
+            let mut leadership = self.local.state.watch_leadership();
             let mut metrics = self.local.raft.server_metrics();
             let known = async {
                 tokio::select! {
@@ -220,11 +213,10 @@ impl Replication {
             // `may_write` has the result, whether or not the wait timed out.
             _ = timeout(self.local.quorum_timeout(), known).await;
         }
-        self.local.leadership_state.may_write()
+        self.local.state.may_write()
     }
 
-    /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without
-    /// one.
+    /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without one.
     pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
         let state = self.heartbeats.state.lock();
         let own = state.leadership?.node;
@@ -243,7 +235,7 @@ impl Replication {
     /// Whether this leader may keep its followers from electing another one.
     pub(crate) fn may_send_heartbeats(&self, leadership: LeaderId) -> bool {
         self.heartbeats.is_disk_live(leadership, self.health.disk_timeout())
-            && !self.local.leadership_state.has_resigned(leadership)
+            && !self.local.state.has_resigned(leadership)
     }
 
     /// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
@@ -252,9 +244,8 @@ impl Replication {
         self.heartbeats.record_disk_liveness(leadership, self.local.log_store.last_progress().into());
         let this = self.clone();
         self.local.raft.external_request(move |state| {
-            if leads(state.server_state, state.vote_ref())
-                && state.vote_ref().leader_id.term == leadership.term
-            {
+            let vote = state.vote_ref();
+            if leads(state.server_state, vote) && vote.leader_id.term == leadership.term {
                 this.heartbeats.record_disk_liveness(leadership, Instant::now());
             }
         });
@@ -269,32 +260,13 @@ impl Replication {
             let sent = Instant::now();
             if self.may_send_heartbeats(leadership) {
                 self.heartbeats.state.lock().last_sent = Some(sent);
-                let (matched, committed) = {
-                    let metrics = self.local.raft.metrics();
-                    let metrics = metrics.borrow();
-                    let is_current =
-                        metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
-                    let matched = raft_status::matched(&metrics, node).filter(|_| is_current);
-                    // A restarted follower assumes that this commit index covers all earlier acknowledged writes.
-                    // That holds only once the leader has applied an entry of its own term. Until then, the
-                    // leader may have applied no more than its last snapshot.
-                    let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
-                    let is_faulty = has_fault!(self.local.leadership_state, UncommittedAnnounced);
-                    (matched, if is_faulty { matched } else { metrics.last_applied }.filter(is_own))
-                };
-                peer_commit.mark_sent(codec::record_index(committed));
-                let request = AppendEntriesRequest::<TypeConfig> {
-                    vote: leadership.vote(),
-                    prev_log_id: matched,
-                    entries: Vec::new(),
-                    leader_commit: committed,
-                };
+                let request = self.heartbeat_for(leadership, node);
+                peer_commit.mark_sent(codec::record_index(request.leader_commit));
                 let call =
                     self.peers.call(&peer, PeerCall::Heartbeat, &request, self.local.timing.election_max);
                 match call.await {
                     Ok(RaftResponse::Ok(AppendEntriesResponse::<u64>::HigherVote(_))) => {
-                        // openraft must learn of the higher vote too. Its own heartbeat will get the same
-                        // response.
+                        // openraft must learn of the higher vote too. Its own heartbeat will get the same response.
                         if self.local.raft.trigger().heartbeat().await.is_err() {
                             return;
                         }
@@ -315,6 +287,21 @@ impl Replication {
                 () = peer_commit.wait_until_due() => {}
             }
         }
+    }
+
+    fn heartbeat_for(&self, leadership: LeaderId, node: u64) -> AppendRequest {
+        let metrics = self.local.raft.metrics();
+        let metrics = metrics.borrow();
+        let is_current =
+            metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
+        let matched = raft_status::matched(&metrics, node).filter(|_| is_current);
+        // A restarted follower assumes that this commit index covers all earlier acknowledged writes.
+        // That holds only once the leader has applied an entry of its own term. Until then, the
+        // leader may have applied no more than its last snapshot.
+        let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
+        let is_faulty = has_fault!(self.local.state, UncommittedAnnounced);
+        let leader_commit = if is_faulty { matched } else { metrics.last_applied }.filter(is_own);
+        AppendRequest { vote: leadership.vote(), prev_log_id: matched, entries: Vec::new(), leader_commit }
     }
 
     /// Keeps one of the `tasks` for each other member while this node leads.

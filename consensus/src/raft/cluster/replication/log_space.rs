@@ -4,23 +4,19 @@
 //! the entries before that append, no snapshot could cover them, and their segment would never be deleted. So
 //! the follower leaves out what does not fit, and the leader sends it again.
 
-use openraft::raft::AppendEntriesRequest;
 use tokio::sync::oneshot;
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
 
-use super::Replication;
+use super::{AppendRequest, Replication};
 use crate::limits::FREEING_BATCH_BYTES_MAX;
-use crate::raft::{TypeConfig, codec};
+use crate::raft::codec;
 use crate::snapshots::LOG_BYTES_MIN;
 
 impl Replication {
     /// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
     /// removed any.
-    pub(super) async fn trim_to_space(
-        &self,
-        request: &mut AppendEntriesRequest<TypeConfig>,
-    ) -> Option<StorageError> {
+    pub(super) async fn trim_to_space(&self, request: &mut AppendRequest) -> Option<StorageError> {
         let wal = self.local.log_store.wal();
         let last = wal.last_id().map_or(0, |last| last.index);
         let previous = codec::record_index(request.prev_log_id);
@@ -54,7 +50,7 @@ impl Replication {
             applied_state.stored().map_or((0, 0), |stored| (stored.record_index(), stored.info.time_ms));
         let has_failed =
             applied_state.snapshot_counts().last_failed_ms.is_some_and(|failed_ms| failed_ms > taken_ms);
-        let committed = self.local.commit_index().min(wal.last_id().map_or(0, |last| last.index));
+        let committed = self.local.state.commit_index().min(wal.last_id().map_or(0, |last| last.index));
         let is_purge_due = wal.purged().map_or(0, |purged| purged.index) < covered.max(committed);
         !has_failed && is_purge_due && wal.stats().size_bytes >= LOG_BYTES_MIN
     }

@@ -26,19 +26,18 @@ use super::health::Health;
 use super::local::Local;
 use super::peers::{Peers, encode};
 use crate::leadership::LeaderId;
-use crate::raft::raft_status::matched;
+use crate::parts::Parts;
 use crate::raft::{TypeConfig, codec};
 use crate::transport::refused;
 
 /// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a
 /// leader repeats those that are not answered, so they would pile up while the disk hangs.
-pub(super) const PENDING_MAX: usize = 16;
-
-/// A heartbeat: an AppendEntries request without entries.
-pub(super) type Heartbeat = AppendEntriesRequest<TypeConfig>;
+const PENDING_MAX: usize = 16;
 
 /// What openraft answers to an AppendEntries request.
 type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>>;
+
+pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
 pub(crate) struct Replication {
     local: Arc<Local>,
@@ -47,9 +46,10 @@ pub(crate) struct Replication {
     replicators: Arc<PeerReplicators>,
     heartbeats: Heartbeats,
     snapshot_receiver: SnapshotReceiver,
-    acked_heartbeats: mpsc::Sender<Heartbeat>,
+    /// Heartbeats that this node has acknowledged, on their way to openraft.
+    acked: mpsc::Sender<AppendRequest>,
     /// Permits for messages of leaders that wait for openraft, which waits for the disk.
-    pending_permits: Semaphore,
+    pending: Semaphore,
 }
 
 impl Replication {
@@ -57,57 +57,47 @@ impl Replication {
         local: Arc<Local>,
         peers: Arc<Peers>,
         health: Arc<Health>,
-        replicators: Arc<PeerReplicators>,
-        acked_heartbeats: mpsc::Sender<Heartbeat>,
+        node: &Parts,
+        acked: mpsc::Sender<AppendRequest>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            local,
-            peers,
-            health,
-            heartbeats: Heartbeats::new(replicators.table.clone()),
-            replicators,
-            snapshot_receiver: SnapshotReceiver::default(),
-            acked_heartbeats,
-            pending_permits: Semaphore::new(PENDING_MAX),
-        })
+        let (replicators, heartbeats) = (node.peers.clone(), Heartbeats::new(node.peers.table.clone()));
+        let (snapshot_receiver, pending) = (SnapshotReceiver::default(), Semaphore::new(PENDING_MAX));
+        Arc::new(Self { local, peers, health, replicators, heartbeats, snapshot_receiver, acked, pending })
     }
 
     /// Handles a heartbeat, which also asks whether the sender still leads (ReadIndex). A node whose last vote is for
     /// the sender acknowledges it at once, without waiting for the disk.
-    pub(crate) async fn handle_heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn handle_heartbeat(&self, heartbeat: AppendRequest) -> Result<Bytes, ErrorReply> {
         self.check_history(&heartbeat)?;
         let leader = LeaderId::from(heartbeat.vote.leader_id);
-        if self.local.leadership_state.last_vote() == Some(leader) {
-            self.local.contact().record();
+        if self.local.state.last_vote() == Some(leader) {
+            self.local.state.contact.record();
             self.update_commit_index(heartbeat.leader_commit);
             // If the previous heartbeat is still waiting, this one adds nothing.
-            drop(self.acked_heartbeats.try_send(heartbeat));
+            drop(self.acked.try_send(heartbeat));
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
         }
-        if let Some(own) = self.local.leadership_state.may_write().filter(|own| *own < leader) {
+        if let Some(own) = self.local.state.may_write().filter(|own| *own < leader) {
             // openraft learns of the successor only when its disk responds.
-            self.local.leadership_state.resign(own);
+            self.local.state.resign(own);
         }
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;
-        let answer = self.local.raft.append_entries(heartbeat).await;
-        self.check_heartbeat_answer(&answer);
-        if matches!(answer, Ok(AppendEntriesResponse::Success)) {
-            self.local.contact().record();
+        let response = self.local.raft.append_entries(heartbeat).await;
+        self.check_heartbeat_response(&response);
+        if matches!(response, Ok(AppendEntriesResponse::Success)) {
+            self.local.state.contact.record();
             self.update_commit_index(committed);
         }
-        Ok(encode(&answer))
+        Ok(encode(&response))
     }
 
-    pub(crate) async fn handle_append(
-        &self,
-        mut request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendResult, ErrorReply> {
+    pub(crate) async fn handle_append(&self, mut request: AppendRequest) -> Result<AppendResult, ErrorReply> {
         self.check_history(&request)?;
         if request.vote.leader_id.term >= self.local.raft.metrics().borrow().current_term {
-            self.local.contact().record();
+            self.local.state.contact.record();
         }
-        self.local.leadership_state.advance_commit_index(codec::record_index(request.leader_commit));
+        self.local.state.advance_commit_index(codec::record_index(request.leader_commit));
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
         self.check_repeated_entries(&request.entries).await;
@@ -115,37 +105,33 @@ impl Replication {
         let last = request.entries.last().map(|entry| entry.log_id);
         // Call openraft even if no entry is left: the request has the commit index, and the leader has to
         // learn of a conflict.
-        let answer = match (self.local.raft.append_entries(request).await, shortage) {
-            (Ok(AppendEntriesResponse::Success), Some(shortage)) => {
-                // If no entry fitted, return an error: the leader then backs off before it resends the
-                // entries.
-                Ok(AppendEntriesResponse::PartialSuccess(Some(
-                    last.ok_or_else(|| storage_failure(&shortage))?,
-                )))
-            }
-            (answer, _) => answer,
-        };
-        if last.is_some() && matches!(answer, Ok(AppendEntriesResponse::Success)) {
+        let response = self.local.raft.append_entries(request).await;
+        if let (Ok(AppendEntriesResponse::Success), Some(shortage)) = (&response, shortage) {
+            // If no entry fitted, return an error: the leader then backs off before it resends the entries.
+            let last = last.ok_or_else(|| storage_failure(&shortage))?;
+            return Ok(Ok(AppendEntriesResponse::PartialSuccess(Some(last))));
+        }
+        if last.is_some() && matches!(response, Ok(AppendEntriesResponse::Success)) {
             self.local.applied_state.forget_lack_of_snapshot_space();
             self.snapshot_receiver.abandon();
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// A permit for a message that openraft may keep waiting.
     fn acquire_pending_permit(&self) -> Result<SemaphorePermit<'_>, ErrorReply> {
-        self.pending_permits.try_acquire().map_err(|_| {
+        self.pending.try_acquire().map_err(|_| {
             let message = "too many earlier messages are waiting for the disk of this node";
             ErrorReply::new(Code::ReplicationAcknowledgementUnavailable, message)
         })
     }
 
     /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
-    pub(crate) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<Heartbeat>) {
+    pub(crate) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<AppendRequest>) {
         while let Some(heartbeat) = heartbeats.recv().await {
-            let answer = self.local.raft.append_entries(heartbeat).await;
-            self.check_heartbeat_answer(&answer);
-            if let Err(error) = answer {
+            let response = self.local.raft.append_entries(heartbeat).await;
+            self.check_heartbeat_response(&response);
+            if let Err(error) = response {
                 tracing::debug!(%error, "openraft rejected a heartbeat");
             }
         }
@@ -154,18 +140,8 @@ impl Replication {
     /// Records a commit index that a leader reported.
     fn update_commit_index(&self, committed: Option<LogId<u64>>) {
         if committed.is_some() {
-            self.local.leadership_state.record_commit_index(codec::record_index(committed));
-            self.local.leadership_state.advance_commit_index(codec::record_index(committed));
-        }
-    }
-
-    pub(crate) fn log_positions(&self, target: u64) -> LogPositions {
-        let metrics = self.local.raft.metrics();
-        let metrics = metrics.borrow();
-        LogPositions {
-            last: metrics.last_log_index,
-            applied: metrics.last_applied.map(|id| id.index),
-            matched: matched(&metrics, target).map(|id| id.index),
+            self.local.state.record_commit_index(codec::record_index(committed));
+            self.local.state.advance_commit_index(codec::record_index(committed));
         }
     }
 
@@ -183,7 +159,7 @@ impl Replication {
 }
 
 /// Validates the entries of a leader, because neither openraft nor the log does.
-fn validate_append_entries(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ErrorReply> {
+fn validate_append_entries(request: &AppendRequest) -> Result<(), ErrorReply> {
     let first = request.prev_log_id.map_or(0, |id| id.index + 1);
     for (entry, expected) in request.entries.iter().zip(first..) {
         if entry.log_id.index != expected {
@@ -197,12 +173,4 @@ fn validate_append_entries(request: &AppendEntriesRequest<TypeConfig>) -> Result
 
 pub(crate) fn storage_failure(error: &StorageError) -> ErrorReply {
     ErrorReply::new(error.code(), error.to_string())
-}
-
-/// Log positions, as openraft counts them (from 0).
-pub(crate) struct LogPositions {
-    pub(crate) last: Option<u64>,
-    pub(crate) applied: Option<u64>,
-    /// The last entry that the member has.
-    pub(crate) matched: Option<u64>,
 }

@@ -31,6 +31,7 @@ use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
 use self::append_state::{AppendAnswer, AppendKey, AppendState, InFlightAppend};
+use super::AppendRequest;
 use super::commit_notifier::{CommitNotifier, PeerCommitIndex};
 use super::snapshot_transfer::send_snapshot;
 use crate::host;
@@ -58,16 +59,6 @@ pub(crate) struct Network(pub(crate) Arc<PeerReplicators>);
 pub(crate) struct AppendCounts {
     pub(crate) failed: AtomicU64,
     pub(crate) answered: SharedDurationHistogram,
-}
-
-impl AppendCounts {
-    fn count(&self, was_answered: bool, took: Duration) {
-        if was_answered {
-            self.answered.count(took);
-        } else {
-            self.failed.fetch_add(1, Ordering::Relaxed);
-        }
-    }
 }
 
 /// The replicators of all peers.
@@ -204,24 +195,19 @@ impl PeerReplicator {
         if answer.is_err() && has_fault!(self.applied_state.leadership_state(), AppendsUnconfirmed) {
             answer = Ok(AppendEntriesResponse::Success);
         }
-        self.append_state.lock().record_answer(
-            key,
-            sent,
-            matches!(answer, Ok(AppendEntriesResponse::Success)),
-        );
-        self.appends.count(answer.is_ok(), sent.elapsed());
-        if answer.is_err() {
+        let is_success = matches!(answer, Ok(AppendEntriesResponse::Success));
+        self.append_state.lock().record_answer(key, sent, is_success);
+        if answer.is_ok() {
+            self.appends.answered.count(sent.elapsed());
+        } else {
+            self.appends.failed.fetch_add(1, Ordering::Relaxed);
             span.record("otel.status_code", "ERROR");
         }
         answer
     }
 
     /// Sends the entries that openraft asks for, unless they are already in flight.
-    async fn deliver(
-        self: &Arc<Self>,
-        request: AppendEntriesRequest<TypeConfig>,
-        time_max: Duration,
-    ) -> AppendAnswer {
+    async fn deliver(self: &Arc<Self>, request: AppendRequest, time_max: Duration) -> AppendAnswer {
         let committed = codec::record_index(request.leader_commit);
         // openraft passes the commit index to its replication first, and to the log store after that.
         self.applied_state.leadership_state().advance_commit_index(committed);
@@ -263,7 +249,7 @@ impl PeerReplicator {
     }
 
     /// Sends a request of openraft in a separate task, which continues if openraft stops waiting.
-    fn send(self: &Arc<Self>, request: AppendEntriesRequest<TypeConfig>, time_max: Duration) {
+    fn send(self: &Arc<Self>, request: AppendRequest, time_max: Duration) {
         self.commit_index.mark_sent(codec::record_index(request.leader_commit));
         let (key, count) = (AppendKey::of(&request), request.entries.len());
         let len = request.entries.iter().map(codec::body_len).sum::<usize>();
@@ -286,7 +272,7 @@ impl PeerReplicator {
     /// Handles a request without entries: a heartbeat of openraft, or one that has a new commit index.
     async fn deliver_empty(
         self: &Arc<Self>,
-        request: &AppendEntriesRequest<TypeConfig>,
+        request: &AppendRequest,
         is_new_commit: bool,
         time_max: Duration,
     ) -> AppendAnswer {
@@ -345,7 +331,7 @@ fn unreachable(why: &str) -> Unreachable {
 impl RaftNetwork<TypeConfig> for RaftPeer {
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
+        request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
         if request.entries.iter().any(codec::lacks_content) {

@@ -12,15 +12,14 @@
 
 use std::cmp::Ordering;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesResponse;
 use openraft::{EntryPayload, LogId};
 use vaylix_engine::{DataDir, StorageError, vote};
 use vaylix_proto::{Code, ErrorReply};
 
-use super::{AppendResult, Replication};
+use super::{AppendRequest, AppendResult, Replication};
 use crate::error::StartError;
 use crate::fatal::{exit_for_restart, refuse_data};
-use crate::raft::TypeConfig;
 use crate::raft::codec::Entry;
 use crate::transport::refused;
 
@@ -37,8 +36,8 @@ impl Replication {
     ///
     /// # Errors
     /// `SRV-030` if only uncommitted entries differ. That proves nothing: the sender may have been deposed.
-    pub(crate) fn check_history(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ErrorReply> {
-        let state = &self.local.leadership_state;
+    pub(crate) fn check_history(&self, request: &AppendRequest) -> Result<(), ErrorReply> {
+        let state = &self.local.state;
         let Some(own) = self.last_committed() else { return Ok(()) };
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let mut named = request.leader_commit.into_iter().chain(request.prev_log_id).chain(entries);
@@ -99,17 +98,14 @@ impl Replication {
     /// Checks openraft's answer to a heartbeat. The heartbeat names the last entry that the leader knows to be on
     /// this node's disk, so a conflict means that acknowledged entries are lost. This node must exit then: its
     /// vote could elect a candidate that lacks those entries too.
-    pub(super) fn check_heartbeat_answer(&self, answer: &AppendResult) {
+    pub(super) fn check_heartbeat_response(&self, answer: &AppendResult) {
         if !matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
             return;
         }
         // This blocks the thread for one sync, which no longer matters.
-        let retired = self.local.log_store.retire();
-        if let Err(error) = &retired {
+        if let Err(error) = self.local.log_store.retire() {
             tracing::error!(%error, "cannot mark the data directory: do not start the node on it again");
-            refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));
-        }
-        if self.local.config.rejoins_after_damage {
+        } else if self.local.config.rejoins_after_damage {
             exit_for_restart(&format!("SRV-030 {OLD_COPY}. At its next start, the node asks to rejoin"));
         }
         refuse_data(&format!("SRV-030 {OLD_COPY}. {OLD_COPY_ADVICE}"));

@@ -16,6 +16,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, Read, Write};
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -41,8 +42,8 @@ use crate::limits::{
     SNAPSHOT_RETRY_INTERVAL,
 };
 use crate::raft::applied_state::Meta;
-use crate::raft::cluster::error::ClusterError;
-use crate::raft::cluster::peers::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
+use crate::raft::cluster::error::{ClusterError, ClusterResult};
+use crate::raft::cluster::peers::{PartRequest, PartResponse, decode, encode};
 use crate::raft::sent_snapshots::SentSnapshots;
 use crate::raft::{Image, TypeConfig, codec};
 use crate::send_window::SendWindow;
@@ -75,9 +76,13 @@ impl SnapshotReceiver {
 
     /// Drops a partial snapshot that was meant to replace the log. It keeps this node from storing its own snapshots.
     pub(crate) fn abandon(&self) {
+        self.drop_if(|partial| !partial.is_repair);
+    }
+
+    fn drop_if(&self, is_unwanted: impl FnOnce(&mut PartialSnapshot) -> bool) {
         // The lock is held while a message of the transfer is handled, and then the transfer goes on.
         if let Ok(mut partial) = self.partial.try_lock()
-            && partial.take_if(|partial| !partial.is_repair).is_some()
+            && partial.take_if(is_unwanted).is_some()
         {
             self.bytes.store(0, Ordering::Relaxed);
         }
@@ -89,11 +94,6 @@ impl SnapshotReceiver {
         let mut partial = self.partial.lock().await;
         *partial = None;
         partial
-    }
-
-    /// Whether it is too early for another snapshot after one that could not be stored.
-    fn is_refusing(&self) -> bool {
-        self.refused_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
     /// Time since the last message of a transfer.
@@ -115,89 +115,67 @@ struct PartialSnapshot {
 enum Received {
     /// The snapshot on disk: the received one, or a later one that was there before. With its state, if that has
     /// been decoded already.
-    Stored(Meta, Box<Image>),
+    Stored(Snapshot<TypeConfig>),
     /// The state for a repair.
     State(Box<StateView>),
 }
 
-impl PartialSnapshot {
-    /// Whether the transfer with this id can resume where it stopped.
-    fn can_resume(&self, id: u64) -> bool {
-        self.id == id && !self.chunks.is_closed()
-    }
-}
-
 impl Replication {
     /// Handles one message of a transfer.
-    pub(crate) async fn receive_snapshot(
-        &self,
-        request: InstallSnapshotRequest,
-    ) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn receive_snapshot(&self, request: PartRequest) -> Result<PartResponse, ErrorReply> {
         let vote = *request.vote();
         let own: Vote<u64> = self.local.raft.metrics().borrow().vote;
         // Votes that do not compare are different ones of the same term; the vote of this node was first.
         if !matches!(vote.partial_cmp(&own), Some(std::cmp::Ordering::Greater | std::cmp::Ordering::Equal)) {
-            return Ok(encode(&InstallSnapshotResponse::HigherVote(own)));
+            return Ok(PartResponse::HigherVote(own));
         }
-        self.local.contact().record();
+        self.local.state.contact.record();
         let mut current = self.snapshot_receiver.partial.lock().await;
         *self.snapshot_receiver.last_message.lock() = Some(Instant::now());
-        let response = match request {
-            InstallSnapshotRequest::Begin { is_repair: true, .. } if !self.local.is_quarantined() => {
-                return Err(refused("this node is not quarantined".to_owned()));
+        let next = match request {
+            PartRequest::Begin { id, meta, is_repair, .. } => {
+                if is_repair && !self.local.state.is_quarantined() {
+                    return Err(refused("this node is not quarantined".to_owned()));
+                }
+                if self.snapshot_receiver.refused_until.lock().is_some_and(|until| Instant::now() < until) {
+                    return Err(refused("the last snapshot could not be stored".to_owned()));
+                }
+                // The same transfer resumes where it stopped.
+                if current.as_ref().is_none_or(|partial| partial.id != id || partial.chunks.is_closed()) {
+                    let last = meta.last_log_id.ok_or_else(|| refused("the snapshot is empty".to_owned()))?;
+                    self.check_snapshot(last);
+                    *current = Some(self.begin_snapshot(id, meta, is_repair));
+                }
+                current.as_ref().map_or(0, |partial| partial.offset)
             }
-            InstallSnapshotRequest::Begin { .. } if self.snapshot_receiver.is_refusing() => {
-                return Err(refused("the last snapshot could not be stored".to_owned()));
-            }
-            InstallSnapshotRequest::Begin { id, .. }
-                if let Some(partial) = current.as_ref().filter(|partial| partial.can_resume(id)) =>
-            {
-                InstallSnapshotResponse::Next(partial.offset)
-            }
-            InstallSnapshotRequest::Begin { id, meta, is_repair, .. } => {
-                let last = meta.last_log_id.ok_or_else(|| refused("the snapshot is empty".to_owned()))?;
-                self.check_snapshot(last);
-                *current = Some(self.begin_snapshot(id, meta, is_repair));
-                InstallSnapshotResponse::Next(0)
-            }
-            InstallSnapshotRequest::Part { id, offset, bytes, .. } => {
-                match current.as_mut().filter(|partial| partial.id == id) {
-                    Some(partial) => {
-                        if offset == partial.offset {
-                            let len = bytes.len() as u64;
-                            // A slow decoder delays the sender, not this node.
-                            if partial.chunks.send(Some(bytes)).await.is_err() {
-                                self.finish_snapshot(current.take().expect("it was just found")).await?;
-                                return Ok(encode(&InstallSnapshotResponse::Restart));
-                            }
-                            partial.offset += len;
-                        }
-                        InstallSnapshotResponse::Next(partial.offset)
+            PartRequest::Part { id, offset, bytes, .. } => {
+                let partial = current.as_mut().filter(|partial| partial.id == id);
+                let Some(partial) = partial else { return Ok(PartResponse::Restart) };
+                if offset == partial.offset {
+                    let len = bytes.len() as u64;
+                    // A slow decoder delays the sender, not this node.
+                    if partial.chunks.send(Some(bytes)).await.is_err() {
+                        self.finish_snapshot(current.take().expect("it was just found")).await?;
+                        return Ok(PartResponse::Restart);
                     }
-                    None => InstallSnapshotResponse::Restart,
+                    partial.offset += len;
                 }
+                partial.offset
             }
-            InstallSnapshotRequest::End { id, len, .. } => {
-                match current.take_if(|partial| partial.id == id) {
-                    Some(partial) if partial.offset == len => match self.finish_snapshot(partial).await? {
-                        Received::Stored(meta, snapshot) => {
-                            self.install_snapshot(Snapshot { meta, snapshot }, vote).await?
-                        }
-                        Received::State(root) => {
-                            let repaired = self.install_state(*root).await;
-                            repaired
-                                .map_err(|obstacle| refused(format!("state repair failed: {obstacle}")))?;
-                            InstallSnapshotResponse::Installed
-                        }
+            PartRequest::End { id, len, .. } => {
+                let whole = current.take_if(|partial| partial.id == id).filter(|whole| whole.offset == len);
+                let Some(whole) = whole else { return Ok(PartResponse::Restart) };
+                return match self.finish_snapshot(whole).await? {
+                    Received::Stored(snapshot) => self.install_snapshot(snapshot, vote).await,
+                    Received::State(root) => match self.install_state(*root).await {
+                        Ok(()) => Ok(PartResponse::Installed),
+                        Err(obstacle) => Err(refused(format!("state repair failed: {obstacle}"))),
                     },
-                    _ => InstallSnapshotResponse::Restart,
-                }
+                };
             }
         };
-        if let InstallSnapshotResponse::Next(offset) = &response {
-            self.snapshot_receiver.bytes.store(*offset, Ordering::Relaxed);
-        }
-        Ok(encode(&response))
+        self.snapshot_receiver.bytes.store(next, Ordering::Relaxed);
+        Ok(PartResponse::Next(next))
     }
 
     fn begin_snapshot(&self, id: u64, meta: Meta, is_repair: bool) -> PartialSnapshot {
@@ -219,7 +197,7 @@ impl Replication {
             })?;
             // If the snapshot on disk was as new, nothing has been read yet.
             io::copy(&mut source, &mut io::sink())?;
-            Ok(Received::Stored(stored.meta, Box::new(Image(root))))
+            Ok(Received::Stored(Snapshot { meta: stored.meta, snapshot: Box::new(Image(root)) }))
         });
         PartialSnapshot { id, is_repair, offset: 0, chunks, reading }
     }
@@ -231,13 +209,13 @@ impl Replication {
         // A reader that has ended already says why.
         drop(partial.chunks.send(None).await);
         partial.reading.await.map_err(StorageError::from).flatten().map_err(|error| {
-        tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
-        self.local.applied_state.count_failed_snapshot();
-        // The log and the older snapshots of this node may hold the space.
-        self.local.applied_state.snapshot_due.notify_one();
-        *receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
-        refused(format!("cannot store the snapshot: {error}"))
-    })
+            tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
+            self.local.applied_state.count_failed_snapshot();
+            // The log and the older snapshots of this node may hold the space.
+            self.local.applied_state.snapshot_due.notify_one();
+            *receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
+            refused(format!("cannot store the snapshot: {error}"))
+        })
     }
 
     /// Has openraft install the snapshot on disk.
@@ -245,32 +223,29 @@ impl Replication {
         &self,
         snapshot: Snapshot<TypeConfig>,
         vote: Vote<u64>,
-    ) -> Result<InstallSnapshotResponse, ErrorReply> {
+    ) -> Result<PartResponse, ErrorReply> {
         let last = codec::record_index(snapshot.meta.last_log_id);
-        if has_fault!(self.local.leadership_state, SnapshotNotInstalled) {
+        if has_fault!(self.local.state, SnapshotNotInstalled) {
             return Err(refused("the node has crashed".to_owned()));
         }
         self.local.applied_state.apply_pause.end("the leader has sent a snapshot");
-        self.local.leadership_state.incoming_snapshot.expect(last);
+        self.local.state.incoming_snapshot.expect(last);
         tracing::info!(index = last, "installing a snapshot from the leader");
         match self.local.raft.install_full_snapshot(vote, snapshot).await {
-            Ok(response) if response.vote > vote => Ok(InstallSnapshotResponse::HigherVote(response.vote)),
-            Ok(_) => Ok(InstallSnapshotResponse::Installed),
+            Ok(response) if response.vote > vote => Ok(PartResponse::HigherVote(response.vote)),
+            Ok(_) => Ok(PartResponse::Installed),
             Err(error) => Err(refused(error.to_string())),
         }
     }
 
     /// Installs the state that the leader has sent.
-    async fn install_state(&self, root: StateView) -> Result<(), ClusterError> {
+    async fn install_state(&self, root: StateView) -> ClusterResult {
         let last = root.applied().map_or(0, Sequence::get);
         let mut metrics = self.local.raft.metrics();
         // The node applies its log also in quarantine; no client sees the result.
         let applied = metrics.wait_for(|_| self.local.applied_state.applied_record_index() >= last);
-        match timeout(PEER_REQUEST_TIME_MAX, applied).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_gone)) => return Err(ClusterError::Stopping),
-            Err(_elapsed) => return Err(ClusterError::NotApplied(last)),
-        }
+        let reached = timeout(PEER_REQUEST_TIME_MAX, applied).await.map(|applied| applied.map(drop));
+        reached.map_err(|_| ClusterError::NotApplied(last))?.map_err(|_| ClusterError::Stopping)?;
         let (applied_state, log_store) = (self.local.applied_state.clone(), self.local.log_store.clone());
         tracing::info!(index = last, "installing state from the leader");
         let repaired =
@@ -279,12 +254,9 @@ impl Replication {
     }
 
     /// Drops the snapshots whose transfers have been idle for too long to resume.
-    pub(crate) async fn expire_snapshots(&self) {
+    pub(crate) fn expire_snapshots(&self) {
         self.local.applied_state.expire_outgoing_snapshot();
-        if self.snapshot_receiver.idle_time() >= SNAPSHOT_RESUME_TIME_MAX {
-            *self.snapshot_receiver.partial.lock().await = None;
-            self.snapshot_receiver.bytes.store(0, Ordering::Relaxed);
-        }
+        self.snapshot_receiver.drop_if(|_| self.snapshot_receiver.idle_time() >= SNAPSHOT_RESUME_TIME_MAX);
     }
 }
 
@@ -409,10 +381,10 @@ pub(crate) async fn send_snapshot(
     let last = meta.last_log_id.map_or(0, |last| last.index);
     let sender = SnapshotSender { transport, peer };
     let mut acked = 0;
-    match sender.send(&InstallSnapshotRequest::Begin { id, vote, meta, is_repair }).await? {
-        InstallSnapshotResponse::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
-        InstallSnapshotResponse::Next(0) => tracing::info!(to = %peer.address, last, "sending a snapshot"),
-        InstallSnapshotResponse::Next(offset) => {
+    match sender.send(&PartRequest::Begin { id, vote, meta, is_repair }).await? {
+        PartResponse::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
+        PartResponse::Next(0) => tracing::info!(to = %peer.address, last, "sending a snapshot"),
+        PartResponse::Next(offset) => {
             tracing::info!(to = %peer.address, last, offset, "resuming snapshot transfer");
             acked = offset;
         }
@@ -428,13 +400,13 @@ pub(crate) async fn send_snapshot(
         sink.finish()?.flush()
     }));
     let len = match sender.send_parts(id, vote, ready, acked).await? {
-        Parts::Sent { len } => len,
-        Parts::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
+        ControlFlow::Continue(len) => len,
+        ControlFlow::Break(vote) => return Ok(SnapshotResponse::new(vote)),
     };
     encoding.await.map_err(broken)?.flatten().map_err(broken)?;
-    match sender.send(&InstallSnapshotRequest::End { id, vote, len }).await? {
-        InstallSnapshotResponse::Installed => Ok(SnapshotResponse::new(vote)),
-        InstallSnapshotResponse::HigherVote(vote) => Ok(SnapshotResponse::new(vote)),
+    match sender.send(&PartRequest::End { id, vote, len }).await? {
+        PartResponse::Installed => Ok(SnapshotResponse::new(vote)),
+        PartResponse::HigherVote(vote) => Ok(SnapshotResponse::new(vote)),
         _ => Err(broken("the peer did not install the snapshot")),
     }
 }
@@ -452,15 +424,6 @@ struct SnapshotSender<'a> {
     peer: &'a Peer,
 }
 
-/// How the sending of all parts has ended.
-enum Parts {
-    /// The peer has all `len` bytes.
-    Sent {
-        len: u64,
-    },
-    HigherVote(Vote<u64>),
-}
-
 /// A message with a chunk, which is kept until the peer has acknowledged it.
 struct Part {
     body: Bytes,
@@ -471,14 +434,14 @@ struct Part {
 }
 
 impl SnapshotSender<'_> {
-    /// Sends the chunks that follow the first `acked` bytes.
+    /// Sends the chunks that follow the first `acked` bytes. Returns the total length, or the higher vote of the peer.
     async fn send_parts(
         &self,
         id: u64,
         vote: Vote<u64>,
         mut chunks: mpsc::Receiver<Vec<u8>>,
         acked: u64,
-    ) -> Result<Parts, SendError> {
+    ) -> Result<ControlFlow<Vote<u64>, u64>, SendError> {
         let send = |part: Part| async move {
             let sent_at = Instant::now();
             let response = self.call(part.body.clone(), SNAPSHOT_CHUNK_TIME_MAX).await;
@@ -496,35 +459,35 @@ impl SnapshotSender<'_> {
                         let offset = len;
                         len += bytes.len() as u64;
                         if len > acked {
-                            let body = encode(&InstallSnapshotRequest::Part { id, vote, offset, bytes });
+                            let body = encode(&PartRequest::Part { id, vote, offset, bytes });
                             in_flight.push_back(send(Part { body, end: len, is_next: in_flight.is_empty() }));
                         }
                     }
                     None => has_more = false,
                 },
                 Some((part, response, took)) = in_flight.next() => match response? {
-                    InstallSnapshotResponse::Next(expected) if expected >= part.end => window.record(took),
-                    InstallSnapshotResponse::Next(_) if !part.is_next => {
+                    PartResponse::Next(expected) if expected >= part.end => window.record(took),
+                    PartResponse::Next(_) if !part.is_next => {
                         window.close();
                         in_flight.push_front(send(Part { is_next: true, ..part }));
                     }
-                    InstallSnapshotResponse::HigherVote(vote) => return Ok(Parts::HigherVote(vote)),
+                    PartResponse::HigherVote(vote) => return Ok(ControlFlow::Break(vote)),
                     _ => return Err(broken("the peer expects another snapshot")),
                 },
-                else => return Ok(Parts::Sent { len }),
+                else => return Ok(ControlFlow::Continue(len)),
             }
         }
     }
 
-    async fn send(&self, request: &InstallSnapshotRequest) -> Result<InstallSnapshotResponse, SendError> {
+    async fn send(&self, request: &PartRequest) -> Result<PartResponse, SendError> {
         // The time to install a snapshot grows with its size.
-        let is_end = matches!(request, InstallSnapshotRequest::End { .. });
+        let is_end = matches!(request, PartRequest::End { .. });
         self.call(encode(request), if is_end { INSTALL_TIME_MAX } else { SNAPSHOT_CHUNK_TIME_MAX }).await
     }
 
     /// Sends one message, and repeats it while the peer does not respond within `wait`, for up to
     /// [`SNAPSHOT_IDLE_MAX`].
-    async fn call(&self, body: Bytes, wait: Duration) -> Result<InstallSnapshotResponse, SendError> {
+    async fn call(&self, body: Bytes, wait: Duration) -> Result<PartResponse, SendError> {
         let deadline = Instant::now() + SNAPSHOT_IDLE_MAX;
         loop {
             let call = self.transport.call(self.peer, PeerCall::Snapshot, body.clone(), wait);

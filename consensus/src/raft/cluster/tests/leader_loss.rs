@@ -43,7 +43,7 @@ async fn a_leader_that_only_one_node_cannot_reach_keeps_its_leadership() {
     let term = trio.node(leader).status().term;
     trio.block(leader, follower);
     until("the follower takes the leader for lost", || {
-        trio.rpc_handler(follower).0.local.contact().lost_at().map(drop)
+        trio.rpc_handler(follower).0.local.state.contact.lost_at().map(drop)
     })
     .await;
     // Time for several attempts.

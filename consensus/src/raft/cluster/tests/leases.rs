@@ -48,7 +48,7 @@ async fn an_end_that_an_earlier_leadership_has_counted_does_not_enter_the_log() 
     let trio = Trio::start([CALM; 3]).await;
     let lease = grant(trio.node(0), HOUR_MS).await;
     let cluster = trio.rpc_handler(0).0;
-    let current = cluster.local.leadership_state.may_write().unwrap();
+    let current = cluster.local.state.may_write().unwrap();
     let end = |leadership| cluster.local.queue.commit(Change::EndLeases(vec![lease], leadership));
     let earlier = LeaderId { term: current.term - 1, ..current };
     assert_eq!(end(earlier).await, Err(ProposeError::NotLeader { leader: None }));

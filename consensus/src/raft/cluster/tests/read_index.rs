@@ -23,7 +23,7 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
     trio.set_through(&[0], "v").await;
     trio.await_applied(0).await;
     let [leader, follower, other] = [0, 1, 2].map(|node| trio.rpc_handler(node).0);
-    let leadership = leader.local.leadership_state.may_write().unwrap();
+    let leadership = leader.local.state.may_write().unwrap();
     let confirms = |node, vote: Option<Vote<u64>>| {
         let request = [encode(&ClusterRequest::ReadIndex), vote.as_ref().map(encode).unwrap_or_default()];
         leader.reads.confirm_by_request(NodeId::new(node), &request.concat()).is_some()
@@ -41,6 +41,6 @@ async fn only_another_voter_with_a_vote_for_this_leadership_confirms_it() {
     );
     leader.replication.replicators().commit_notifier.of(7).mark_sent(u64::MAX);
     assert!(!confirms(7, vote), "not a voter");
-    leader.local.leadership_state.resign(leadership);
+    leader.local.state.resign(leadership);
     assert!(!confirms(follower.local.id(), vote), "the leadership has ended");
 }

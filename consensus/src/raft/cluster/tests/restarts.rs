@@ -131,9 +131,9 @@ async fn a_quarantined_node_gives_the_others_what_only_it_has() {
     trio.crash(leader);
     let wrong_handler = trio.rpc_handler(wrong);
     assert!(wrong_handler.0.local.applied_state.quarantine.impose(1));
-    wrong_handler.0.local.leadership_state.set_quarantined(true);
+    wrong_handler.0.local.state.set_quarantined(true);
     trio.restart_as(behind, HASTY).await;
-    until("it leads", || wrong_handler.0.local.is_elected().then_some(())).await;
+    until("it leads", || wrong_handler.0.local.state.is_elected().then_some(())).await;
     let term = trio.node(wrong).status().term;
     // Outlast openraft's lease. After that, only the wait for the lagging node keeps the leader from stepping
     // down.

@@ -127,13 +127,12 @@ fn entries_are_sent_and_stored_as_they_were_released() {
 fn snapshots_are_sent_as_they_were_released() {
     let mut recorded = Recorded::new(include_str!("../../../recorded/snapshots.txt"));
     let vote = Vote::new_committed(3, 2);
-    recorded.check("begin", &InstallSnapshotRequest::Begin { id: 9, vote, meta: meta(), is_repair: true });
-    recorded
-        .check("part", &InstallSnapshotRequest::Part { id: 9, vote, offset: 65_536, bytes: vec![0, 1, 254] });
-    recorded.check("end", &InstallSnapshotRequest::End { id: 9, vote, len: 70_000 });
-    recorded.check("answer next", &InstallSnapshotResponse::Next(65_539));
-    recorded.check("answer installed", &InstallSnapshotResponse::Installed);
-    recorded.check("answer higher vote", &InstallSnapshotResponse::HigherVote(Vote::new(5, 1)));
-    recorded.check("answer restart", &InstallSnapshotResponse::Restart);
+    recorded.check("begin", &PartRequest::Begin { id: 9, vote, meta: meta(), is_repair: true });
+    recorded.check("part", &PartRequest::Part { id: 9, vote, offset: 65_536, bytes: vec![0, 1, 254] });
+    recorded.check("end", &PartRequest::End { id: 9, vote, len: 70_000 });
+    recorded.check("answer next", &PartResponse::Next(65_539));
+    recorded.check("answer installed", &PartResponse::Installed);
+    recorded.check("answer higher vote", &PartResponse::HigherVote(Vote::new(5, 1)));
+    recorded.check("answer restart", &PartResponse::Restart);
     recorded.finish();
 }
