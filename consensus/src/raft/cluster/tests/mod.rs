@@ -6,6 +6,7 @@ mod forwarding;
 mod gray_failures;
 mod injected_faults;
 mod lagging_follower;
+mod layout;
 mod leader_loss;
 mod leadership_transfer;
 mod leases;
