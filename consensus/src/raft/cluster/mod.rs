@@ -115,14 +115,8 @@ impl Cluster {
         let replication = Replication::new(local.clone(), peers.clone(), health.clone(), node, acked);
         let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let election = Election::new(local.clone(), peers.clone(), health.clone(), replication.clone());
-        let membership = Membership::new(
-            local.clone(),
-            peers.clone(),
-            health.clone(),
-            replication.clone(),
-            election.clone(),
-            origin,
-        );
+        let membership =
+            Membership::new(local.clone(), peers.clone(), health.clone(), election.clone(), origin);
         let recovery = Recovery::new(local.clone(), peers.clone(), replication.clone(), membership.clone());
         let (fill, archive) = Default::default();
         let cluster =
@@ -138,15 +132,14 @@ impl Cluster {
             spawn("catch-up task", cluster.reads.clone().catch_up_after_step_down()),
             spawn("election task", cluster.election.clone().run_election_timer()),
             spawn("handover task", cluster.election.clone().run_handover()),
-            spawn("stall task", cluster.health.clone().detect_stalls()),
+            spawn("health task", cluster.health.clone().monitor()),
             spawn("reachability task", cluster.health.clone().poll_link()),
             spawn("leader loss task", cluster.election.clone().detect_leader_loss()),
-            spawn("disk speed task", cluster.health.clone().measure_disk()),
             spawn("time task", cluster.reads.clone().sync_time()),
             spawn("bootstrap task", cluster.membership.clone().maintain()),
             spawn("state check task", cluster.recovery.clone().check_states()),
             spawn("state repair task", cluster.recovery.clone().repair_state()),
-            spawn("received-heartbeat task", cluster.replication.clone().forward_heartbeats(acked_receiver)),
+            spawn("replication task", cluster.replication.clone().run(acked_receiver)),
         ];
         (cluster, tasks)
     }

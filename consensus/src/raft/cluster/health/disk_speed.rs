@@ -10,7 +10,6 @@
 //! again to learn that the disks are still slow. The timeout for missing heartbeats never grows, because
 //! heartbeats do not wait for a sync.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -99,30 +98,19 @@ impl DiskSpeed {
 }
 
 impl Health {
-    /// Measures the writes of the log. Runs until the node stops.
-    pub(crate) async fn measure_disk(self: Arc<Self>) {
-        tokio::join!(self.update_factor(), self.warn_of_slow_syncs());
-    }
-
-    async fn update_factor(&self) {
+    /// Updates the factor from the last write of the log. `measured` has the number of appends at the last update,
+    /// and its time.
+    pub(super) fn update_factor(&self, measured: &mut (u64, Instant)) {
         let wal = self.local.log_store.wal();
-        let mut ticks = clock::ticks(self.local.timing.heartbeat);
-        let mut measured = 0;
-        let mut measured_at = Instant::now();
-        loop {
-            ticks.tick().await;
-            let appends = wal.stats().append_batches;
-            if std::mem::replace(&mut measured, appends) != appends {
-                self.disk_speed.record_sync(wal.last_write_time());
-                measured_at = Instant::now();
-            } else if measured_at.elapsed() >= MEASUREMENT_AGE_MAX {
-                self.disk_speed.record_sync(Duration::ZERO);
-                measured_at = Instant::now();
-            }
+        let appends = wal.stats().append_batches;
+        let is_idle = appends == measured.0;
+        if !is_idle || measured.1.elapsed() >= MEASUREMENT_AGE_MAX {
+            self.disk_speed.record_sync(if is_idle { Duration::ZERO } else { wal.last_write_time() });
+            *measured = (appends, Instant::now());
         }
     }
 
-    async fn warn_of_slow_syncs(&self) {
+    pub(super) async fn warn_of_slow_syncs(&self) {
         let mut ticks = clock::ticks(CHECK_INTERVAL);
         let mut warned_at = None::<Instant>;
         let mut before = self.local.log_store.sync_times();

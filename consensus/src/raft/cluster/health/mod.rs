@@ -128,4 +128,8 @@ impl Health {
     pub(crate) fn disk_speed(&self) -> &DiskSpeed {
         &self.disk_speed
     }
+
+    pub(crate) async fn monitor(self: Arc<Self>) {
+        tokio::join!(self.check_health(), self.warn_of_slow_syncs());
+    }
 }

@@ -22,8 +22,9 @@
 //! executes a costly entry, such as the end of a restore. And the limit grows while
 //! [all disks are slow](super::disk_speed).
 
-use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Health;
 use super::reachability::Link;
@@ -39,14 +40,16 @@ const FOLLOWER_LAG_FACTOR: u32 = 5;
 const COSTLY_ENTRY_FACTOR: u32 = 15;
 
 impl Health {
-    /// Decides whether the node is stalled. Runs until the node stops.
-    pub(crate) async fn detect_stalls(self: Arc<Self>) {
+    /// Updates the disk factor, the link and the stall, in that order. This loop never waits for a peer or the disk.
+    pub(super) async fn check_health(&self) {
         let state = &self.local.state;
         let mut ticks = clock::ticks(self.local.timing.heartbeat);
         let mut progress = Progress::default();
         let mut without_connection = Duration::ZERO;
+        let mut measured = (0, Instant::now());
         loop {
             ticks.tick().await;
+            self.update_factor(&mut measured);
             let link = self.link();
             let is_costly = self.local.applied_state.is_applying_costly_entry();
             let observation = Observation {

@@ -76,7 +76,6 @@ impl Membership {
             if let Err(obstacle) = self.reconcile_membership().await {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
             }
-            self.replication.expire_snapshots();
             let next_round = Instant::now() + RECONCILE_INTERVAL;
             self.call_founders(next_round).await;
             sleep_until(next_round).await;

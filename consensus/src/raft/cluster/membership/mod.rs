@@ -32,7 +32,6 @@ use super::error::{ClusterError, ClusterResult};
 use super::health::Health;
 use super::local::Local;
 use super::peers::{ClusterRequest, MemberEntry, NodeInfo, Peers};
-use super::replication::Replication;
 use super::thresholds::PROMOTION_LAG;
 use crate::config::Origin;
 use crate::limits::CATCH_UP_TIME_MAX;
@@ -50,7 +49,6 @@ pub(crate) struct Membership {
     local: Arc<Local>,
     peers: Arc<Peers>,
     health: Arc<Health>,
-    replication: Arc<Replication>,
     election: Arc<Election>,
     origin: Option<Origin>,
     /// Allows one membership change at a time.
@@ -65,22 +63,11 @@ impl Membership {
         local: Arc<Local>,
         peers: Arc<Peers>,
         health: Arc<Health>,
-        replication: Arc<Replication>,
         election: Arc<Election>,
         origin: Option<Origin>,
     ) -> Arc<Self> {
         let (lock, survivor, has_founding_file) = Default::default();
-        Arc::new(Self {
-            local,
-            peers,
-            health,
-            replication,
-            election,
-            origin,
-            lock,
-            survivor,
-            has_founding_file,
-        })
+        Arc::new(Self { local, peers, health, election, origin, lock, survivor, has_founding_file })
     }
 
     /// The report of the node at `address`, if it can become a member called `name`.

@@ -127,7 +127,7 @@ impl Replication {
     }
 
     /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
-    pub(crate) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<AppendRequest>) {
+    async fn forward_heartbeats(&self, mut heartbeats: mpsc::Receiver<AppendRequest>) {
         while let Some(heartbeat) = heartbeats.recv().await {
             let response = self.local.raft.append_entries(heartbeat).await;
             self.check_heartbeat_response(&response);
@@ -155,6 +155,10 @@ impl Replication {
 
     pub(crate) fn snapshot_receiver(&self) -> &SnapshotReceiver {
         &self.snapshot_receiver
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, heartbeats: mpsc::Receiver<AppendRequest>) {
+        tokio::join!(self.forward_heartbeats(heartbeats), self.expire_snapshots());
     }
 }
 

@@ -55,6 +55,7 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// Bytes of an image that the follower decompresses at once.
 const IMAGE_BUFFER_BYTES: usize = 128 << 10;
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The snapshot that is being received, if there is one.
 #[derive(Default)]
@@ -254,9 +255,13 @@ impl Replication {
     }
 
     /// Drops the snapshots whose transfers have been idle for too long to resume.
-    pub(crate) fn expire_snapshots(&self) {
-        self.local.applied_state.expire_outgoing_snapshot();
-        self.snapshot_receiver.drop_if(|_| self.snapshot_receiver.idle_time() >= SNAPSHOT_RESUME_TIME_MAX);
+    pub(super) async fn expire_snapshots(&self) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            self.local.applied_state.expire_outgoing_snapshot();
+            self.snapshot_receiver
+                .drop_if(|_| self.snapshot_receiver.idle_time() >= SNAPSHOT_RESUME_TIME_MAX);
+        }
     }
 }
 
