@@ -128,12 +128,11 @@ impl Cluster {
         cluster.local.transport.set_handler(cluster.rpc_handler());
         let tasks = vec![
             spawn("heartbeat task", cluster.election.clone().lead()),
-            spawn("connection task", cluster.peers.clone().keep_connections_open()),
             spawn("catch-up task", cluster.reads.clone().catch_up_after_step_down()),
             spawn("election task", cluster.election.clone().run_election_timer()),
             spawn("handover task", cluster.election.clone().run_handover()),
             spawn("health task", cluster.health.clone().monitor()),
-            spawn("reachability task", cluster.health.clone().poll_link()),
+            spawn("poller", cluster.health.clone().poll_peers()),
             spawn("leader loss task", cluster.election.clone().detect_leader_loss()),
             spawn("time task", cluster.reads.clone().sync_time()),
             spawn("bootstrap task", cluster.membership.clone().maintain()),
@@ -252,7 +251,7 @@ impl Cluster {
     }
 
     pub(crate) async fn is_archive_announced(&self, location: &str) -> bool {
-        let reports = self.peers.query_all(self.peers.members()).await;
+        let reports = self.peers.query_all(&self.peers.members()).await;
         reports.values().any(|info| info.archive.as_deref() == Some(location))
     }
 }

@@ -114,10 +114,8 @@ impl Election {
     /// Resigns or hands over if the reports of the voters call for it. Runs until the node stops.
     pub(crate) async fn run_handover(self: Arc<Self>) {
         let state = &self.local.state;
-        let mut ticks = clock::ticks(self.local.timing.election_min);
         loop {
-            ticks.tick().await;
-            self.health.poll_voters().await;
+            self.health.next_poll().await;
             if let Some(leadership) = state.last_vote().filter(|_| state.is_taking_over())
                 && let Some(reason) = self.survey().and_then(|survey| survey.reason_to_resign())
                 && !(reason == Reason::Unreachable && has_fault!(state, UnreachableLeaderStays))

@@ -15,16 +15,18 @@ mod disk_speed;
 mod reachability;
 mod stall;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use self::condition::Condition;
 pub(crate) use self::condition::STATE_DIVERGED;
 use self::disk_speed::DiskSpeed;
 pub(crate) use self::reachability::Link;
-use super::local::Local;
+use super::local::{Local, leads};
 use super::peers::{Departure, MemberContact, Peers};
 use crate::raft::raft_status::MemberProgress;
 use crate::readiness::{self, Obstacle};
@@ -38,6 +40,7 @@ pub(crate) struct Health {
     local: Arc<Local>,
     peers: Arc<Peers>,
     disk_speed: DiskSpeed,
+    polled: Notify,
     /// The leader that this node knew when its last poll began, and the result.
     link: Mutex<(Option<u64>, Link)>,
     /// Whether this node is drained: it leaves leadership to the other nodes.
@@ -49,8 +52,8 @@ pub(crate) struct Health {
 impl Health {
     pub(super) fn new(local: Arc<Local>, peers: Arc<Peers>) -> Arc<Self> {
         let disk_speed = DiskSpeed::new(local.timing.election_min);
-        let (link, drained, departure, is_short_of_space) = Default::default();
-        Arc::new(Self { local, peers, disk_speed, link, drained, departure, is_short_of_space })
+        let (polled, link, drained, departure, is_short_of_space) = Default::default();
+        Arc::new(Self { local, peers, disk_speed, polled, link, drained, departure, is_short_of_space })
     }
 
     pub(crate) fn condition(&self) -> Condition {
@@ -92,13 +95,13 @@ impl Health {
     }
 
     /// Polls the voters that respond to this node's heartbeats. A follower sends none, so it gets no reports.
-    pub(crate) async fn poll_voters(&self) {
-        self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
+    async fn poll_voters(&self) {
         let mut voters = self.peers.voters();
         voters.retain(|voter| self.peers.table().responds(voter.node, self.local.quorum_timeout()));
-        let reports = self.peers.query_all(voters).await;
+        let reports = self.peers.query_all(&voters).await;
         self.disk_speed.record_peers(reports.values());
         self.peers.table().set_reports(reports);
+        self.polled.notify_one();
     }
 
     /// A file system that does not tell its space counts as having enough.
@@ -131,5 +134,28 @@ impl Health {
 
     pub(crate) async fn monitor(self: Arc<Self>) {
         tokio::join!(self.check_health(), self.warn_of_slow_syncs());
+    }
+
+    /// Opens missing connections and polls the peers. Runs until the node stops.
+    pub(crate) async fn poll_peers(self: Arc<Self>) {
+        let mut ticks = clock::ticks(self.local.timing.election_min);
+        let mut metrics = self.local.raft.server_metrics();
+        let mut opening = BTreeMap::new();
+        loop {
+            ticks.tick().await;
+            self.peers.open_connections(&mut opening);
+            let was_elected = self.local.state.is_elected();
+            tokio::select! {
+                _ = async { tokio::join!(self.poll_voters(), self.poll_link()) } => {}
+                // A poll that waits for a silent peer must not delay the first poll in the new role.
+                _ = metrics.wait_for(|now| leads(now.state, &now.vote) != was_elected) => {}
+            }
+        }
+    }
+
+    /// Waits for the next poll, and measures the free space. The poller must not wait for the disk itself.
+    pub(crate) async fn next_poll(&self) {
+        self.polled.notified().await;
+        self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
     }
 }

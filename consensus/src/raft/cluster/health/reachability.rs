@@ -4,15 +4,12 @@
 //! and no follower can reach it. So each follower polls its leader. If the leader does not respond, or none
 //! is known, the node polls all voters to find out which side has the problem.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::Health;
-use crate::clock;
 use crate::raft::cluster::peers::Reports;
 
 /// What the last poll says about this node and its leader.
@@ -62,23 +59,18 @@ impl Health {
         }
     }
 
-    /// Runs until the node stops.
-    pub(crate) async fn poll_link(self: Arc<Self>) {
-        let mut ticks = clock::ticks(self.local.timing.election_min);
-        loop {
-            ticks.tick().await;
-            let leader = self.local.leader();
-            let link = match leader {
-                Some(leader) if leader == self.local.id() => Link::Works,
-                Some(leader) => self.check_leader(leader).await,
-                None if self.local.state.is_removed() => Link::NoLeader,
-                None => Link::without_leader(&self.poll_others().await),
-            };
-            *self.link.lock() = (leader, link);
-        }
+    pub(super) async fn poll_link(&self) {
+        let leader = self.local.leader();
+        let link = match leader {
+            Some(leader) if leader == self.local.id() => Link::Works,
+            Some(leader) => self.check_leader(leader).await,
+            None if self.local.state.is_removed() => Link::NoLeader,
+            None => Link::without_leader(&self.poll_others().await),
+        };
+        *self.link.lock() = (leader, link);
     }
 
-    async fn check_leader(self: &Arc<Self>, leader: u64) -> Link {
+    async fn check_leader(&self, leader: u64) -> Link {
         let timing = self.local.timing;
         let begun = Instant::now();
         // A new member hears from its leader before it knows the leader's address.
@@ -99,31 +91,13 @@ impl Health {
     }
 
     /// The reports of those nodes that respond within this time.
-    async fn poll(self: &Arc<Self>, nodes: BTreeSet<u64>, within: Duration) -> Reports {
-        let deadline = Instant::now() + within;
-        let (sender, mut responses) = mpsc::channel(nodes.len().max(1));
-        for node in nodes {
-            let this = self.clone();
-            let sender = sender.clone();
-            // The query outlives this poll. When it times out, the transport ends all other calls to that node,
-            // so it must not have a shorter timeout than they do.
-            tokio::spawn(async move {
-                if let Some(info) = this.peers.query_member(node).await {
-                    // Without a receiver the response is too late.
-                    drop(sender.try_send(info));
-                }
-            });
-        }
-        drop(sender);
-        let mut reports = BTreeMap::new();
-        while let Ok(Some(info)) = timeout_at(deadline, responses.recv()).await {
-            reports.insert(info.node, info);
-        }
+    async fn poll(&self, nodes: BTreeSet<u64>, within: Duration) -> Reports {
+        let reports = self.peers.query_within(nodes, within).await;
         self.disk_speed.record_peers(reports.values());
         reports
     }
 
-    async fn poll_others(self: &Arc<Self>) -> Reports {
+    async fn poll_others(&self) -> Reports {
         self.poll(self.peers.voters_without(&[self.local.id()]), self.local.timing.election_min).await
     }
 }

@@ -81,7 +81,7 @@ impl Membership {
     async fn query_verdict(&self) -> Verdict {
         // A removed node still has the membership from before its removal.
         let members = if self.local.state.is_removed() { Vec::new() } else { self.peers.members() };
-        let reports = self.peers.query_all(members.clone()).await;
+        let reports = self.peers.query_all(&members).await;
         decide(self.local.id(), &members, &reports, |nodes| self.peers.is_quorum(nodes))
     }
 }

@@ -5,7 +5,6 @@
 //! blocks the upgrade. While the leader asks, no member can be added; later the leader refuses nodes whose
 //! release is too old.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -26,33 +25,21 @@ const FIRST_RELEASE: &str = "0.10.0";
 
 impl Membership {
     /// The releases of all members. A member that does not answer has none.
-    pub(crate) async fn releases(self: &Arc<Self>) -> Vec<MemberRelease> {
-        let mut releases = Vec::new();
-        let mut calls: Vec<_> = Vec::new();
-        for listed in self.peers.members() {
-            let this = self.clone();
-            calls.push(tokio::spawn(async move { this.release_of(listed).await }));
-        }
-        for call in calls {
-            releases.extend(call.await);
-        }
-        releases
-    }
-
-    async fn release_of(&self, listed: MemberEntry) -> MemberRelease {
-        let MemberEntry { node, member, .. } = listed;
-        let info = self.peers.query_member(node).await;
-        MemberRelease {
+    pub(crate) async fn releases(&self) -> Vec<MemberRelease> {
+        let members = self.peers.members();
+        let reports = self.peers.query_all(&members).await;
+        let release = |MemberEntry { node, member, .. }| MemberRelease {
             name: member.name_or_id(node),
             node: NodeId::new(node),
-            supported: info.as_ref().map(|info| FeatureLevel::new(info.level)),
-            release: info.map(|info| info.release.unwrap_or_else(|| FIRST_RELEASE.to_owned())),
-        }
+            supported: reports.get(&node).map(|info| FeatureLevel::new(info.level)),
+            release: reports.get(&node).map(|info| info.release.as_deref().unwrap_or(FIRST_RELEASE).into()),
+        };
+        members.into_iter().map(release).collect()
     }
 
     /// The highest level that all members of a new cluster support. A founding member that does not answer
     /// counts with the level that it reported at the bootstrap.
-    pub(crate) async fn common_level(self: &Arc<Self>) -> Option<FeatureLevel> {
+    pub(crate) async fn common_level(&self) -> Option<FeatureLevel> {
         let mut common = FeatureLevel::LATEST;
         for MemberRelease { node, supported, .. } in self.releases().await {
             let founding = || self.peers.member(node?.get())?.member.founding_level.map(FeatureLevel::new);
@@ -62,7 +49,7 @@ impl Membership {
     }
 
     /// The level at which a new cluster begins.
-    pub(crate) async fn initial_level(self: &Arc<Self>) -> FeatureLevel {
+    pub(crate) async fn initial_level(&self) -> FeatureLevel {
         let deadline = Instant::now() + NEW_CLUSTER_TIME_MAX;
         loop {
             if let Some(level) = self.common_level().await {
@@ -79,7 +66,7 @@ impl Membership {
     ///
     /// # Errors
     /// When a member does not answer or does not support the level, or the membership cannot be locked.
-    pub(crate) async fn prepare_upgrade(self: &Arc<Self>) -> ClusterResult<tokio::sync::MutexGuard<'_, ()>> {
+    pub(crate) async fn prepare_upgrade(&self) -> ClusterResult<tokio::sync::MutexGuard<'_, ()>> {
         let guard = self.lock_membership().await?;
         for MemberRelease { name, supported, release, .. } in self.releases().await {
             match (supported, release) {

@@ -1,17 +1,17 @@
 //! The member list, calls to other nodes, and the [table](table) of what they last reported.
 
-mod preconnect;
 mod rpc;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use openraft::StoredMembership;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 pub(crate) use self::rpc::{
     ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, PartRequest,
@@ -19,7 +19,7 @@ pub(crate) use self::rpc::{
 };
 pub(crate) use self::table::PeerTable;
 use super::error::{ClusterError, ClusterResult, RpcError};
-use super::local::Local;
+use super::local::{AbortOnDrop, Local};
 use crate::identity::NodeId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::raft::Member;
@@ -135,14 +135,20 @@ impl Peers {
         self.query(&self.member(node)?.peer(), self.local.quorum_timeout()).await.ok()
     }
 
-    /// Queries these members at the same time, and waits for all of them.
-    pub(crate) async fn query_all(self: &Arc<Self>, members: Vec<MemberEntry>) -> Reports {
-        let mut queries = JoinSet::new();
-        for listed in members {
+    /// Queries these members at the same time, and returns the reports that arrive within this time.
+    pub(crate) async fn query_within(self: &Arc<Self>, nodes: BTreeSet<u64>, time: Duration) -> Reports {
+        // A query outlives this call. When it times out, the transport ends all other calls to that node, so it
+        // must not have a shorter timeout than they do.
+        let queries = nodes.into_iter().map(|node| {
             let this = self.clone();
-            queries.spawn(async move { this.query_member(listed.node).await });
-        }
-        queries.join_all().await.into_iter().flatten().map(|info| (info.node, info)).collect()
+            timeout(time, tokio::spawn(async move { this.query_member(node).await }))
+        });
+        let reports = join_all(queries).await.into_iter().filter_map(|report| report.ok()?.ok()?);
+        reports.map(|info| (info.node, info)).collect()
+    }
+
+    pub(crate) async fn query_all(self: &Arc<Self>, members: &[MemberEntry]) -> Reports {
+        self.query_within(members.iter().map(|listed| listed.node).collect(), Duration::MAX).await
     }
 
     /// What this node responds to a query; `None` once it has stopped.
@@ -156,5 +162,22 @@ impl Peers {
 
     pub(crate) fn table(&self) -> &PeerTable {
         &self.table
+    }
+
+    /// Opens the missing connections to the other voters, with one task per peer in `opening`.
+    ///
+    /// Connecting takes several round trips, which would delay an election. And with open connections, followers can
+    /// still forward requests through a firewall that drops only new ones.
+    pub(crate) fn open_connections(&self, opening: &mut BTreeMap<Peer, AbortOnDrop>) {
+        opening.retain(|_, task| !task.0.is_finished());
+        // A node without a vote needs no connections of its own: the leader connects to it.
+        let Some(own) = self.member(self.local.id()).filter(|own| own.voter) else { return };
+        for listed in self.voters().into_iter().filter(|listed| listed.node != own.node) {
+            // Every release that takes several appends at a time also has a channel for forwarded requests.
+            let may_forward = self.table.takes_window(listed.node);
+            let (transport, peer) = (self.local.transport.clone(), listed.peer());
+            let connect = async move { transport.preconnect(&peer, may_forward).await };
+            opening.entry(listed.peer()).or_insert_with(|| AbortOnDrop(tokio::spawn(connect)));
+        }
     }
 }

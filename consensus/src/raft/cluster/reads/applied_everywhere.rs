@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::Reads;
@@ -18,19 +18,15 @@ impl Reads {
     pub(crate) async fn members_behind(self: &Arc<Self>) -> Vec<String> {
         let index = self.local.applied_state.applied_record_index();
         self.announce_commit();
-        let mut waits = JoinSet::new();
-        for listed in self.peers.members() {
-            let this = self.clone();
-            waits.spawn(async move {
-                let applied = async {
-                    while this.applied_index_of(listed.node).await < Some(index) {
-                        sleep(POLL_INTERVAL).await;
-                    }
-                };
-                timeout(WAIT_MAX, applied).await.is_err().then_some(listed.member.name)
-            });
-        }
-        let mut names = Vec::from_iter(waits.join_all().await.into_iter().flatten());
+        let waits = self.peers.members().into_iter().map(|listed| async move {
+            let applied = async {
+                while self.applied_index_of(listed.node).await < Some(index) {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            timeout(WAIT_MAX, applied).await.is_err().then_some(listed.member.name)
+        });
+        let mut names = Vec::from_iter(join_all(waits).await.into_iter().flatten());
         names.sort();
         names
     }
