@@ -61,6 +61,7 @@ mod thresholds;
 
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::{FutureExt as _, join};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
@@ -126,6 +127,8 @@ impl Cluster {
         cluster.peers.set_reporter(Box::new(move || Some(weak.upgrade()?.node_info())));
         cluster.local.state.set_raft_view(cluster.local.raft_view());
         cluster.local.transport.set_handler(cluster.rpc_handler());
+        let maintenance =
+            join(cluster.membership.clone().maintain(), cluster.replication.clone().expire_snapshots());
         let tasks = vec![
             spawn("heartbeat task", cluster.election.clone().lead()),
             spawn("catch-up task", cluster.reads.clone().catch_up_after_step_down()),
@@ -135,10 +138,10 @@ impl Cluster {
             spawn("poller", cluster.health.clone().poll_peers()),
             spawn("leader loss task", cluster.election.clone().detect_leader_loss()),
             spawn("time task", cluster.reads.clone().sync_time()),
-            spawn("bootstrap task", cluster.membership.clone().maintain()),
+            spawn("maintenance task", maintenance.map(drop)),
             spawn("state check task", cluster.recovery.clone().check_states()),
             spawn("state repair task", cluster.recovery.clone().repair_state()),
-            spawn("replication task", cluster.replication.clone().run(acked_receiver)),
+            spawn("received-heartbeat task", cluster.replication.clone().forward_heartbeats(acked_receiver)),
         ];
         (cluster, tasks)
     }

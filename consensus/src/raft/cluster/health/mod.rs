@@ -18,6 +18,7 @@ mod stall;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,7 +27,7 @@ use self::condition::Condition;
 pub(crate) use self::condition::STATE_DIVERGED;
 use self::disk_speed::DiskSpeed;
 pub(crate) use self::reachability::Link;
-use super::local::{Local, leads};
+use super::local::Local;
 use super::peers::{Departure, MemberContact, Peers};
 use crate::raft::raft_status::MemberProgress;
 use crate::readiness::{self, Obstacle};
@@ -101,7 +102,7 @@ impl Health {
         let reports = self.peers.query_all(&voters).await;
         self.disk_speed.record_peers(reports.values());
         self.peers.table().set_reports(reports);
-        self.polled.notify_one();
+        self.polled.notify_waiters();
     }
 
     /// A file system that does not tell its space counts as having enough.
@@ -136,26 +137,29 @@ impl Health {
         tokio::join!(self.check_health(), self.warn_of_slow_syncs());
     }
 
-    /// Opens missing connections and polls the peers. Runs until the node stops.
+    /// Opens missing connections and polls the peers. Each job has its own ticks, so that a silent peer delays no other.
     pub(crate) async fn poll_peers(self: Arc<Self>) {
-        let mut ticks = clock::ticks(self.local.timing.election_min);
-        let mut metrics = self.local.raft.server_metrics();
+        let interval = self.local.timing.election_min;
         let mut opening = BTreeMap::new();
-        loop {
-            ticks.tick().await;
+        let connect = || {
             self.peers.open_connections(&mut opening);
-            let was_elected = self.local.state.is_elected();
-            tokio::select! {
-                _ = async { tokio::join!(self.poll_voters(), self.poll_link()) } => {}
-                // A poll that waits for a silent peer must not delay the first poll in the new role.
-                _ = metrics.wait_for(|now| leads(now.state, &now.vote) != was_elected) => {}
-            }
-        }
+            std::future::ready(())
+        };
+        let voters = every(interval, || self.poll_voters());
+        tokio::join!(every(interval, connect), voters, every(interval, || self.poll_link()));
     }
 
     /// Waits for the next poll, and measures the free space. The poller must not wait for the disk itself.
     pub(crate) async fn next_poll(&self) {
         self.polled.notified().await;
         self.is_short_of_space.store(self.measure_space().await, Ordering::Release);
+    }
+}
+
+async fn every<F: Future<Output = ()>>(interval: Duration, mut job: impl FnMut() -> F) {
+    let mut ticks = clock::ticks(interval);
+    loop {
+        ticks.tick().await;
+        job().await;
     }
 }

@@ -40,7 +40,7 @@ const FOLLOWER_LAG_FACTOR: u32 = 5;
 const COSTLY_ENTRY_FACTOR: u32 = 15;
 
 impl Health {
-    /// Updates the disk factor, the link and the stall, in that order. This loop never waits for a peer or the disk.
+    /// Updates the disk factor, and decides whether the node is stalled. Never waits for a peer or the disk.
     pub(super) async fn check_health(&self) {
         let state = &self.local.state;
         let mut ticks = clock::ticks(self.local.timing.heartbeat);

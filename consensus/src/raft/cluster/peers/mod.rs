@@ -147,8 +147,9 @@ impl Peers {
         reports.map(|info| (info.node, info)).collect()
     }
 
-    pub(crate) async fn query_all(self: &Arc<Self>, members: &[MemberEntry]) -> Reports {
-        self.query_within(members.iter().map(|listed| listed.node).collect(), Duration::MAX).await
+    pub(crate) async fn query_all(&self, members: &[MemberEntry]) -> Reports {
+        let reports = join_all(members.iter().map(|listed| self.query_member(listed.node))).await;
+        reports.into_iter().flatten().map(|info| (info.node, info)).collect()
     }
 
     /// What this node responds to a query; `None` once it has stopped.

@@ -78,7 +78,7 @@ impl Replication {
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
         }
         if let Some(own) = self.local.state.may_write().filter(|own| *own < leader) {
-            // openraft learns of the successor only when its disk responds.
+            // This leader is deposed already. openraft learns of that only when its disk responds.
             self.local.state.resign(own);
         }
         let committed = heartbeat.leader_commit;
@@ -127,7 +127,7 @@ impl Replication {
     }
 
     /// Passes acknowledged heartbeats to openraft, which records the time and the commit index.
-    async fn forward_heartbeats(&self, mut heartbeats: mpsc::Receiver<AppendRequest>) {
+    pub(crate) async fn forward_heartbeats(self: Arc<Self>, mut heartbeats: mpsc::Receiver<AppendRequest>) {
         while let Some(heartbeat) = heartbeats.recv().await {
             let response = self.local.raft.append_entries(heartbeat).await;
             self.check_heartbeat_response(&response);
@@ -155,10 +155,6 @@ impl Replication {
 
     pub(crate) fn snapshot_receiver(&self) -> &SnapshotReceiver {
         &self.snapshot_receiver
-    }
-
-    pub(crate) async fn run(self: Arc<Self>, heartbeats: mpsc::Receiver<AppendRequest>) {
-        tokio::join!(self.forward_heartbeats(heartbeats), self.expire_snapshots());
     }
 }
 

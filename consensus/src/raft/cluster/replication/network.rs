@@ -319,7 +319,7 @@ impl PeerReplicator {
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         match rmp_serde::from_slice(&answer).map_err(|error| NetworkError::new(&error))? {
             RaftResponse::Ok(response) => Ok(response),
-            RaftResponse::Err(_) => Err(NetworkError::new(&io::Error::other("Raft has failed there")).into()),
+            _ => Err(NetworkError::new(&io::Error::other("Raft has failed on that node")).into()),
         }
     }
 }

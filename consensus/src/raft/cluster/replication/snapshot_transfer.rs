@@ -255,7 +255,7 @@ impl Replication {
     }
 
     /// Drops the snapshots whose transfers have been idle for too long to resume.
-    pub(super) async fn expire_snapshots(&self) {
+    pub(crate) async fn expire_snapshots(self: Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
             self.local.applied_state.expire_outgoing_snapshot();
