@@ -182,7 +182,10 @@ fn the_first_known_faults_are_found() {
 fn expect_progress_unless(bug: InjectedFault, nodes: usize, incidents: &[Incident]) {
     let run = Run::of_plan(Plan::scripted(nodes, incidents), None);
     assert!(run.journal.finding.is_none(), "{run}");
-    let run = Run::of_plan(Plan::scripted(nodes, incidents), Some(bug));
+    // An election can end the outage by chance, so one seed may miss the bug.
+    let mut runs =
+        (1..=20).map(|seed| Run::of_plan(Plan { seed, ..Plan::scripted(nodes, incidents) }, Some(bug)));
+    let run = runs.find(|run| run.journal.finding.is_some()).expect("no seed finds the bug");
     let finding = run.journal.finding.as_deref().unwrap_or_default();
     assert!(NO_PROGRESS.iter().any(|words| finding.contains(words)), "{bug:?} was not found:\n{run}");
 }
@@ -197,6 +200,16 @@ fn followers_with_findings_take_over_from_a_full_leader() {
 #[test]
 fn leadership_leaves_a_closed_zone() {
     expect_progress_unless(InjectedFault::UnreachableSuccessor, 5, &plan::closed_zone(seconds(10)));
+}
+
+#[test]
+fn leadership_leaves_a_closed_zone_although_a_voter_cannot_report_it() {
+    let [transfer, zone] = plan::closed_zone(seconds(10));
+    // At least one of these two is outside the zone.
+    let cut = |places| Incident { victim: Victim::LowestIds(1), fault: Fault::CutFrom(places), ..zone };
+    let run = Run::of_plan(Plan::scripted(5, &[transfer, zone, cut(1), cut(2)]), None);
+    assert!(run.journal.finding.is_none(), "{run}");
+    assert!(run.journal.counts.contains_key("an unreachable leader"), "{run}");
 }
 
 #[test]

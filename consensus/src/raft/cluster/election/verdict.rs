@@ -123,22 +123,34 @@ pub(super) struct Survey {
 
 impl Survey {
     /// The voters that match `filter` and can store entries, with enough margin for a leader to risk an election.
-    /// `None` unless they are a quorum.
-    fn electors(&self, filter: impl Fn(&NodeInfo) -> bool) -> Option<BTreeSet<u64>> {
+    fn with_space(&self, filter: impl Fn(&NodeInfo) -> bool) -> BTreeSet<u64> {
         debug_assert!(!self.reports.contains_key(&self.own.node), "a leader does not poll itself");
         let counts = |info: &&NodeInfo| {
             // Releases up to 0.13 report neither their disk nor this index. They store the same log as this node.
             let known = if info.applied_index.is_some() { info } else { &self.own };
             filter(info) && known.can_store_entries() && !known.is_short_of_space
         };
-        let nodes = self.reports.values().chain([&self.own]).filter(counts).map(|info| info.node).collect();
+        self.reports.values().chain([&self.own]).filter(counts).map(|info| info.node).collect()
+    }
+
+    /// The voters [with space](Self::with_space) that match `filter`; `None` unless they are a quorum.
+    fn electors(&self, filter: impl Fn(&NodeInfo) -> bool) -> Option<BTreeSet<u64>> {
+        let nodes = self.with_space(filter);
         is_quorum(&self.membership, &nodes).then_some(nodes)
     }
 
-    /// The voters that cannot connect to this leader, if they can elect another one among themselves.
+    /// The voters that report that they cannot connect to this leader, if they and the silent voters are a quorum.
+    ///
+    /// A voter that is cut off in both directions cannot report it. An election can succeed even if it is down, because
+    /// each voter that reports reaches a quorum without this leader.
     pub(super) fn disconnected_quorum(&self) -> Option<BTreeSet<u64>> {
         let own = self.own.node;
-        self.electors(|info| info.node != own && info.is_leader_unreachable && info.leader == Some(own))
+        let reporting = self
+            .with_space(|info| info.node != own && info.is_leader_unreachable && info.leader == Some(own));
+        let silent =
+            self.membership.voter_ids().filter(|node| *node != own && !self.reports.contains_key(node));
+        let disconnected = silent.chain(reporting.iter().copied()).collect();
+        (!reporting.is_empty() && is_quorum(&self.membership, &disconnected)).then_some(reporting)
     }
 
     /// A leader resigns if it cannot serve its clients, and the other voters could.
