@@ -409,7 +409,8 @@ fn a_follower_whose_directory_is_gone_is_no_part_of_a_majority() {
     let [lost, other] = followers[..] else { panic!("two follow") };
     let mut client = cluster.nodes[leader].login();
     cluster.kill(other);
-    std::fs::remove_dir_all(cluster.nodes[lost].dir()).unwrap();
+    // The server can create a new audit log while the directory is being emptied.
+    until("the directory is removed", || std::fs::remove_dir_all(cluster.nodes[lost].dir()).ok());
     let refusal = client.call(&set_command("unknown", "x")).unwrap().unwrap_err();
     assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}");
     until("the leader steps down", || cluster.find_leader().is_none().then_some(()));
@@ -430,7 +431,8 @@ fn a_leader_whose_directory_is_gone_gives_way() {
         cluster.expect_everywhere("k", b"v");
         let lost = cluster.leader();
         let mut client = cluster.nodes[lost].login();
-        std::fs::remove_dir_all(cluster.nodes[lost].dir()).unwrap();
+        // The server can create a new audit log while the directory is being emptied.
+        until("the directory is removed", || std::fs::remove_dir_all(cluster.nodes[lost].dir()).ok());
         if writes {
             // The followers may commit it, but this node cannot know.
             client.call(&set_command("unknown", "x")).unwrap().unwrap_err();

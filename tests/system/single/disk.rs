@@ -312,7 +312,10 @@ fn check_loss(data_dir: &Path, lose: impl FnOnce()) {
 fn a_server_whose_directory_is_deleted_rejects_writes_serves_reads_and_fails_at_its_stop() {
     let parent = tempfile::TempDir::new().unwrap();
     let data_dir = parent.path().join("data");
-    check_loss(&data_dir, || std::fs::remove_dir_all(&data_dir).unwrap());
+    // The server can create a new audit log while the directory is being emptied.
+    check_loss(&data_dir, || {
+        until("the directory is removed", || std::fs::remove_dir_all(&data_dir).is_ok())
+    });
 }
 
 #[test]

@@ -211,7 +211,8 @@ fn a_server_whose_data_directory_is_gone_gives_a_backup() {
     let server = server_with_large_values();
     let dir = TempDir::new().unwrap();
     let file = file_in(&dir, "rescue.json");
-    fs::remove_dir_all(server.data_dir()).unwrap();
+    // The server can create a new audit log while the directory is being emptied.
+    vaylix_testkit::wait::until("the directory is removed", || fs::remove_dir_all(server.data_dir()).ok());
     run(&admin_address(&server), &format!("backup save {file} --with-users")).ok();
     assert_eq!(keys_in(&file).len(), 5);
 }
