@@ -1,6 +1,7 @@
 //! A node is ready if it is a voter that can write, and that keeps up with its cluster.
 //!
-//! Health reports and probes ask [`obstacle`]. Whether a node may lead depends on more: see `Condition` in `raft::cluster::health`.
+//! Health reports and probes ask [`obstacle`]. Whether a node may lead depends on more:
+//! see `Condition` in `raft::cluster::health`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

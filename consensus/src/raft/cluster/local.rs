@@ -104,7 +104,8 @@ impl Local {
     }
 
     pub(crate) fn raft_view(&self) -> RaftView {
-        let (followed, state) = (self.raft.server_metrics(), self.raft.server_metrics());
+        let followed = self.raft.server_metrics();
+        let state = self.raft.server_metrics();
         let dir = self.log_store.dir().clone();
         RaftView {
             // Without its directory, openraft cannot store that another node leads.

@@ -77,7 +77,9 @@ impl Election {
                     let request = self.clone().request_other_leader(leadership);
                     takeover_request = Some(AbortOnDrop(tokio::spawn(request)));
                 }
-                if let Some(reason) = reason.filter(|_| stepping_down.is_none()) {
+                if let Some(reason) = reason
+                    && stepping_down.is_none()
+                {
                     let this = self.clone();
                     let step_down = async move { this.give_up(leadership, reason).await };
                     stepping_down = Some((leadership, AbortOnDrop(tokio::spawn(step_down))));
@@ -116,7 +118,8 @@ impl Election {
         let state = &self.local.state;
         loop {
             self.health.next_poll().await;
-            if let Some(leadership) = state.last_vote().filter(|_| state.is_taking_over())
+            if let Some(leadership) = state.last_vote()
+                && state.is_taking_over()
                 && let Some(reason) = self.survey().and_then(|survey| survey.reason_to_resign())
                 && !(reason == Reason::Unreachable && has_fault!(state, UnreachableLeaderStays))
             {
@@ -205,7 +208,9 @@ impl Election {
         }
         let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
         let mut targets = self.transfer_targets();
-        if let Some(quorum) = disconnected.filter(|_| !has_fault!(self.local.state, UnreachableSuccessor)) {
+        if let Some(quorum) = disconnected
+            && !has_fault!(self.local.state, UnreachableSuccessor)
+        {
             targets.retain(|node| quorum.contains(node));
         }
         let targets: Vec<_> = targets.into_iter().filter_map(|node| self.peers.member(node)).collect();

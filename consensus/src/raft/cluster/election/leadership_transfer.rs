@@ -136,7 +136,9 @@ impl Election {
             };
             // A target that an earlier request has made leader refuses the next one. So once this node has lost its
             // leadership, only the election decides the result.
-            if let Some(failure) = failure.filter(|_| state.is_elected()) {
+            if let Some(failure) = failure
+                && state.is_elected()
+            {
                 return Err(failure);
             }
             let new_leader =
@@ -236,7 +238,8 @@ mod tests {
     fn a_distant_member_has_caught_up_and_a_slow_one_has_not() {
         // The log gets an entry each millisecond, and the member has them this much later.
         let catches_up = |delay_ms: u64| {
-            let (mut catch_up, start) = (CatchUp::default(), Instant::now());
+            let mut catch_up = CatchUp::default();
+            let start = Instant::now();
             (1000..4000).any(|ms| {
                 let log = LogPositions { last: Some(ms), applied: None, matched: Some(ms - delay_ms) };
                 catch_up.is_near(&log, TRANSFER_LAG, start + Duration::from_millis(ms))

@@ -56,7 +56,10 @@ pub(super) fn starts_election(
     leader: Option<u64>,
     own: u64,
 ) -> Result<bool, &'static str> {
-    match leader.filter(|_| is_old_term) {
+    if !is_old_term {
+        return Ok(true);
+    }
+    match leader {
         // Without a leader, the newer term may come from an election that this node started itself.
         None => Ok(true),
         // The sender repeats its request until it learns that this node has won.

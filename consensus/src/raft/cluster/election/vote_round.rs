@@ -106,7 +106,8 @@ impl Election {
         let mut calls = JoinSet::new();
         let voters = MemberEntry::list(membership).into_iter().filter(|listed| listed.voter);
         for to in voters.filter(|listed| listed.node != self.local.id()) {
-            let (peers, rpc) = (self.peers.clone(), request.clone());
+            let peers = self.peers.clone();
+            let rpc = request.clone();
             calls.spawn(async move { (to.node, peers.call(&to.peer(), PeerCall::Vote, &rpc, wait).await) });
         }
         calls

@@ -77,14 +77,14 @@ impl Membership {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
             }
             let next_round = Instant::now() + RECONCILE_INTERVAL;
-            self.call_founders(next_round).await;
+            self.call_seeds(next_round).await;
             sleep_until(next_round).await;
         }
     }
 
     /// Calls the seeds until this time, while this node is the only member. A survivor that was
-    /// restored as a cluster of one has no other reason to call the founders.
-    async fn call_founders(&self, until: Instant) {
+    /// restored as a cluster of one has no other reason to call the initial members.
+    async fn call_seeds(&self, until: Instant) {
         let config = &self.local.config;
         let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
         while has_other_seeds && self.is_seed() && self.peers.members().len() == 1 && Instant::now() < until {
@@ -148,9 +148,9 @@ impl Membership {
         Ok(())
     }
 
-    /// Acts on a call from a survivor. An empty node then founds no cluster until it restarts. A node whose
+    /// Acts on a call from a survivor. An empty node then bootstraps no cluster until it restarts. A node whose
     /// cluster has never had a key exits if the survivor's cluster has a member at this address: the seeds
-    /// founded a second cluster before the survivor reached them.
+    /// bootstrapped a second cluster before the survivor reached them.
     pub(crate) fn note_survivor(&self, caller: &NodeIdentity, wanted: Option<NodeId>) {
         let is_seed = self.local.config.seeds.iter().any(|seed| seed.name == caller.name);
         if is_seed || caller.cluster().is_none_or(|other| other == self.local.log_store.identity().cluster) {

@@ -1,7 +1,8 @@
 //! Heartbeats, which also confirm the leadership for [linearizable reads](crate::raft::cluster::reads).
 //!
 //! One task per peer sends a heartbeat at every interval, and at once when a read waits for confirmation. Reads send
-//! nothing themselves: each group takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.
+//! nothing themselves: each group takes a new read id, and a heartbeat stands for the newest read id
+//! at the time it was sent.
 //! When a majority has acknowledged heartbeats with a read id or later ones, all reads up to it are confirmed. One
 //! round serves any number of reads.
 //!
@@ -55,7 +56,8 @@ struct HeartbeatState {
     leader_since: Option<Instant>,
     voters: Vec<BTreeSet<u64>>,
     peers: BTreeMap<u64, PeerHeartbeat>,
-    /// The last sign that the disk works: openraft responded, or the disk has finished a part of what openraft waits for.
+    /// The last sign that the disk works: openraft responded, or the disk has finished a part
+    /// of what openraft waits for.
     disk_liveness: Option<Instant>,
     /// When the last heartbeat was sent, to any peer.
     last_sent: Option<Instant>,
