@@ -862,7 +862,7 @@ impl<'a> Op<'a> {
 
     /// Calls `visit` with each key that it may write. Old logs depend on which these are: such a key is removed
     /// first if it has expired.
-    pub(crate) fn for_each_written_key(&self, visit: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn for_each_written_key<'s>(&'s self, visit: &mut dyn FnMut(&'s [u8])) {
         match self {
             Op::Set { key, .. }
             | Op::SetLeased { key, .. }

@@ -6,17 +6,16 @@
 
 use std::cmp::Ordering;
 use std::fmt;
+use std::hint::black_box;
 use std::num::NonZeroU64;
+use std::ops::Range;
 
+use arrayvec::ArrayVec;
 use bytes::Bytes;
-use smallvec::SmallVec;
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 
 /// Values of at least this many bytes are returned by reference instead of copied.
 const SHARE_BYTES_MIN: usize = 1024;
-
-/// Entries of at most this many bytes are assembled on the stack.
-const STACK_BYTES: usize = 4096;
 
 /// A key, its value and attributes. Immutable and cheap to clone; ordered by the bytes of the key.
 #[derive(Clone)]
@@ -67,10 +66,10 @@ impl Entry {
         let Attributes { version, deadline, lease, created, modified } = attributes;
         assert!(deadline.is_none() || lease.is_none(), "a key with a deadline and a lease");
         assert!(key.len() <= KEY_BYTES_MAX as usize, "a key of {} bytes", key.len());
-        let mut bytes = SmallVec::<[u8; STACK_BYTES]>::new();
+        let mut optional = ArrayVec::<_, 4>::new();
         let mut flags = 0;
         let mut put = |flag: u16, number: u64| {
-            bytes.extend_from_slice(&number.to_le_bytes());
+            optional.push(number.to_le_bytes());
             flags |= flag;
         };
         if let Some(deadline) = deadline {
@@ -93,10 +92,25 @@ impl Entry {
                 0
             });
         let head = Head { modified, age, version, key_len: key_len | flags };
-        bytes.reserve_exact(key.len() + value.len());
-        bytes.extend_from_slice(key);
-        bytes.extend_from_slice(value);
-        Self(ThinArc::from_header_and_slice(head, &bytes))
+        let key_at = optional.len() * OPTIONAL_BYTES;
+        let value_at = key_at + key.len();
+        let mut entry = ThinArc::from_header_and_iter(head, (0..value_at + value.len()).map(|_| 0));
+        entry.with_arc_mut(|entry| {
+            let bytes = Arc::get_mut(entry).expect("a new entry is not shared").slice_mut();
+            bytes[..key_at].copy_from_slice(optional.as_flattened());
+            bytes[key_at..value_at].copy_from_slice(key);
+            bytes[value_at..].copy_from_slice(value);
+        });
+        Self(entry)
+    }
+
+    /// Loads the first two cache lines of the entry, and the last one.
+    pub(super) fn prefetch(&self) {
+        black_box((
+            ThinArc::strong_count(&self.0),
+            self.0.slice.get(32).copied(),
+            self.0.slice.last().copied(),
+        ));
     }
 
     /// The key as text; none if it is [binary](crate::key).
@@ -114,19 +128,18 @@ impl Entry {
     /// The bytes of the key, which are what orders entries.
     #[must_use]
     pub fn key_bytes(&self) -> &[u8] {
-        let start = self.optional_len();
-        &self.0.slice[start..start + self.key_len()]
+        &self.0.slice[self.key_range()]
     }
 
     /// The value.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        &self.0.slice[self.optional_len() + self.key_len()..]
+        &self.0.slice[self.key_range().end..]
     }
 
     /// The key, directly followed by the value.
     pub(super) fn key_and_value(&self) -> &[u8] {
-        &self.0.slice[self.optional_len()..]
+        &self.0.slice[self.key_range().start..]
     }
 
     /// The value, copied when it is small and shared when it is large.
@@ -207,16 +220,16 @@ impl Entry {
         })
     }
 
-    /// The length of the optional attributes.
-    fn optional_len(&self) -> usize {
-        (self.0.header.header.key_len & !SHORT_KEY_BYTES_MAX).count_ones() as usize * OPTIONAL_BYTES
-    }
-
-    fn key_len(&self) -> usize {
-        match self.optional(HAS_KEY_LEN) {
-            Some(len) => usize::try_from(len).expect("it was the length of a slice"),
-            None => (self.0.header.header.key_len & SHORT_KEY_BYTES_MAX).into(),
+    /// The position of the key, between the optional attributes and the value.
+    #[inline]
+    fn key_range(&self) -> Range<usize> {
+        let key_len = self.0.header.header.key_len;
+        if key_len <= SHORT_KEY_BYTES_MAX {
+            return 0..key_len.into();
         }
+        let start = (key_len & !SHORT_KEY_BYTES_MAX).count_ones() as usize * OPTIONAL_BYTES;
+        let len = self.optional(HAS_KEY_LEN).unwrap_or((key_len & SHORT_KEY_BYTES_MAX).into());
+        start..start + usize::try_from(len).expect("it was the length of a slice")
     }
 }
 
@@ -244,7 +257,7 @@ impl fmt::Debug for Entry {
     /// Omits the value, which must not get into a log file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Entry")
-            .field("key_len", &self.key_len())
+            .field("key_len", &self.key_bytes().len())
             .field("value_len", &self.value().len())
             .field("version", &self.version())
             .field("expires_at_ms", &self.expires_at_ms())

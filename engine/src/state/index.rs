@@ -8,7 +8,7 @@
 //! the writer and by readers of several keys alike.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, Hasher, RandomState};
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as Slot;
@@ -20,6 +20,13 @@ use super::view::StateView;
 
 /// Number of shards. With a few million keys, each has some ten thousand.
 const SHARDS: usize = 256;
+
+/// The number of keys that are prefetched together.
+pub const PREFETCH_KEYS_MAX: usize = 32;
+
+/// One item for each prefetched key. A prefetch takes each step of a lookup for all keys in one short loop,
+/// so that the CPU overlaps the cache misses. Merging the loops would serialize them again.
+pub(super) type Group<T> = arrayvec::ArrayVec<T, PREFETCH_KEYS_MAX>;
 
 /// The entries by key, expired ones included.
 pub(super) struct Index {
@@ -155,6 +162,15 @@ impl Index {
         select(entry.filter(|entry| entry.is_live(now_ms)), table.base_revision)
     }
 
+    /// Loads the entries of these keys into the CPU cache. It skips locked shards, so it needs no lock order.
+    pub(super) fn prefetch(&self, keys: &Group<&[u8]>) {
+        let lock = |hash| Some((hash, self.shards[shard_of(hash)].0.try_read()?));
+        let tables: Group<_> = keys.iter().filter_map(|key| lock(self.hash(key))).collect();
+        let entries: Group<_> =
+            tables.iter().filter_map(|(hash, table)| table.entries.find(*hash, |_| true)).collect();
+        entries.into_iter().for_each(Entry::prefetch);
+    }
+
     /// Changes the base revision of the keyspace.
     pub(super) fn set_base_revision(&self, revision: u64) {
         self.shards.iter().for_each(|shard| shard.0.write().base_revision = revision);
@@ -250,7 +266,9 @@ impl Index {
     }
 
     fn hash(&self, key: &[u8]) -> u64 {
-        self.hasher.hash_one(key)
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write(key);
+        hasher.finish()
     }
 }
 

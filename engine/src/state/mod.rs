@@ -97,6 +97,7 @@ pub use excerpt::Excerpt;
 pub use folders::Child;
 pub use history::{Event, History, HistoryEnd, HistoryExtent, Stretch};
 pub use image::DecodeError;
+pub use index::PREFETCH_KEYS_MAX;
 pub(crate) use leases::KEYS_PER_LEASE_MAX;
 pub use leases::Lease;
 pub use outcome::{ApplyError, Outcome};
@@ -110,7 +111,7 @@ pub use view::{ReachedRevision, StateView, SystemRecords};
 
 use execute::WriteSet;
 use history::{Origin, Recorder};
-use index::Changes;
+use index::{Changes, Group};
 use key_history::Source;
 use keyspace::Keyspace;
 use reader::Shared;
@@ -174,7 +175,10 @@ impl State {
         self.has_changed.clear();
         self.absent_keys.clear();
         self.recorder.begin(&self.shared.history);
-        for op in &batch.ops {
+        for (place, op) in batch.ops.iter().enumerate() {
+            if place % PREFETCH_KEYS_MAX == 0 {
+                self.prefetch(&view.keys, &batch.ops[place..]);
+            }
             let (shared, changes, recorder) = (&*self.shared, &mut self.changes, &mut self.recorder);
             let (author, op) = match op {
                 Op::Attributed { user, token, message, op } => ([*user, *token, *message], &**op),
@@ -192,7 +196,7 @@ impl State {
             let (outcome, revision) = context.apply(op, batch.access_revision);
             self.has_changed.push(context.has_changed);
             if let Some(absent) = context.absent_keys {
-                self.absent_keys.push((outcomes.len(), absent));
+                self.absent_keys.push((place, absent));
             }
             view.keys.settle();
             outcomes.push(outcome);
@@ -205,6 +209,18 @@ impl State {
         // Passes the lock to a waiting reader, if there is one, before the next batch can take it again.
         MutexGuard::unlock_fair(view);
         outcomes
+    }
+
+    /// Prefetches the first keys that these operations write.
+    fn prefetch(&self, keyspace: &Keyspace, ops: &[Op<'_>]) {
+        let mut keys = Group::new();
+        for op in ops.iter().take(PREFETCH_KEYS_MAX) {
+            op.for_each_written_key(&mut |key| _ = keys.try_push(key));
+        }
+        if keys.len() > 1 {
+            self.shared.index.prefetch(&keys);
+            keyspace.tree().prefetch(&keys);
+        }
     }
 
     /// For each operation of the last batch, the revision of the state after it; after its first execution, if it is a

@@ -12,7 +12,7 @@ use vaylix_proto::{Command, Reply};
 use super::entry::Entry;
 use super::execute;
 use super::history::History;
-use super::index::Index;
+use super::index::{Index, PREFETCH_KEYS_MAX};
 use super::leases::{Holdings, Lease};
 use super::read_budget::{Exceeded, ReadBudget};
 use super::usage::Usage;
@@ -236,6 +236,11 @@ impl Reader {
     #[must_use]
     pub fn get(&self, key: &str, now_ms: u64) -> Option<Bytes> {
         self.0.index.find(key, self.now(now_ms), |entry, _| entry.map(Entry::value_shared))
+    }
+
+    /// Speeds up later reads of the first [`PREFETCH_KEYS_MAX`] of these keys. Never waits.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.0.index.prefetch(&keys.take(PREFETCH_KEYS_MAX).collect());
     }
 
     /// A key that exists at `now_ms`, with its revisions.

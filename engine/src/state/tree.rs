@@ -9,6 +9,7 @@
 //! size of each child, so the size of any range of keys takes logarithmic time.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 use std::ops::Bound;
 use std::slice;
 
@@ -17,6 +18,7 @@ use smallvec::SmallVec;
 use triomphe::Arc;
 
 use super::entry::Entry;
+use super::index::Group;
 use super::size::Size;
 use crate::key::end_of;
 
@@ -30,7 +32,12 @@ const JOINED_MAX: usize = NODE_MAX / 4 * 3;
 
 /// The bound between two children: at or after every key of the left one, and at or before every key of the right one.
 /// Short ones are stored in the branch itself.
-type Fence = SmallVec<[u8; 16]>;
+#[derive(Clone, Default)]
+struct Fence {
+    /// The [`padded`] start of `bytes`, which decides most comparisons.
+    head: u128,
+    bytes: SmallVec<[u8; 16]>,
+}
 
 /// Entries in the order of their keys. A clone is cheap and never changes.
 #[derive(Clone, Default)]
@@ -107,11 +114,38 @@ impl Tree {
 
     /// The entry of a key.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        let leaf = self.leaf_of(key)?;
+        leaf.find(key).ok().map(|at| &leaf.entries[at])
+    }
+
+    /// Loads the leaves of these keys into the CPU cache; see [`Group`].
+    pub(super) fn prefetch(&self, keys: &Group<&[u8]>) {
+        let leaves: Group<_> = keys.iter().filter_map(|key| self.leaf_of(key)).collect();
+        for leaf in &leaves {
+            // One load from each cache line that a search can read.
+            black_box((
+                leaf.shared,
+                leaf.entries.len(),
+                [0, 16, 32, 48].map(|at| leaf.hints.get(at).copied()),
+            ));
+        }
+        let entries: Group<_> = leaves
+            .iter()
+            .zip(keys)
+            .filter_map(|(leaf, key)| {
+                let hint = hint(key.get(leaf.shared..)?);
+                leaf.entries.get(leaf.hints.partition_point(|held| *held < hint))
+            })
+            .collect();
+        entries.into_iter().for_each(Entry::prefetch);
+    }
+
+    fn leaf_of(&self, key: &[u8]) -> Option<&Leaf> {
         let mut node = &self.root.as_ref()?.node;
         loop {
             match node {
                 Node::Branch(branch) => node = &branch.children[branch.child_of(key)].node,
-                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| &leaf.entries[at]),
+                Node::Leaf(leaf) => return Some(leaf),
             }
         }
     }
@@ -229,7 +263,7 @@ impl Builder {
 
     pub(super) fn finish(mut self) -> Tree {
         if !self.entries.is_empty() {
-            self.close_leaf(Fence::new());
+            self.close_leaf(Fence::default());
         }
         let mut level = self.leaves;
         while level.len() > 1 {
@@ -454,7 +488,10 @@ impl Leaf {
 impl Branch {
     /// The child that contains a key, or would contain it.
     fn child_of(&self, key: &[u8]) -> usize {
-        self.fences.partition_point(|fence| fence.as_slice() <= key)
+        let head = u128::from_be_bytes(padded(key));
+        self.fences.partition_point(
+            |fence| if fence.head == head { *fence.bytes <= *key } else { fence.head < head },
+        )
     }
 
     fn put(&mut self, size: Size, entry: Entry) -> Put {
@@ -519,10 +556,12 @@ impl Branch {
 
 /// The first four bytes as a number that orders like them; missing ones count as zero.
 fn hint(rest: &[u8]) -> u32 {
-    let mut bytes = [0; 4];
-    let len = rest.len().min(4);
-    bytes[..len].copy_from_slice(&rest[..len]);
-    u32::from_be_bytes(bytes)
+    u32::from_be_bytes(padded(rest))
+}
+
+/// The first `N` bytes, padded with zeros.
+fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    bytes.first_chunk().copied().unwrap_or_else(|| std::array::from_fn(|at| *bytes.get(at).unwrap_or(&0)))
 }
 
 fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
@@ -532,7 +571,8 @@ fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
 /// The shortest fence between two neighbours.
 fn fence(left: &Entry, right: &Entry) -> Fence {
     let (left, right) = (left.key_bytes(), right.key_bytes());
-    Fence::from_slice(&right[..=shared_len(left, right)])
+    let bytes = &right[..=shared_len(left, right)];
+    Fence { head: u128::from_be_bytes(padded(bytes)), bytes: SmallVec::from_slice(bytes) }
 }
 
 /// The length of the common prefix of two keys.
@@ -575,7 +615,7 @@ mod tests {
                     branch.children.len(),
                     "a fence between any two children"
                 );
-                let fences: Vec<&[u8]> = branch.fences.iter().map(SmallVec::as_slice).collect();
+                let fences: Vec<&[u8]> = branch.fences.iter().map(|fence| &*fence.bytes).collect();
                 let below: Vec<usize> = (0..branch.children.len())
                     .map(|at| {
                         let before = at.checked_sub(1).map(|before| fences[before]).or(from);
@@ -677,6 +717,7 @@ mod tests {
                 check_tree(tree);
                 let all: Vec<(Vec<u8>, u64)> = model.iter().map(|(key, version)| (key.clone(), *version)).collect();
                 prop_assert_eq!(content(tree.iter()), all);
+                tree.prefetch(&probes.iter().map(Vec::as_slice).collect());
                 for probe in &probes {
                     prop_assert_eq!(tree.get(probe).map(Entry::version), model.get(probe).copied());
                     for end in probes.iter().filter(|end| *end >= probe) {
