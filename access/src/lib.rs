@@ -116,5 +116,5 @@ pub use vaylix_engine::key::{Key, Shown, is_binary, text_len_max};
 pub use vaylix_engine::op::KeyWrite;
 pub use vaylix_engine::prefixes::{Bucketing, FlagSet, ManagedPrefixes};
 pub use vaylix_engine::state::key_history::{At, Origin, Record};
-pub use vaylix_engine::state::{KeyRecord, Usage};
+pub use vaylix_engine::state::{KeyRecord, PREFETCH_KEYS_MAX, Usage};
 pub use vaylix_proto::{Permission, Permissions};

@@ -81,6 +81,12 @@ impl Header {
     }
 }
 
+/// Takes the body of a complete, uncompressed frame off `input`, without verifying its checksum.
+pub(crate) fn split_unverified<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let header = Header::parse(input, FRAME_LEN_MAX).ok()?.filter(|header| !header.compressed)?;
+    input.split_off(..HEADER_LEN.saturating_add(header.payload_len))?.get(HEADER_LEN..)
+}
+
 fn size(length: u32) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
@@ -116,7 +122,7 @@ impl FrameEncoder {
         body: impl FnOnce(&mut BytesMut) -> Result<()>,
     ) -> Result<()> {
         let start = out.len();
-        out.put_bytes(0, HEADER_LEN);
+        out.extend_from_slice(&[0; HEADER_LEN]);
         body(out).and_then(|()| self.finish(out, start)).inspect_err(|_| out.truncate(start))
     }
 

@@ -15,7 +15,7 @@
 
 use std::fmt;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::command::Command;
 use crate::error::{Result, WireError};
@@ -105,15 +105,15 @@ impl Request {
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
-    pub fn decode_with(body: Bytes, capabilities: Capabilities) -> Result<Self, RequestError> {
+    pub fn decode_with(mut body: Bytes, capabilities: Capabilities) -> Result<Self, RequestError> {
         let mut reader = Reader::new(&body);
         let flags = reader.u8().map_err(|error| RequestError { id: None, error })?;
         let id = reader.array().map_err(|error| RequestError { id: None, error })?;
         let is_extended = capabilities.contains(Capabilities::REVISIONS);
         let (opcode, metadata, write) = read_head(&mut reader, flags, is_extended)
             .map_err(|error| RequestError { id: Some(id), error })?;
-        let payload = reader.tail();
-        Ok(Self { id, metadata, opcode, payload, write })
+        body.advance(body.len().saturating_sub(reader.remaining()));
+        Ok(Self { id, metadata, opcode, payload: body, write })
     }
 
     /// Decodes the command.
@@ -159,6 +159,17 @@ impl Request {
         encode_prefix(id, metadata, None, opcode, out);
         out.put_slice(payload);
     }
+}
+
+/// The keys of the `GET` frames at the start of `input`. They are not validated: use them only to prefetch.
+pub fn peek_get_keys(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (&[flags, .., opcode], rest) =
+            crate::frame::split_unverified(&mut input)?.split_first_chunk::<18>()?;
+        let metadata = [(FLAG_DEADLINE, 8), (FLAG_TRACE, 16), (FLAG_SEQUENCE, 8)];
+        let payload_at = metadata.iter().filter(|(flag, _)| flags & flag != 0).map(|(_, len)| len).sum();
+        if opcode == Opcode::Get.as_u8() { rest.get(payload_at..)?.get(size_of::<u16>()..) } else { None }
+    })
 }
 
 /// Reads opcode and metadata values.

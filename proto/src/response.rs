@@ -178,15 +178,15 @@ pub fn encode_reply_at(
     reply: &Result<Reply, ErrorReply>,
     out: &mut BytesMut,
 ) -> Result<()> {
-    out.put_slice(&id);
+    writer::array(out, &id)?;
     let status = match reply {
         Ok(Reply::NotFound) => Status::NotFound,
         Ok(_) => Status::Ok,
         Err(_) => Status::Error,
     };
-    out.put_u8(status.as_u8());
+    writer::array(out, &[status.as_u8()])?;
     if let Some(revision) = revision {
-        out.put_u64(revision);
+        writer::u64(out, &revision)?;
     }
     match reply {
         Ok(reply) => write_reply(out, reply),

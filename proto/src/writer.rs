@@ -8,7 +8,7 @@ use crate::reply::ErrorReply;
 
 /// Bytes without a length.
 pub(crate) fn array<const N: usize>(out: &mut BytesMut, bytes: &[u8; N]) -> Result<()> {
-    out.put_slice(bytes);
+    out.extend_from_slice(bytes);
     Ok(())
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn count32(out: &mut BytesMut, count: usize) -> Result<()> {
 
 pub(crate) fn str16(out: &mut BytesMut, text: &str) -> Result<()> {
     count16(out, text.len())?;
-    out.put_slice(text.as_bytes());
+    out.extend_from_slice(text.as_bytes());
     Ok(())
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn str32(out: &mut BytesMut, text: &str) -> Result<()> {
 
 pub(crate) fn bytes32(out: &mut BytesMut, bytes: &[u8]) -> Result<()> {
     count32(out, bytes.len())?;
-    out.put_slice(bytes);
+    out.extend_from_slice(bytes);
     Ok(())
 }
 

@@ -160,7 +160,8 @@ impl Backups {
             if scope != Scope::Keys && !is_check {
                 context.set_audit_details(Some(AuditDetails::new("restore", &details_of(&path, scope))));
             }
-            let restored = context.conclude(self.restore_scope(caller, authorized, &path, mode, scope).await);
+            let restored =
+                context.conclude(self.restore_scope(caller, *authorized, &path, mode, scope).await);
             caller.or_leader(restored).await
         })
     }

@@ -35,7 +35,7 @@ const READ_PASSES_MAX: usize = 4;
 /// A write in flight. Dropping it does not cancel the write.
 #[must_use = "the answer says whether the write happened"]
 pub struct Pending {
-    authorized: AuthorizedCommand,
+    authorized: Box<AuthorizedCommand>,
     /// None once the write is answered.
     context: Option<RequestContext>,
     stage: Stage,
@@ -58,6 +58,15 @@ impl Pending {
 }
 
 impl Gateway {
+    /// Speeds up the client's next reads. It stops at a denied key, whose existence timing must not reveal.
+    pub fn prefetch<'k>(&self, client: &ClientContext, keys: impl Iterator<Item = &'k [u8]>) {
+        let Some(rights) = client.identity().map(Identity::rights) else { return };
+        let may_read_all = rights.allow_everywhere(Permission::Read.into());
+        let keys = keys.take_while(|key| key.len() <= self.limits.key_bytes_max);
+        self.reader
+            .prefetch(keys.take_while(|key| may_read_all || rights.allow_key(Permission::Read.into(), key)));
+    }
+
     /// Answers a read immediately, if that needs no waiting and examines few keys; returns all other commands.
     pub fn read_now(&self, admitted: AuthorizedRequest) -> ControlFlow<AuditedResponse, AuthorizedRequest> {
         if admitted.context.has_audited_reads() && admitted.context.lacks_audit_slot() {
@@ -173,7 +182,7 @@ impl Gateway {
 
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
     pub fn try_submit(&self, admitted: AuthorizedRequest) -> ControlFlow<Pending, AuthorizedRequest> {
-        let AuthorizedCommand { caller, revision, ref command, write, needs, .. } = admitted.authorized;
+        let AuthorizedCommand { caller, revision, ref command, write, needs, .. } = *admitted.authorized;
         if needs.sees_earlier_writes() || admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
@@ -203,7 +212,7 @@ impl Gateway {
         Box::pin(async move {
             if !admitted.may_follow_writes() {
                 let AuthorizedRequest { authorized, mut context } = admitted;
-                let outcome = Box::pin(self.write_command(authorized, Some(&mut context))).await;
+                let outcome = Box::pin(self.write_command(*authorized, Some(&mut context))).await;
                 return ControlFlow::Break(answer_write(context, outcome));
             }
             let submit = async {
@@ -249,13 +258,13 @@ impl Gateway {
                 Stage::Repeated(answer) => return answer.await,
             };
             if !matches!(answer, Err(ProposeError::Stale)) {
-                let commands = std::slice::from_ref(&pending.authorized);
+                let commands = std::slice::from_ref(&*pending.authorized);
                 return answer.map_err(|error| self.write_error(WriteError::Failed(error), commands));
             }
             let gateway = self.clone();
             let authorized = pending.authorized.clone();
             pending.stage =
-                Stage::Repeated(Box::pin(async move { gateway.write_command(authorized, None).await }));
+                Stage::Repeated(Box::pin(async move { gateway.write_command(*authorized, None).await }));
         }
     }
 
@@ -305,14 +314,14 @@ impl Gateway {
                 return context.refuse(refusal);
             }
             match authorized.kind {
-                ExecutionKind::Read => context.answer(self.read(authorized).await),
+                ExecutionKind::Read => context.answer(self.read(*authorized).await),
                 ExecutionKind::Write => {
                     match self.submit(AuthorizedRequest { authorized, context }, None).await {
                         ControlFlow::Continue(mut pending) => self.finish(&mut pending).await,
                         ControlFlow::Break(answer) => answer,
                     }
                 }
-                ExecutionKind::Other => context.answer(self.execute_other(authorized).await),
+                ExecutionKind::Other => context.answer(self.execute_other(*authorized).await),
             }
         })
     }

@@ -30,13 +30,13 @@ use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::{
     AuditedResponse, AuthorizedRequest, ForwardedRequests, Identity, Login, MemoryLevel, Metric,
-    RequestContext, Watches, errors,
+    PREFETCH_KEYS_MAX, RequestContext, Watches, errors,
 };
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
 use vaylix_proto::hello::{Agreement, Capabilities};
 use vaylix_proto::opcode::Opcode;
-use vaylix_proto::request::{Request, RequestId, WriteId};
+use vaylix_proto::request::{Request, RequestId, WriteId, peek_get_keys};
 use vaylix_proto::{Command, Reply};
 
 use vaylix_telemetry::Trace;
@@ -239,6 +239,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         loop {
             if self.replies.is_full() {
                 return Ok(false);
+            }
+            if handled % PREFETCH_KEYS_MAX == 0 && peek_get_keys(&self.input).nth(1).is_some() {
+                self.server.gateway.prefetch(self.session.client(), peek_get_keys(&self.input));
             }
             match self.decoder.decode(&mut self.input) {
                 Ok(Some(body)) => {

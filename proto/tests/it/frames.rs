@@ -4,7 +4,8 @@ use std::io::Write;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, FRAME_LEN_MAX, HEADER_LEN};
-use vaylix_proto::{Compression, FrameDecoder, FrameEncoder, WireError};
+use vaylix_proto::request::peek_get_keys;
+use vaylix_proto::{Command, Compression, FrameDecoder, FrameEncoder, Metadata, Request, WireError};
 use zstd::zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer, zstd_sys::ZSTD_EndDirective};
 
 fn put(body: &[u8]) -> impl FnOnce(&mut BytesMut) -> Result<(), WireError> {
@@ -213,4 +214,30 @@ fn many_frames_in_one_buffer_come_out_in_order_and_share_it() {
     }
     assert_eq!(decoder.decode(&mut input), Ok(None));
     assert!(input.is_empty());
+}
+
+#[test]
+fn peeking_finds_the_keys_of_complete_gets_up_to_another_command() {
+    let mut encoder = FrameEncoder::new(Compression::None, COMPRESSION_THRESHOLD_BYTES, FRAME_LEN_MAX);
+    let mut input = BytesMut::new();
+    let mut push = |metadata, command| {
+        encoder.encode(&mut input, |out| Request::encode([7; 16], &metadata, &command, out)).unwrap();
+        input.len()
+    };
+    let mut gets = Vec::new();
+    for flags in 0..8 {
+        let metadata = Metadata {
+            deadline_ms: (flags & 1 != 0).then_some(1),
+            trace_id: (flags & 2 != 0).then_some([2; 16]),
+            sequence: (flags & 4 != 0).then_some(3),
+        };
+        let key = "k".repeat(flags);
+        gets.push((push(metadata, Command::Get { key: key.as_str().into() }), key));
+    }
+    push(Metadata::default(), Command::Incr { key: "n".into() });
+    push(Metadata::default(), Command::Get { key: "n".into() });
+    for len in 0..=input.len() {
+        let complete = gets.iter().filter(|(end, _)| *end <= len).map(|(_, key)| key.as_bytes());
+        assert!(peek_get_keys(&input[..len]).eq(complete), "{len} bytes");
+    }
 }

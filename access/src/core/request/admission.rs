@@ -15,7 +15,8 @@ use crate::core::{Identity, Listener, RequestContext};
 /// A command that passed the size, login, role and permission checks, with the context of its request. Only
 /// [`Gateway::admit`](crate::Gateway::admit) creates one, and only the gateway executes it.
 pub struct AuthorizedRequest {
-    pub(crate) authorized: AuthorizedCommand,
+    /// Boxed, because a session moves it several times.
+    pub(crate) authorized: Box<AuthorizedCommand>,
     pub(crate) context: RequestContext,
 }
 
@@ -94,7 +95,7 @@ impl AuthorizedRequest {
         let Self { authorized, context } = self;
         // The event of the command is written when EXEC has executed it.
         let answer = context.without_audit_details().answer_without_timing(Ok(Reply::Value(QUEUED.into())));
-        (Queued(authorized), answer)
+        (Queued(*authorized), answer)
     }
 
     /// Refuses the command although it was authorized.

@@ -180,7 +180,7 @@ impl Gateway {
             message: client.message.clone(),
             answer_bytes_max: self.server_info.frame_len_max,
         };
-        let admitted = AuthorizedRequest { authorized, context };
+        let admitted = AuthorizedRequest { authorized: Box::new(authorized), context };
         if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
     }
 

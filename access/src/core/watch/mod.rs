@@ -203,7 +203,7 @@ impl Watches {
             }
             let result = match &authorized.command {
                 Command::Watch { .. } => {
-                    self.begin(context.request_id(), context.stream_audit(), authorized).await
+                    self.begin(context.request_id(), context.stream_audit(), *authorized).await
                 }
                 Command::Unwatch { watch } => Ok(Reply::Bool(self.end(watch))),
                 _ => Err(errors::unavailable()),
