@@ -107,16 +107,8 @@ pub(crate) fn op_count(entry: &Entry) -> usize {
     body.bytes.split_first().and_then(|(_kind, batch)| announced_op_count(batch)).unwrap_or(0)
 }
 
-/// The same entry without its content, which is left in the log until the entry is applied. An encoded batch is never
-/// empty.
-pub(crate) fn without_content(mut entry: Entry) -> Entry {
-    if let EntryPayload::Normal(body) = &mut entry.payload {
-        body.bytes = Bytes::new();
-    }
-    entry
-}
-
-/// Stands for an entry that cannot be read. It [lacks content](lacks_content), so no node sends or accepts it.
+/// Stands for a batch that stays in the log until it is applied, or that cannot be read. An encoded batch is
+/// never empty, so no node sends or accepts this one.
 pub(crate) fn placeholder(log_id: LogId<u64>) -> Entry {
     Entry { log_id, payload: EntryPayload::Normal(EntryBody { time_ms: 0, bytes: Bytes::new() }) }
 }

@@ -9,7 +9,7 @@
 //!   node writes its vote for itself while it asks the others for their votes
 //!   ([`LogStore::store_candidate_vote`]).
 //! - The entries to apply after a start can be as large as the log. Their content stays on disk until they are applied
-//!   ([`codec::without_content`]).
+//!   ([`codec::placeholder`]).
 
 use std::fmt::Debug;
 use std::io;
@@ -339,15 +339,19 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let from = from.max(first).max(self.purged().map_or(0, |purged| purged.index));
         let mut entries = Vec::new();
         let mut next = from;
+        // While it starts, openraft only looks for ids and memberships.
+        let mut needs_content = self.shared.unread.lock().is_none() && !self.is_apply_paused();
         while next < to {
-            let chunk = self.read_entries(next, to).await?;
+            if !needs_content && let Some(id) = self.wal.id_if_kind(next + 1, codec::KIND_BATCH) {
+                entries.push(codec::placeholder(codec::log_id(&id)));
+                next += 1;
+                continue;
+            }
+            let chunk = self.read_entries(next, if needs_content { to } else { next + 1 }).await?;
             let Some(last) = chunk.last() else { break };
             next = last.log_id.index + 1;
-            if entries.is_empty() && !self.is_apply_paused() {
-                entries = chunk;
-            } else {
-                entries.extend(chunk.into_iter().map(codec::without_content));
-            }
+            entries.extend(chunk);
+            needs_content = false;
         }
         Ok(entries)
     }

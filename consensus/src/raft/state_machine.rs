@@ -47,7 +47,7 @@ impl StateMachine {
     }
 }
 
-/// Reads back, in chunks, the content that [`codec::without_content`] has left in the log.
+/// Reads back, in chunks, the batches that a [`codec::placeholder`] stands for.
 struct LogContent<'a> {
     wal: &'a Wal,
     /// The entries that were read ahead.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::header::SegmentKey;
+use super::outline::Outline;
 use super::record::{Record, RecordId};
 use super::scan::{self, FramePosition, SegmentReader};
 use crate::error::Result;
@@ -28,6 +29,7 @@ pub(super) struct Segment {
 /// - `durable` ≤ `written` ≤ `last`; records that are not written yet are in the tail.
 /// - The tail ends with `last`.
 /// - Segments are in the order of the log; their live records do not overlap; the last one is the active one.
+#[derive(Default)]
 pub(super) struct Log {
     /// The last purged record.
     pub(super) purged: Option<RecordId>,
@@ -36,6 +38,7 @@ pub(super) struct Log {
     pub(super) written: Option<u64>,
     pub(super) durable: Option<u64>,
     pub(super) segments: VecDeque<Segment>,
+    pub(super) outline: Outline,
     tail: VecDeque<Record>,
     tail_bytes: usize,
     tail_bytes_max: usize,
@@ -55,8 +58,7 @@ impl Log {
         tail_bytes_max: usize,
     ) -> Self {
         let index = last.map(|last| last.index);
-        let tail = VecDeque::new();
-        Self { purged, last, written: index, durable: index, segments, tail, tail_bytes: 0, tail_bytes_max }
+        Self { purged, last, written: index, durable: index, segments, tail_bytes_max, ..Self::default() }
     }
 
     /// The oldest record, if there is one.
@@ -76,6 +78,7 @@ impl Log {
     /// Adds records that are not written yet.
     pub(super) fn push(&mut self, records: &[Record]) {
         self.tail_bytes += records.iter().map(Record::size_bytes).sum::<usize>();
+        records.iter().for_each(|record| self.outline.push(record));
         self.tail.extend(records.iter().cloned());
         self.last = records.last().map(|record| record.id).or(self.last);
     }
@@ -172,6 +175,7 @@ impl Log {
         while let Some(record) = self.tail.pop_back_if(|record| record.id.index >= index) {
             self.tail_bytes -= record.size_bytes();
         }
+        self.outline.keep(0, index);
         self.last = previous;
         let last = previous.map(|previous| previous.index);
         self.written = self.written.min(last);
@@ -182,6 +186,7 @@ impl Log {
     /// Removes the records up to and including `up_to`. Returns the closed segments that contain no others.
     pub(super) fn purge(&mut self, up_to: RecordId) -> Vec<Segment> {
         self.purged = Some(up_to);
+        self.outline.keep(up_to.index.saturating_add(1), u64::MAX);
         if self.last.is_none_or(|last| last.index <= up_to.index) {
             self.last = Some(up_to);
             self.written = Some(up_to.index);

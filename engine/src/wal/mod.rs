@@ -39,6 +39,7 @@ mod header;
 mod log;
 mod name;
 mod newest_marker;
+mod outline;
 mod preallocation;
 mod purge_marker;
 mod read_only;
@@ -357,6 +358,13 @@ impl Wal {
     #[must_use]
     pub fn last_write_time(&self) -> Duration {
         self.0.shared.state.lock().last_write_time
+    }
+
+    /// The id of the record `index`, if its body is known to begin with the byte `kind`. Does not wait for the
+    /// disk, so it knows nothing of the segments that [were not read](Self::open_after_snapshot).
+    #[must_use]
+    pub fn id_if_kind(&self, index: u64, kind: u8) -> Option<RecordId> {
+        self.0.shared.state.lock().log.outline.id_of(index, kind)
     }
 
     /// As [`read`](Self::read), if the records are in memory: without waiting for the disk, and without decrypting.

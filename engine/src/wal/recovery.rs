@@ -33,6 +33,7 @@ use std::sync::Arc;
 use super::header::{Header, SegmentKey};
 use super::log::{Log, Segment, remove_all};
 use super::name::Name;
+use super::outline::Outline;
 use super::record::{Record, RecordId};
 use super::scan::{self, ScanCallbacks, Scanned};
 use super::term_index::{self, TermIndex};
@@ -183,7 +184,11 @@ pub(super) fn open(
     covered: u64,
     check: impl FnOnce(&Recovery) -> Result<()>,
 ) -> Result<Opened> {
-    let plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |_| Ok(()))?;
+    let mut outline = Outline::default();
+    let plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |record| {
+        outline.push(record);
+        Ok(())
+    })?;
     let RecoveryPlan { is_new, classified, mut recovery, leftovers, marker_number, next_number, .. } = plan;
     let ClassifiedSegments { live, obsolete, .. } = classified;
     let (unread, damage) = TermIndex::find(recovery.purged, &live);
@@ -225,7 +230,9 @@ pub(super) fn open(
             None => empty_segment = Some(live.found),
         }
     }
-    let log = Log::new(recovery.purged, recovery.last, kept, config.tail_bytes_max);
+    let mut log = Log::new(recovery.purged, recovery.last, kept, config.tail_bytes_max);
+    outline.keep(log.first().unwrap_or(u64::MAX), u64::MAX);
+    log.outline = outline;
     Ok(Opened { log, next_number, marker_number, empty_segment, recovery })
 }
 

@@ -19,6 +19,7 @@ use crate::error::{Result, StorageError, failed_to};
 use crate::progress::Progress;
 
 const READ_BYTES: usize = 256 << 10;
+const RESERVED_SECTORS_MAX: u32 = 16 << 10;
 /// The minimum distance between frames whose positions are remembered.
 const POSITION_STRIDE_BYTES: u64 = 64 << 10;
 pub(super) const FIRST_FRAME: u64 = SECTOR_BYTES as u64;
@@ -457,6 +458,10 @@ impl<'a> Sectors<'a> {
             let wanted = expected.unwrap_or(sector::SectorPosition { ordinal, part: 0, ..position });
             if position != wanted {
                 return broken(Code::WalDeserializationFailure, "unexpected sector");
+            }
+            if expected.is_none() {
+                // The count is not authenticated, so it reserves only a bounded amount.
+                payload.reserve_exact(part.len() * position.parts.min(RESERVED_SECTORS_MAX) as usize);
             }
             payload.extend_from_slice(part);
             if position.part + 1 >= position.parts {

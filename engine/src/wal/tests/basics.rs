@@ -27,6 +27,33 @@ fn appended_records_can_be_read_before_and_after_a_restart() {
 }
 
 #[test]
+fn the_ids_that_are_known_without_a_read_are_those_in_the_log() {
+    let of_kinds = |term, first: u64, kinds: &[u8]| {
+        let record = |(&kind, index)| Record { body: vec![kind].into(), ..record_of(term, index, 0) };
+        kinds.iter().zip(first..).map(record).collect()
+    };
+    let check = |log: &OpenLog| {
+        for kind in 0..3 {
+            let known: Vec<_> = (0..20).filter_map(|index| log.wal.id_if_kind(index, kind)).collect();
+            let read = log.all().into_iter().filter(|record| record.body[0] == kind);
+            assert_eq!(known, read.map(|record| record.id).collect::<Vec<_>>());
+        }
+    };
+    let fixture = Fixture::new();
+    let log = fixture.open();
+    log.append(of_kinds(1, 1, &[0, 1, 1, 2, 1, 1, 1, 2, 1]));
+    check(&log);
+    log.wal.truncate_from(6).unwrap();
+    check(&log);
+    log.append(of_kinds(2, 6, &[1, 2, 1]));
+    log.wal.purge_to(id(1, 2)).unwrap();
+    check(&log);
+    log.wal.close().unwrap();
+    drop(log.dir);
+    check(&fixture.open());
+}
+
+#[test]
 fn segments_are_closed_by_size_and_read_across() {
     let fixture = Fixture::new();
     let log = fixture.open();
