@@ -1,8 +1,10 @@
 //! Caches freed memory, and returns it to the operating system. This is the only crate with `unsafe` code.
 
 mod cache;
+mod growth;
 
 pub use cache::{CachingAllocator, set_cache_limit};
+pub use growth::expect_growth;
 
 /// Call it between freeing and allocating a large amount. glibc keeps freed memory for the thread that had allocated it,
 /// so another thread would take as much again. Other allocators need no such call.
