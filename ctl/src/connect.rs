@@ -28,6 +28,8 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
 /// Interval of HTTP/2 pings, and how long the response may take.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIME_MAX: Duration = Duration::from_secs(20);
+/// The largest HTTP/2 frame that a node may send. Each frame of a backup costs system calls on both sides.
+const FRAME_BYTES_MAX: u32 = 64 * 1024;
 
 /// The name of HTTP/2 in ALPN.
 pub(crate) const HTTP_2: &[u8] = b"h2";
@@ -104,6 +106,7 @@ pub(crate) async fn dial(
     // For the library the connection is unencrypted: TLS is handled below it.
     let endpoint = Endpoint::from(uri("http")?)
         .origin(uri(scheme)?)
+        .max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIME_MAX);
     let connected =
@@ -243,6 +246,19 @@ impl AsyncRead for TlsErrorStream {
 impl AsyncWrite for TlsErrorStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().send(context, |stream, context| stream.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().send(context, |stream, context| stream.poll_write_vectored(context, slices))
+    }
+
+    /// Otherwise the head and the data of each HTTP/2 frame are separate packets.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

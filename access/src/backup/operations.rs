@@ -1,6 +1,6 @@
 //! Backups for the control plane: the files of the backup directory, and their transfer to and from clients.
 
-use std::io::{self, Cursor, Read};
+use std::io::Read;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use crate::users::backup::{AccessChanges, NameChanges};
 use crate::users::change::PolicyUpdate;
 use crate::users::credentials;
 
-pub(super) const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 128 << 10;
 /// Chunks that are read before the client has taken the earlier ones.
 pub(super) const CHUNKS_AHEAD_MAX: usize = 4;
 
@@ -292,10 +292,10 @@ impl Backups {
             if let Err(refusal) = self.check_room_for_snapshot(|_| 0).await {
                 return context.conclude(Err(refusal));
             }
-            let (chunks, received) = mpsc::channel(CHUNKS_AHEAD_MAX);
+            let (chunks, mut received) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let backups = self.clone();
             let now_ms = self.gateway.now_ms();
-            let mut document = ChunkReader { received, chunk: Cursor::default() };
+            let document = std::iter::from_fn(move || received.blocking_recv());
             let (ask, question) = oneshot::channel();
             let may_publish = move || {
                 let (answer, answered) = oneshot::channel();
@@ -303,7 +303,7 @@ impl Backups {
             };
             let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
                 check_replacement(dir, path, with_users, should_continue)?;
-                dir.receive(path, &mut document, with_users, now_ms, should_continue, may_publish)
+                dir.receive(path, document, with_users, now_ms, should_continue, may_publish)
             };
             let mut receiver = JoinSet::new();
             receiver.spawn(async move { Ok(backups.with_file(&path, FileWork::Transfer, receive).await?) });
@@ -360,20 +360,4 @@ fn is_temporary(path: &str) -> bool {
 
 fn upload_of(path: &str) -> Operation {
     Operation::audited(OperationKind::WriteBackup, "backup_upload", &[("path", path)])
-}
-
-/// The chunks of a document as one stream.
-struct ChunkReader {
-    received: mpsc::Receiver<Vec<u8>>,
-    chunk: Cursor<Vec<u8>>,
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.position() >= self.chunk.get_ref().len() as u64 {
-            let Some(chunk) = self.received.blocking_recv() else { return Ok(0) };
-            self.chunk = Cursor::new(chunk);
-        }
-        self.chunk.read(buffer)
-    }
 }

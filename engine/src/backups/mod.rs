@@ -32,10 +32,11 @@ mod reader;
 mod room;
 #[cfg(test)]
 mod tests;
+mod upload;
 mod writer;
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ pub use listing::BackupFile;
 pub use reader::BackupReader;
 
 use crate::disk::{Operation, Probe, if_exists, resolve_path};
-use crate::dump::{self, Checked, DumpError, Settings, Summary};
+use crate::dump::{self, Checked, Settings, Summary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::state::StateView;
@@ -160,7 +161,7 @@ impl BackupDir {
         Ok(summary)
     }
 
-    /// Copies a document from `source` and writes its manifest. Replaces a backup of that name. The document
+    /// Stores the `chunks` of a document and writes its manifest. Replaces a backup of that name. The document
     /// is checked while it arrives, and gets its name after that. Durable on return. `now_ms` (unix
     /// milliseconds) decides which entries are live. `may_publish` is asked last, because a transfer can
     /// outlast the permission for it.
@@ -172,7 +173,7 @@ impl BackupDir {
     pub fn receive(
         &self,
         path: &str,
-        source: &mut impl Read,
+        chunks: impl IntoIterator<Item = Vec<u8>>,
         accepts_access: bool,
         now_ms: u64,
         should_continue: ContinueCheck<'_>,
@@ -180,12 +181,8 @@ impl BackupDir {
     ) -> Result<Checked, BackupError> {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
-        let check = writer.fill(should_continue, |sink| {
-            match self.0.last_check.check(Tee { source, sink }, now_ms) {
-                Err(DumpError::Io(error)) => Err(error),
-                check => Ok(check),
-            }
-        })??;
+        let check = |document| self.0.last_check.check(document, now_ms);
+        let check = writer.fill(should_continue, |sink| upload::copy_checked(chunks, sink, check))??;
         let checked = check.found.clone();
         if checked.summary.access.is_some() && !accepts_access {
             return Err(BackupError::HasAccess);
@@ -299,20 +296,6 @@ fn reject_data_directory(path: &Path, real_path: &Path, data: &Path) -> Result<(
     let message = "invalid storage operation: the backup directory contains the server's own files";
     Err(StorageError::invalid(message, path)
         .advise("choose a separate directory, for example `backups` in the data directory"))
-}
-
-/// Writes all that is read from it to `sink`.
-struct Tee<R, W> {
-    source: R,
-    sink: W,
-}
-
-impl<R: Read, W: Write> Read for Tee<R, W> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.source.read(buffer)?;
-        self.sink.write_all(&buffer[..count])?;
-        Ok(count)
-    }
 }
 
 /// The lock for publishing and opening pairs in a directory.

@@ -353,7 +353,7 @@ fn a_check_is_repeated_when_the_bytes_have_changed_or_an_entry_has_expired() {
     let document = r#"{"version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,"entries":[
         {"key":"a","value_base64":"YQ==","version":1,"expires_at_ms":30},
         {"key":"b","value_base64":"Yg==","version":1,"expires_at_ms":20}]}"#;
-    dir.receive("x.json", &mut document.as_bytes(), false, 10, CONTINUE, || true).unwrap();
+    dir.receive("x.json", [document.as_bytes().to_vec()], false, 10, CONTINUE, || true).unwrap();
     let check = |now_ms| dir.open("x.json").unwrap().check(now_ms, CONTINUE);
     assert_eq!(check(19).unwrap().checked().live_count_holds_ms, 10..20, "the check of the upload is used");
     assert_eq!([20, 30, 19].map(|now_ms| check(now_ms).unwrap().checked().live_count), [1, 0, 2]);
@@ -507,8 +507,10 @@ fn a_received_backup_gets_its_name_only_when_it_is_complete() {
     let backups = open(dir.path());
     write(&backups, "one.json", "one").unwrap();
     let document = fs::read(dir.path().join("one.json")).unwrap();
-    let receive = |bytes: &[u8]| backups.receive("two.json", &mut &*bytes, false, NOW_MS, CONTINUE, || true);
-    let refused = backups.receive("two.json", &mut &*document, false, NOW_MS, CONTINUE, || false);
+    let receive = |bytes: &[u8]| {
+        backups.receive("two.json", bytes.chunks(7).map(Vec::from), false, NOW_MS, CONTINUE, || true)
+    };
+    let refused = backups.receive("two.json", [document.clone()], false, NOW_MS, CONTINUE, || false);
     assert!(matches!(refused, Err(BackupError::Stopped)));
     for bytes in [&document[..document.len() - 1], b"".as_slice(), b"{}".as_slice(), b"text".as_slice()] {
         assert!(receive(bytes).is_err());

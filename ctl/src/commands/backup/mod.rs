@@ -27,8 +27,8 @@ use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, keys, time, yes_or_no};
 
-/// Bytes of one message of an upload, and how many messages are buffered.
-const CHUNK_BYTES: usize = 64 * 1024;
+/// Bytes of one message of an upload, and how many messages are buffered. Nodes accept messages of 256 KiB.
+const CHUNK_BYTES: usize = 240 * 1024;
 const CHUNKS_BUFFERED_MAX: usize = 4;
 
 /// The feature level at which the leases of etcd's API outlast a restore.
