@@ -37,7 +37,7 @@ use crate::raft::cluster::peers::{ClusterRequest, MemberEntry, NodeInfo};
 use crate::raft::{Member, origin};
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
-/// How often the seeds are asked.
+/// How often the seeds are asked. After a start, the interval grows to this by a hundredth per round.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failure to form the cluster: the next attempt may restore a whole state again.
 const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ impl Membership {
                 logged = Some(obstacle);
             }
             rounds = rounds.wrapping_add(1);
-            sleep(DISCOVERY_INTERVAL).await;
+            sleep(DISCOVERY_INTERVAL * rounds.min(100) / 100).await;
         }
         self.delete_founding_file().await;
         let mut was_pair = false;
