@@ -30,7 +30,6 @@
 //!   reports the repair.
 
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,6 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use vaylix_engine::scrub::{Scrubbed, Watch};
 use vaylix_engine::{DataDir, StorageError, set_aside, snapshot};
-use vaylix_proto::Code;
 
 use crate::error::{RepairError, SnapshotError};
 use crate::host;
@@ -105,8 +103,8 @@ pub(crate) struct Repairs(Mutex<State>);
 #[derive(Default)]
 struct State {
     has_findings: bool,
-    /// The file of each finding that affects only point-in-time recovery.
-    history_files: Vec<PathBuf>,
+    /// The number of findings that affect only point-in-time recovery.
+    history_findings: u64,
     /// The findings that a repair can fix.
     due: Vec<Damage>,
     /// Those that were repaired since the last complete verification.
@@ -144,22 +142,10 @@ impl Repairs {
         let state = self.0.lock();
         RepairStatus {
             has_findings: state.has_findings,
-            history_findings: state.history_files.len() as u64,
+            history_findings: state.history_findings,
             is_due: !state.due.is_empty(),
             last_ms: state.last_ms,
             has_files_set_aside: state.has_files_set_aside,
-        }
-    }
-
-    /// Counts the older snapshots with findings as unreadable, so that retention keeps the base before them.
-    pub(crate) fn distrust_snapshots(&self, listing: &mut snapshot::Listing) {
-        let state = self.0.lock();
-        for older in listing.older.extract_if(.., |older| state.history_files.contains(&older.path)) {
-            let error = StorageError::new(
-                Code::ChecksumValidationFailure,
-                "the snapshot has failed its verification",
-            );
-            listing.unreadable.push(error.in_file(&older.path).damaged());
         }
     }
 
@@ -198,11 +184,10 @@ impl Repairs {
 
 /// Verifies all files of the node, and records the findings. Blocks.
 pub(crate) fn scrub(node: &Parts, watch: &mut dyn Watch) -> ControlFlow<(), Scrubbed> {
-    let mut recorder =
-        Recorder { node, watch, has_findings: false, history_files: Vec::new(), due: Vec::new() };
+    let mut recorder = Recorder { node, watch, has_findings: false, history_findings: 0, due: Vec::new() };
     let scrubbed =
         vaylix_engine::scrub::scrub(&node.dir, &node.keyring, &node.wal, &RaftContent, &mut recorder);
-    let Recorder { has_findings, history_files, due, .. } = recorder;
+    let Recorder { has_findings, history_findings, due, .. } = recorder;
     let repairs = &node.applied_state.repairs;
     let mut state = repairs.0.lock();
     // Only a complete verification shows that an earlier finding is gone.
@@ -215,7 +200,7 @@ pub(crate) fn scrub(node: &Parts, watch: &mut dyn Watch) -> ControlFlow<(), Scru
     let mut repaired = std::mem::take(&mut state.unconfirmed);
     repaired.retain(|damage| due.iter().all(|found| found.file != damage.file));
     state.has_findings = has_findings;
-    state.history_files = history_files;
+    state.history_findings = history_findings;
     state.due = due;
     drop(state);
     for Damage { cause, .. } in repaired {
@@ -229,7 +214,7 @@ struct Recorder<'a> {
     node: &'a Parts,
     watch: &'a mut dyn Watch,
     has_findings: bool,
-    history_files: Vec<PathBuf>,
+    history_findings: u64,
     due: Vec<Damage>,
 }
 
@@ -245,7 +230,7 @@ impl Watch for Recorder<'_> {
     fn found(&mut self, finding: StorageError) {
         let remedy = remedy(self.node, &finding);
         if matches!(remedy, Remedy::KeepHistory { .. }) {
-            self.history_files.extend(finding.file().map(PathBuf::from));
+            self.history_findings += 1;
         } else {
             self.has_findings = true;
             self.node.applied_state.repairs.0.lock().has_findings = true;

@@ -334,7 +334,7 @@ impl Snapshots {
         {
             blocking(move || wal.purge_to(purged)).await??;
         }
-        self.retain(self.pitr).await?;
+        self.retain(self.pitr).await;
         if is_purged(&self.node.wal) { Ok(()) } else { Err(RepairError::NotPurged) }
     }
 
@@ -464,7 +464,7 @@ impl Snapshots {
             }
         };
         // First, because openraft may be waiting for the space that this frees.
-        let needed_after = self.retain(retention).await?;
+        let needed_after = self.retain(retention).await;
         raft::report_snapshot(&self.node.raft, last).await?;
         let Some(needed_after) = needed_after else { return Ok(()) };
         let up_to = match segments {
@@ -498,7 +498,7 @@ impl Snapshots {
         if self.node.wal.last_id().is_none_or(|last| last.index <= covered.index) {
             return Ok(());
         }
-        if self.retain(Retention::NONE).await?.is_none() {
+        if self.retain(Retention::NONE).await.is_none() {
             return Ok(());
         }
         let wal = self.node.wal.clone();
@@ -507,31 +507,28 @@ impl Snapshots {
 
     /// Deletes the older snapshots that `retention` does not keep. Returns the record after which the
     /// remaining snapshots need the log. `None`: that record is not known, and no log may be purged.
-    async fn retain(&self, retention: Retention) -> Result<Option<u64>, SnapshotError> {
-        let (dir, wal) = (self.node.dir.clone(), self.node.wal.clone());
+    async fn retain(&self, retention: Retention) -> Option<u64> {
+        let node = self.node.clone();
         let now_ms = host::wall_ms();
-        let applied_state = self.node.applied_state.clone();
-        let retained = blocking(move || {
-            let mut listing = snapshot::list(&dir)?;
+        let retained = throttle::run("vaylix-snapshot", move |throttle| {
+            let listing = snapshot::list(&node.dir)?;
             for error in &listing.unreadable {
                 tracing::warn!(%error, "cannot read older snapshot");
             }
-            applied_state.repairs.distrust_snapshots(&mut listing);
-            let log_begins_after = wal.purged().map_or(0, |purged| purged.index);
-            let log_bytes = |after, up_to| wal.segment_bytes(after, up_to);
-            let kept = snapshot::retain(&listing, retention, now_ms, log_begins_after, log_bytes);
+            let log_begins_after = node.wal.purged().map_or(0, |purged| purged.index);
+            let log_bytes = |after, up_to| node.wal.segment_bytes(after, up_to);
+            let pause = || throttle.pause_if_busy(node.applied_state.throttle_factor());
+            let is_intact = |path: &_| snapshot::is_intact(path, &node.keyring, pause);
+            let kept = snapshot::retain(&listing, retention, now_ms, log_begins_after, log_bytes, is_intact);
             let Some(kept) = kept else { return Ok(None) };
-            snapshot::remove_older(&dir, &kept.removable)?;
+            snapshot::remove_older(&node.dir, &kept.removable)?;
             Ok::<_, StorageError>(Some(kept.log_after))
         });
-        match retained.await? {
-            Ok(log_after) => Ok(log_after),
-            Err(error) => {
-                // The new snapshot is safe. What should have been deleted is deleted after the next one.
-                tracing::error!(%error, "failed to delete expired snapshots and segments; will retry");
-                Ok(None)
-            }
-        }
+        retained.await.map_err(StorageError::from).flatten().unwrap_or_else(|error| {
+            // The new snapshot is safe. What should have been deleted is deleted after the next one.
+            tracing::error!(%error, "failed to delete expired snapshots and segments; will retry");
+            None
+        })
     }
 }
 

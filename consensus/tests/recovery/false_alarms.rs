@@ -175,6 +175,28 @@ fn a_failed_write_and_an_unknown_disk_size_are_no_lack_of_space() {
 }
 
 #[test]
+fn damage_after_the_last_entry_is_repaired_and_costs_no_history() {
+    let mut history = History::new(1);
+    history.config.wal.reserve_bytes = 4 << 10;
+    let (killed, expected) = life(async {
+        let node = Node::start(history.config.clone()).await.unwrap();
+        write(&node, 0..1).await;
+        // The first repair leaves a segment without entries.
+        for _ in 0..2 {
+            let active = history.path(Lab::active(&files(&history.config.data_dir)));
+            flip(&active, active.metadata().unwrap().len() - 1);
+            assert_eq!(findings(&node).len(), 1);
+            node.repair().await.unwrap();
+            assert!(findings(&node).is_empty());
+        }
+        (files(&history.config.data_dir), content(&node))
+    });
+    history.restore().unwrap();
+    let root = restore(&killed);
+    life(async { assert_eq!(content(&Node::start(config(root.path())).await.unwrap()), expected) });
+}
+
+#[test]
 fn a_restore_without_another_base_names_the_corrupt_snapshot() {
     let history = History::new(1);
     flip(&history.oldest, 200);
@@ -183,7 +205,7 @@ fn a_restore_without_another_base_names_the_corrupt_snapshot() {
 }
 
 #[test]
-fn retention_keeps_the_base_before_a_corrupt_snapshot() {
+fn retention_keeps_the_base_before_a_corrupt_snapshot_without_a_verification() {
     const HOUR_MS: u64 = 3_600_000;
     let mut history = History::new(0);
     history.config.pitr.age_ms = HOUR_MS;
@@ -199,10 +221,9 @@ fn retention_keeps_the_base_before_a_corrupt_snapshot() {
         .unwrap();
         head.last.unwrap().index
     };
-    let take_snapshot = |config: Config, expected_findings: usize| {
+    let take_snapshot = |config: Config| {
         life(async {
             let node = Node::start(config).await.unwrap();
-            assert_eq!(findings(&node).len(), expected_findings);
             write(&node, 0..12).await;
             node.snapshot().await.unwrap();
         });
@@ -210,11 +231,17 @@ fn retention_keeps_the_base_before_a_corrupt_snapshot() {
     let keeping_all =
         Config { pitr: Retention { age_ms: u64::MAX, bytes: u64::MAX }, ..history.config.clone() };
     backdate(&history);
-    take_snapshot(keeping_all.clone(), 0);
+    take_snapshot(keeping_all.clone());
     let corrupt = backdate(&history);
-    take_snapshot(keeping_all, 0);
-    flip(&history.path(format!("snapshots/{corrupt}.bin")), 200);
-    take_snapshot(history.config.clone(), 1);
+    take_snapshot(keeping_all);
+    let path = history.path(format!("snapshots/{corrupt}.bin"));
+    let last_byte = path.metadata().unwrap().len() - 1;
+    flip(&path, last_byte);
+    take_snapshot(history.config.clone());
     history.point = corrupt + 3;
     history.restore().unwrap();
+
+    flip(&path, last_byte);
+    take_snapshot(history.config.clone());
+    assert!(!history.oldest.exists(), "the base expires once its successor is intact");
 }

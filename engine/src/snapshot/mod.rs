@@ -27,7 +27,7 @@ pub(crate) use manifest::KIND as MANIFEST;
 pub use retention::{
     Listing, Retention, RetentionPlan, SnapshotFile, is_snapshot_name, list, remove_older, retain,
 };
-pub use scrub::check_last;
+pub use scrub::{check_last, is_intact};
 pub(crate) use scrub::{files, scrub};
 pub use stream::{Head, Info, Reader};
 

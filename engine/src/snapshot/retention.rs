@@ -193,7 +193,8 @@ struct Base<'a> {
 
 /// Decides which older snapshots, and how much of the log before the last one, are kept. `log_begins_after` is the last
 /// purged record, 0 when the log is complete and so continues the empty state; `log_bytes(after, up_to)` is the size of
-/// the log between two records.
+/// the log between two records. `is_intact` is asked about an older snapshot only if history would expire by
+/// age in its favour.
 #[must_use]
 pub fn retain(
     listing: &Listing,
@@ -201,6 +202,7 @@ pub fn retain(
     now_ms: u64,
     log_begins_after: u64,
     log_bytes: impl Fn(u64, u64) -> u64,
+    is_intact: impl Fn(&Path) -> bool,
 ) -> Option<RetentionPlan> {
     let base = |listed: &'_ SnapshotFile| {
         (listed.last.map_or(0, |last| last.index), listed.time_ms, listed.size_bytes)
@@ -238,13 +240,7 @@ pub fn retain(
     }
 
     let newest = bases.len() - 1;
-    // Begin with the last base that existed at the start of the retention period.
-    let cutoff_ms = now_ms.saturating_sub(retention.age_ms);
-    let mut from = if retention.keeps_any() {
-        bases.iter().rposition(|base| base.time_ms <= cutoff_ms).unwrap_or(0)
-    } else {
-        newest
-    };
+    let mut from = if retention.keeps_any() { 0 } else { newest };
     let bytes_from = |from: usize| {
         let snapshots: u64 = bases[from..].iter().map(|base| base.size_bytes).sum();
         snapshots + log_bytes(bases[from].index, current)
@@ -252,6 +248,10 @@ pub fn retain(
     while from < newest && bytes_from(from) > retention.bytes {
         from += 1;
     }
+    // Within the size limit, begin with the last intact base that existed at the start of the period.
+    let cutoff_ms = now_ms.saturating_sub(retention.age_ms);
+    let can_be_first = |base: &Base<'_>| base.time_ms <= cutoff_ms && base.path.is_none_or(&is_intact);
+    from = (from + 1..=newest).rfind(|nth| can_be_first(&bases[*nth])).unwrap_or(from);
     let expired = bases.drain(..from).collect::<Vec<_>>();
     removable.extend(expired.iter().filter_map(|base| base.path.map(Path::to_owned)));
     let log_after = bases[0].index;

@@ -77,6 +77,19 @@ pub fn check_last(dir: &DataDir, keyring: &Keyring) -> Result<()> {
     }
 }
 
+/// Whether a restore can load this older snapshot; logs why not. Calls `pause` after each piece of the file.
+pub fn is_intact(path: &Path, keyring: &Keyring, pause: impl Fn()) -> bool {
+    drop_cached(path);
+    let advance = &mut |_| {
+        pause();
+        ControlFlow::Continue(())
+    };
+    open_older(path, keyring)
+        .and_then(|reader| check_state(reader, advance))
+        .inspect_err(|error| tracing::warn!(cause = error.summary(), "cannot read older snapshot"))
+        .is_ok()
+}
+
 /// The result of comparing the manifest with the last snapshot.
 enum Comparison {
     /// One of them was replaced during the comparison.

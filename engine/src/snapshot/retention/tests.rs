@@ -1,3 +1,4 @@
+use std::cell::RefCell;
 use std::io::Read;
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ fn kept(count: u64, age_s: u64, bytes: u64, log_begins_after: u64) -> (u64, Vec<
     let retention = Retention { age_ms: age_s * SECOND, bytes };
     let now_ms = count * SECOND;
     let log_bytes = |after: u64, up_to: u64| up_to - after;
-    let kept = retain(&listing, retention, now_ms, log_begins_after, log_bytes).unwrap();
+    let kept = retain(&listing, retention, now_ms, log_begins_after, log_bytes, |_| true).unwrap();
     let left = listing.older.iter().filter(|older| !kept.removable.contains(&older.path));
     (kept.log_after, left.map(|older| older.last.unwrap().index).collect())
 }
@@ -48,7 +49,29 @@ fn age_and_bytes_decide_together() {
     assert_eq!(kept(5, 10, 220, 0), (300, vec![300, 400]), "two snapshots and 200 bytes of log");
     assert_eq!(kept(5, 10, 219, 0), (400, vec![400]), "a byte too few");
     assert_eq!(kept(5, 10, PLENTY, 250), (300, vec![300, 400]), "what the log does not reach is of no use");
-    assert!(retain(&Listing::default(), Retention::NONE, 0, 0, |_, _| 0).is_none(), "no snapshot");
+    assert!(retain(&Listing::default(), Retention::NONE, 0, 0, |_, _| 0, |_| true).is_none(), "no snapshot");
+}
+
+#[test]
+fn a_snapshot_is_read_only_when_history_expires_by_age_in_its_favour() {
+    // Returns where the kept log begins, and the snapshots that were read.
+    let plan = |bytes, log_begins_after, corrupt: &[u64]| {
+        let read = RefCell::new(Vec::new());
+        let is_intact = |path: &Path| {
+            let index = index_in_name(path).unwrap();
+            read.borrow_mut().push(index);
+            !corrupt.contains(&index)
+        };
+        let retention = Retention { age_ms: 2 * SECOND, bytes };
+        let kept = retain(&listing(5), retention, 5 * SECOND, log_begins_after, |_, _| 0, is_intact);
+        (kept.unwrap().log_after, read.take())
+    };
+    assert_eq!(plan(100, 100, &[]), (300, vec![300]));
+    assert_eq!(plan(100, 100, &[300]), (200, vec![300, 200]));
+    assert_eq!(plan(100, 0, &[100, 200, 300]), (0, vec![300, 200, 100]));
+    assert_eq!(plan(100, 300, &[]), (300, vec![]), "nothing expires");
+    assert_eq!(plan(20, 100, &[300]), (300, vec![]), "the size limit decides");
+    assert_eq!(plan(0, 100, &[300]), (500, vec![]), "no history is kept");
 }
 
 #[test]
@@ -68,7 +91,7 @@ fn a_snapshot_without_a_readable_header_keeps_its_log_until_it_expires() {
         listing.unreadable = vec![error(&oldest), error(Path::new("snapshots/20270101.bin"))];
         let plan = |age_s: u64, log_begins_after| {
             let retention = Retention { age_ms: age_s * SECOND, bytes: u64::MAX };
-            retain(&listing, retention, 4 * SECOND, log_begins_after, |_, _| 0).unwrap()
+            retain(&listing, retention, 4 * SECOND, log_begins_after, |_, _| 0, |_| true).unwrap()
         };
         assert_eq!(plan(3, 100), RetentionPlan { log_after: 100, removable: Vec::new() });
         let removed = RetentionPlan { log_after: 200, removable: vec![oldest] };
