@@ -65,8 +65,8 @@ fn prepare(dir: &DataDir, wal: &Wal) -> u64 {
     files.iter().map(|path| file_len(path).unwrap_or(0)).sum::<u64>() + wal.stats().size_bytes
 }
 
-/// Reads all files of the node: keyring, vote, manifest, all snapshots and all segments; of the active segment, what
-/// has been written. Stops when `observer` says so. Memory is bounded, independently of the size of the state.
+/// Reads all files of the node: keyring, vote, manifest, all snapshots and all segments. Stops when
+/// `observer` says so. Memory is bounded, independently of the size of the state.
 ///
 /// `dir` must be the directory of the log, and `keyring` the one in use.
 pub fn scrub(

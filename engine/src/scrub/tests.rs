@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use vaylix_proto::Code;
 
 use super::*;
+use crate::disk::{Operation, Probe};
 use crate::op::{Batch, Op, Pair};
 use crate::sequence::Sequence;
 use crate::snapshot::Head;
@@ -65,6 +66,23 @@ impl Watch for RecordingObserver {
     }
 }
 
+/// Calls a function after each write to a segment, before the log counts the frame as written.
+#[derive(Default)]
+struct Hook(Mutex<Option<Box<dyn Fn() + Send>>>);
+
+impl Probe for Hook {
+    fn before(&self, _: Operation, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn after(&self, operation: Operation, path: &Path) {
+        let is_frame = operation == Operation::Write && path.extension().is_some_and(|end| end == "wal");
+        if is_frame && let Some(hook) = &*self.0.lock() {
+            hook();
+        }
+    }
+}
+
 /// A node without consensus: a log whose records are applied.
 struct Node {
     root: Scratch,
@@ -72,6 +90,7 @@ struct Node {
     keyring: Arc<Keyring>,
     wal: Wal,
     state: State,
+    hook: Arc<Hook>,
 }
 
 fn id(term: u64, index: u64) -> RecordId {
@@ -87,20 +106,26 @@ fn body(index: u64) -> Vec<u8> {
 impl Node {
     /// Segments of a few records.
     fn start() -> Self {
+        Self::with_reserve(0)
+    }
+
+    /// With a reserve, zeros follow the records of the active segment.
+    fn with_reserve(reserve_bytes: u64) -> Self {
         let root = scratch();
         let config = Config {
             segment_size_bytes: 4096,
             initial_size_bytes: 2048,
             prezero: false,
-            reserve_bytes: 0,
+            reserve_bytes,
             on_fatal: Arc::new(|_| {}),
             ..Config::default()
         };
-        let dir = DataDir::open_or_create(root.path()).unwrap();
+        let hook = Arc::new(Hook::default());
+        let dir = DataDir::with_probe(root.path(), hook.clone()).unwrap();
         let keyring = Arc::new(Keyring::open_or_create(&dir, 1).unwrap());
         let (wal, _) = Wal::open(&dir, config, keyring.clone()).unwrap();
         vote::store(&dir, &keyring, b"vote").unwrap();
-        Self { root, dir, keyring, wal, state: State::new() }
+        Self { root, dir, keyring, wal, state: State::new(), hook }
     }
 
     fn append(&self, term: u64, index: u64) {
@@ -201,7 +226,7 @@ fn intact_files_are_read_to_the_last_byte_and_not_changed() {
     assert_eq!(observer.bytes, observer.total, "what was to be read was read");
     assert_eq!(files(node.root.path()), before);
     // The same by the check of a directory at rest.
-    let Node { root, dir, keyring, wal, state: _ } = node;
+    let Node { root, dir, keyring, wal, .. } = node;
     wal.close().unwrap();
     drop((dir, keyring));
     let dir = DataDir::read_only(root.path(), crate::lock::LockMode::Shared).unwrap();
@@ -213,13 +238,6 @@ fn intact_files_are_read_to_the_last_byte_and_not_changed() {
 #[test]
 fn damage_anywhere_is_found_with_its_file() {
     let node = Node::with_history();
-    let active = node.dir.wal().join(
-        fs::read_dir(node.dir.wal())
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .find(|name| name.starts_with("active-"))
-            .unwrap(),
-    );
     let mut kinds = BTreeSet::new();
     for (path, content) in files(node.root.path()) {
         let name = path.strip_prefix(node.root.path()).unwrap().display().to_string();
@@ -228,9 +246,7 @@ fn damage_anywhere_is_found_with_its_file() {
             continue;
         }
         kinds.insert(name.split(|c: char| c.is_ascii_digit()).next().unwrap().to_owned());
-        // Zeros follow the records of the active segment; they are not checked while they may be written.
-        let records_end = content.iter().rposition(|byte| *byte != 0).unwrap();
-        let last = if path == active { records_end } else { content.len() - 1 };
+        let last = content.len() - 1;
         for at in [0, 20, last / 3, last / 2, last] {
             let mut damaged = content.clone();
             damaged[at] ^= 0x10;
@@ -271,6 +287,97 @@ fn damage_in_a_closed_segment_counts_as_skipped_only_if_a_start_skips_it() {
         fs::write(&path, content).unwrap();
     }
     assert_eq!(outcomes.len(), 2);
+}
+
+#[test]
+fn damage_after_the_last_record_is_found_and_a_new_segment_removes_it() {
+    const END: usize = 1024;
+    let damages: [fn(&mut Vec<u8>); 4] = [
+        |content| content[END] = 1,
+        |content| *content.last_mut().unwrap() = 1,
+        |content| content.truncate(END),
+        |content| content.truncate(END + 700),
+    ];
+    for damage in damages {
+        let mut node = Node::with_reserve(1024);
+        node.append_records(1);
+        let active = node.path("wal/active-1.wal");
+        let mut content = fs::read(&active).unwrap();
+        damage(&mut content);
+        fs::write(&active, content).unwrap();
+        let starts = || ReadOnlyLog::open(&node.dir, &node.keyring, 0, &mut |_| Ok(())).is_ok();
+        assert!(!starts());
+        let findings = node.scrub().1.findings;
+        assert!(matches!(&findings[..], [only] if only.is_damage()), "{findings:?}");
+        assert!(node.wal.damaged_segment(&findings[0]).unwrap().can_be_skipped);
+        node.wal.renew().unwrap();
+        assert!(starts() && node.scrub().1.findings.is_empty());
+    }
+}
+
+#[test]
+fn a_frame_that_is_being_written_is_no_damage() {
+    let mut node = Node::with_reserve(1024);
+    let (sender, receiver) = channel();
+    let dir = node.dir.clone();
+    let keyring = node.keyring.clone();
+    let wal = node.wal.clone();
+    *node.hook.0.lock() = Some(Box::new(move || {
+        let mut observer = RecordingObserver::default();
+        assert!(scrub(&dir, &keyring, &wal, &Bodies, &mut observer).is_continue());
+        sender.send(observer.findings.len()).unwrap();
+    }));
+    node.append_records(10);
+    *node.hook.0.lock() = None;
+    assert_eq!(Vec::from_iter(receiver), [0; 10]);
+}
+
+/// Changes the log when the verification has read the first sector after the last record.
+struct Interference<F>(Option<F>);
+
+impl<F: FnOnce()> Watch for Interference<F> {
+    fn begin(&mut self, _: u64) {}
+
+    fn advance(&mut self, bytes: u64) -> ControlFlow<()> {
+        if bytes == 0
+            && let Some(change) = self.0.take()
+        {
+            change();
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn found(&mut self, finding: StorageError) {
+        panic!("{finding}");
+    }
+}
+
+#[test]
+fn appends_and_cuts_ahead_of_the_verification_are_no_damage() {
+    // More than the verification reads at once.
+    const BYTES: usize = 2 << 20;
+    let append = |node: &Node| {
+        let (sender, receiver) = channel();
+        let record = Record { id: id(2, 2), time_ms: 2, body: vec![1; BYTES].into() };
+        node.wal.append(vec![record], Box::new(move |outcome| sender.send(outcome).unwrap()));
+        receiver.recv().unwrap().unwrap();
+    };
+    let changes = [
+        (true, append as fn(&Node)),
+        (false, |node| node.wal.renew().unwrap()),
+        (false, |node| node.wal.clone().close().unwrap()),
+    ];
+    for (is_empty, change) in changes {
+        let mut node = Node::with_reserve(BYTES as u64);
+        node.append_records(1);
+        if is_empty {
+            // Only an empty segment takes a frame that exceeds its size.
+            node.wal.renew().unwrap();
+        }
+        let mut observer = Interference(Some(|| change(&node)));
+        assert!(node.wal.scrub(&node.dir, &node.keyring, &mut |_| Ok(()), &mut observer).is_continue());
+        assert!(observer.0.is_none());
+    }
 }
 
 #[test]
@@ -349,7 +456,7 @@ fn it_ends_when_the_caller_stops_it() {
 #[test]
 fn no_damage_is_found_on_an_intact_node_under_load() {
     const ROUNDS_MIN: u64 = 60;
-    let mut node = Node::start();
+    let mut node = Node::with_reserve(1024);
     node.append_records(1);
     let done = AtomicBool::new(false);
     let read = Mutex::new((0, Scrubbed::default()));

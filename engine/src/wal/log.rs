@@ -20,6 +20,9 @@ pub(super) struct Segment {
     pub(super) has_superseded: bool,
     /// The offset at which its frames end.
     pub(super) end: u64,
+    /// The file must have only zeros from this offset on; `None` once it is closed. The writer raises this
+    /// before it writes a frame, and clears it before it cuts the file.
+    pub(super) unwritten_from: Option<u64>,
     pub(super) key: Arc<SegmentKey>,
     /// Empty in a segment that was not read when the log was opened.
     pub(super) frame_positions: Vec<FramePosition>,

@@ -144,7 +144,16 @@ impl LiveSegment {
         let Self { found, key, scanned: Scanned { last, live_last, end, frame_positions, .. } } = self;
         let has_superseded = live_last != last;
         let (start, last) = (found.header.start, live_last.map(|last| last.index));
-        Segment { path: found.path, start, last, has_superseded, end, key, frame_positions }
+        Segment {
+            path: found.path,
+            start,
+            last,
+            has_superseded,
+            end,
+            unwritten_from: None,
+            key,
+            frame_positions,
+        }
     }
 }
 

@@ -234,13 +234,15 @@ pub(super) fn read_active(
     Ok(scan.found)
 }
 
-/// Reads a segment of a log in use: frames from the header up to `end`, all of which have been written. Returns the
-/// last record. `advance` is called with the number of bytes read, and returns whether to continue.
+/// Reads a segment of a log in use: the frames up to `end`, all of which have been written, and the zeros
+/// after them. Returns the last record. `unwritten_from` returns the current value of that field of the
+/// segment. `advance` is called with the number of bytes of frames read, and returns whether to continue.
 pub(super) fn read_written(
     (file, path): (File, &Path),
     header: &Header,
     key: &SegmentKey,
     end: u64,
+    unwritten_from: &dyn Fn() -> Option<u64>,
     visit: &mut dyn FnMut(&Record) -> Result<()>,
     advance: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> ControlFlow<(), Result<Option<RecordId>>> {
@@ -255,6 +257,28 @@ pub(super) fn read_written(
             Ok(Ok(())) => advance(scan.found.end - at)?,
             Ok(Err(error)) | Err(error) => return ControlFlow::Continue(Err(error)),
         }
+    }
+    let mut bytes = [0; SECTOR_BYTES];
+    let mut filled = SECTOR_BYTES;
+    let mut zeros_from = unwritten_from();
+    while filled == SECTOR_BYTES
+        && let Some(from) = zeros_from
+    {
+        let at = scan.sectors.offset;
+        filled = match scan.sectors.read_next(&mut bytes) {
+            Ok(filled) => filled,
+            Err(error) => return ControlFlow::Continue(Err(error)),
+        };
+        let is_cut = filled < SECTOR_BYTES && Some(at + filled as u64) < header.length;
+        if at >= from && (is_cut || bytes != [0; SECTOR_BYTES]) {
+            // Asked after the read, so the answer covers every write that the read has seen.
+            zeros_from = unwritten_from();
+            if zeros_from.is_some_and(|from| at >= from) {
+                let what = "the space after the last record is corrupt or truncated";
+                return ControlFlow::Continue(Err(damage(Code::ChecksumValidationFailure, what, path, at)));
+            }
+        }
+        advance(0)?;
     }
     ControlFlow::Continue(Ok(scan.found.last))
 }

@@ -92,7 +92,7 @@ impl Wal {
         let mut scrubbed = Scrubbed::default();
         let mut order = Order::default();
         while let Some(mut segment) = self.next_segment(&order, until) {
-            let read = read(&mut segment, keyring, &mut scrubbed.records, check, observer)?;
+            let read = read(self, &mut segment, keyring, &mut scrubbed.records, check, observer)?;
             let checked =
                 read.and_then(|checked| self.check_continues(&order, &segment, &checked).map(|()| checked));
             let last = match checked {
@@ -308,6 +308,7 @@ fn exists(path: &Path) -> bool {
 
 /// Reads a segment. The outer result is whether to continue.
 fn read(
+    wal: &Wal,
     segment: &mut OpenSegment,
     keyring: &Keyring,
     records: &mut u64,
@@ -329,8 +330,12 @@ fn read(
         check(record)
     };
     let advance = &mut |bytes| observer.advance(bytes);
-    let read =
-        scan::read_written((file, &segment.path), &header, &segment.key, segment.end, &mut visit, advance)?;
+    let OpenSegment { path, key, end, .. } = &*segment;
+    let unwritten_from = || {
+        let state = wal.0.shared.state.lock();
+        state.log.segments.back().filter(|newest| Arc::ptr_eq(&newest.key, key))?.unwritten_from
+    };
+    let read = scan::read_written((file, path), &header, key, *end, &unwritten_from, &mut visit, advance)?;
     ControlFlow::Continue(read.and_then(|on_disk| {
         let on_disk = on_disk.map(|id| id.index);
         if let Some(end) = segment.closed_end()

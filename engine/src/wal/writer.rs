@@ -342,6 +342,7 @@ impl Writer {
         self.shared.progress.advance();
         // Until it is known to be complete, nothing may follow it, and its number counts as used.
         active.torn = true;
+        self.shared.state.lock().log.active().unwritten_from = Some(offset + len);
         let is_synced = self.config.sync == SyncPolicy::Sync;
         let sync_part = || sync(&self.shared, || active.file.sync_unused());
         let write = || {
@@ -620,6 +621,7 @@ impl Writer {
             let path = Name::Closed { start: self.active.start, end }.path(&self.dir.wal());
             self.active.file.rename(&path)?;
             state.log.active().path = path;
+            state.log.active().unwritten_from = None;
             state.available_bytes = 0;
         }
         self.active.closed = true;
@@ -1042,6 +1044,7 @@ impl Active {
             last: None,
             has_superseded: false,
             end: self.end,
+            unwritten_from: Some(self.end),
             key: Arc::clone(&self.key),
             frame_positions: Vec::new(),
         }
