@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use vaylix_proto::Code;
 
-use super::{Info, Reader};
+use super::{Info, Reader, prefetch};
 use crate::error::{Result, StorageError};
 use crate::progress::Progress;
 use crate::sequence::Sequence;
@@ -16,21 +16,25 @@ use crate::state::{DecodeError, StateView};
 /// # Errors
 /// `ENG-004` when the content is malformed or ends with another record than the header says; otherwise as the reader.
 pub fn read_state(mut reader: Reader, progress: &mut Progress) -> Result<(StateView, Info)> {
-    let advance = &mut |bytes| {
-        progress.advance(bytes);
-        ControlFlow::Continue(())
-    };
-    let view = StateView::decode(CancellableReader { reader: &mut reader, advance, seen: 0, stopped: false });
+    let view = prefetch::with_content(&mut reader, progress, |content| {
+        to_end(content, |image| StateView::decode(image))
+    })?;
     let view = view.map_err(|error| decode_error(&reader, error))?;
-    let info = check_end(&mut reader, view.applied())?;
+    let info = check_end(&reader, view.applied())?;
     Ok((view, info))
 }
 
+/// Decodes an image, which must be the whole content.
+fn to_end<R: Read, T>(
+    content: &mut R,
+    decode: fn(&mut R) -> Result<T, DecodeError>,
+) -> Result<T, DecodeError> {
+    let decoded = decode(content)?;
+    if content.read(&mut [0])? == 0 { Ok(decoded) } else { Err(DecodeError::Malformed("trailing bytes")) }
+}
+
 /// Checks the end of a snapshot whose content has been read and ends with `applied`.
-fn check_end(reader: &mut Reader, applied: Option<Sequence>) -> Result<Info> {
-    if reader.read(&mut [0])? != 0 {
-        return Err(deserialization_error(reader, "trailing bytes".to_owned()));
-    }
+fn check_end(reader: &Reader, applied: Option<Sequence>) -> Result<Info> {
     let info = reader.info().ok_or_else(|| deserialization_error(reader, "end marker missing".to_owned()))?;
     let applied = applied.map_or(0, Sequence::get);
     if info.last.map_or(0, |last| last.index) != applied {
@@ -50,18 +54,13 @@ pub fn check_state(
     mut reader: Reader,
     advance: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Option<Info>> {
-    let mut cancellable =
-        CancellableReader { seen: 0, stopped: false, reader: &mut reader, advance: &mut *advance };
-    let applied = StateView::check(&mut cancellable);
-    let CancellableReader { seen, stopped, .. } = cancellable;
-    if stopped {
+    let mut cancellable = CancellableReader { seen: 0, stopped: false, reader: &mut reader, advance };
+    let applied = to_end(&mut cancellable, |image| StateView::check(image));
+    if cancellable.stopped {
         return Ok(None);
     }
     let applied = applied.map_err(|error| decode_error(&reader, error))?;
-    let info = check_end(&mut reader, applied)?;
-    // The bytes after the content.
-    let more = reader.offset - seen;
-    Ok(advance(more).is_continue().then_some(info))
+    check_end(&reader, applied).map(Some)
 }
 
 /// Reads only the beginning: the last record of the state, and the time of its last batch in unix milliseconds.

@@ -10,13 +10,14 @@
 mod content;
 mod manifest;
 pub mod object;
+mod prefetch;
 mod retention;
 mod scrub;
 mod stream;
 
 use std::cmp::Ordering;
 use std::fs::File;
-use std::io::{self, BufReader, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use vaylix_proto::Code;
@@ -38,8 +39,6 @@ use crate::layout::DataDir;
 use crate::wal::RecordId;
 use manifest::Manifest;
 use stream::{Header, Key, PURPOSE, Sink, Writer};
-
-const READ_BYTES: usize = 256 << 10;
 
 /// What happens to the previous snapshot when a new one is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,8 +184,7 @@ pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader> {
         let storage_key = keyring.key_of(header.key_id, path).map_err(|error| error.at(12))?;
         Ok(FileKey::derive(storage_key.secret(), &header.salt, PURPOSE, encoded))
     };
-    Reader::new(Box::new(BufReader::with_capacity(READ_BYTES, file)), len, path, &key_of)
-        .map_err(|error| error.in_file(path).or_damaged())
+    Reader::new(Box::new(file), len, path, &key_of).map_err(|error| error.in_file(path).or_damaged())
 }
 
 /// The last record of `snapshot.bin` if that file is worth keeping, and a number above that of every earlier snapshot.

@@ -363,7 +363,7 @@ impl Reader {
             meta: Vec::new(),
             decompressor: zstd::bulk::Decompressor::new().map_err(|error| damaged(error.to_string(), 0))?,
             stored: Vec::new(),
-            plain: Vec::with_capacity(CHUNK_BYTES_MAX),
+            plain: Vec::new(),
             taken: 0,
             counter: 0,
             plain_bytes: 0,
@@ -393,6 +393,23 @@ impl Reader {
         self.ended.then_some(Info { last, time_ms, size_bytes, plain_bytes, key_id })
     }
 
+    /// The next content, in exchange for a buffer; `None` at the end.
+    pub(super) fn take_chunk(&mut self, mut buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+        self.fill()?;
+        self.plain.drain(..std::mem::take(&mut self.taken));
+        buffer.clear();
+        Ok((!self.ended).then(|| std::mem::replace(&mut self.plain, buffer)))
+    }
+
+    /// Reads until there is content that has not been returned, or to the end.
+    #[inline]
+    fn fill(&mut self) -> io::Result<()> {
+        while self.taken == self.plain.len() && !self.ended {
+            self.advance().map_err(|error| error.in_file(&self.path).or_damaged())?;
+        }
+        Ok(())
+    }
+
     /// Reads and decrypts the next chunk into `plain` and returns its kind.
     fn read_chunk(&mut self) -> Result<u8> {
         let at = self.offset;
@@ -403,12 +420,9 @@ impl Reader {
         if len > CHUNK_STORED_MAX {
             return Err(damaged(format!("chunk too large: {len} bytes"), at));
         }
-        self.stored.clear();
         let wanted = len + TAG_BYTES;
-        let read = self.source.by_ref().take(wanted as u64).read_to_end(&mut self.stored)?;
-        if read < wanted {
-            return Err(read_error(io::ErrorKind::UnexpectedEof.into(), at));
-        }
+        self.stored.resize(wanted, 0);
+        self.source.read_exact(&mut self.stored).map_err(|error| read_error(error, at))?;
         let opened = self.key.open(self.counter, &head, &mut self.stored).map_err(|_| {
             let message = "decryption failed: the snapshot was modified";
             StorageError::new(Code::EncryptedStorageFailure, message).at(at)
@@ -416,6 +430,8 @@ impl Reader {
         self.counter += 1;
         self.offset += (CHUNK_HEAD_BYTES + wanted) as u64;
         self.plain.clear();
+        // The capacity limits what a chunk may decompress to.
+        self.plain.reserve_exact(CHUNK_BYTES_MAX);
         self.taken = 0;
         if kind == END {
             self.plain.extend_from_slice(opened);
@@ -456,9 +472,7 @@ impl Reader {
 
 impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.plain.len() && !self.ended {
-            self.advance().map_err(|error| error.in_file(&self.path).or_damaged())?;
-        }
+        self.fill()?;
         let len = out.len().min(self.plain.len() - self.taken);
         out[..len].copy_from_slice(&self.plain[self.taken..self.taken + len]);
         self.taken += len;

@@ -3,6 +3,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 use super::*;
+use crate::progress::Progress;
 use crate::testing::{Scratch, scratch};
 use crate::wal::RecordId;
 
@@ -50,6 +51,46 @@ fn content_of_any_size_comes_back() {
         assert_eq!(reader.info(), Some(written.clone()));
         assert_eq!(written.size_bytes, fs::metadata(dir.snapshot()).unwrap().len());
     }
+}
+
+#[test]
+fn prefetched_content_is_the_same_wherever_the_caller_stops() {
+    let (_root, dir, keyring) = fresh();
+    let content = noise(1_500_000);
+    write_bytes(&dir, &keyring, 1, &content);
+    for len in [0, 1, 256 << 10, 600_000, usize::MAX] {
+        let mut reader = load(&dir, &keyring).unwrap().unwrap();
+        let read = prefetch::with_content(&mut reader, &mut Progress::bytes("", 0), |prefetched| {
+            read_all(&mut prefetched.take(len as u64)).unwrap()
+        });
+        assert!(read.unwrap() == content[..len.min(content.len())], "{len} bytes");
+    }
+}
+
+#[test]
+fn a_whole_image_is_refused_unless_the_snapshot_ends_with_it() {
+    let (_root, dir, keyring) = fresh();
+    let mut state = crate::state::State::new();
+    state.skip(crate::sequence::Sequence::FIRST);
+    let mut image = Vec::new();
+    state.root().encode(&mut image).unwrap();
+    let errors = || {
+        let open = || open_file(&dir.snapshot(), &keyring).unwrap();
+        let read = read_state(open(), &mut Progress::bytes("", 0));
+        let checked = check_state(open(), &mut |_| std::ops::ControlFlow::Continue(()));
+        [read.err(), checked.err()].map(|error| error.map(|error| (error.code(), error.is_damage())))
+    };
+    write_bytes(&dir, &keyring, 1, &image);
+    assert_eq!(errors(), [None; 2]);
+
+    let mut file = fs::read(dir.snapshot()).unwrap();
+    *file.last_mut().unwrap() ^= 1;
+    fs::write(dir.snapshot(), file).unwrap();
+    assert_eq!(errors(), [Some((Code::EncryptedStorageFailure, true)); 2]);
+
+    image.push(0);
+    write_bytes(&dir, &keyring, 1, &image);
+    assert_eq!(errors(), [Some((Code::SnapshotDeserializationFailure, false)); 2]);
 }
 
 #[test]

@@ -66,6 +66,7 @@ impl Entry {
         let Attributes { version, deadline, lease, created, modified } = attributes;
         assert!(deadline.is_none() || lease.is_none(), "a key with a deadline and a lease");
         assert!(key.len() <= KEY_BYTES_MAX as usize, "a key of {} bytes", key.len());
+        vaylix_heap::expect_growth(key.len() + value.len());
         let mut optional = ArrayVec::<_, 4>::new();
         let mut flags = 0;
         let mut put = |flag: u16, number: u64| {

@@ -420,6 +420,12 @@ impl<R: Read> Image<R> {
 
     /// The next `len` bytes. Memory is allocated only as they arrive.
     fn bytes(&mut self, len: u64) -> io::Result<&[u8]> {
+        if let Ok(len) = usize::try_from(len)
+            && len <= self.scratch.len()
+        {
+            self.source.read_exact(&mut self.scratch[..len])?;
+            return Ok(&self.scratch[..len]);
+        }
         self.scratch.clear();
         let arrived = self.source.by_ref().take(len).read_to_end(&mut self.scratch)?;
         if arrived as u64 == len { Ok(&self.scratch) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
