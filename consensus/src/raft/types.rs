@@ -50,16 +50,7 @@ pub(crate) struct EntryBody {
     /// the log can index by time without decoding.
     pub(crate) time_ms: u64,
     /// The record body as [`codec`](super::codec) lays it out.
-    #[serde(serialize_with = "bytes_out", deserialize_with = "bytes_in")]
     pub(crate) bytes: Bytes,
-}
-
-fn bytes_out<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-    serde_bytes::serialize(bytes.as_ref(), serializer)
-}
-
-fn bytes_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-    serde_bytes::deserialize::<Vec<u8>, D>(deserializer).map(Bytes::from)
 }
 
 /// The results of the operations of one entry, in their order, each with the revision of the state after it. Empty for
