@@ -33,7 +33,7 @@ const RECORD_HEAD_BYTES: usize = 28;
 const RECORDS_BYTES_MAX: usize = 8 << 20;
 /// Longest body of a record.
 pub const BODY_BYTES_MAX: usize = 512 << 20;
-/// Buffers larger than this are freed after use.
+/// Larger buffers shrink when a much smaller frame follows.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;
 const _: () =
     assert!(BODY_BYTES_MAX + RECORD_HEAD_BYTES <= u32::MAX as usize, "a record must fit in a frame");
@@ -87,12 +87,12 @@ impl Encoder {
         records: &[Record],
     ) -> &[u8] {
         let Self { plain, out } = self;
+        let sealed: usize = records.iter().map(|record| RECORD_HEAD_BYTES + record.body.len()).sum();
         for buffer in [&mut *plain, &mut *out] {
             buffer.clear();
-            buffer.shrink_to(BUFFER_BYTES_KEPT);
+            buffer.shrink_to(BUFFER_BYTES_KEPT.max(2 * sealed));
         }
         let first = records[0].id;
-        let sealed: usize = records.iter().map(|record| RECORD_HEAD_BYTES + record.body.len()).sum();
         plain.reserve(HEAD_BYTES + sealed + TAG_BYTES);
         plain.extend_from_slice(&first.index.to_le_bytes());
         plain.extend_from_slice(&first.term.to_le_bytes());
