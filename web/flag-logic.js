@@ -43,7 +43,9 @@ function code(logic) {
 }
 
 export const isLiteral = (logic) => ["string", "number", "boolean"].includes(typeof logic);
-export const percentText = (percent = 0) => `${Number(percent.toFixed(3))} %`;
+/** Up to three decimal places, or eight next to 0 and 100, so that no share is hidden. */
+export const percentText = (percent = 0) =>
+  `${percent.toFixed(percent < 0.001 || percent > 99.999 ? 8 : 3).replace(/\.?0+$/, "")} %`;
 export const plainText = (words) => h("p", {}, words).textContent;
 const strong = (text) => h("strong", {}, visible(text));
 const joined = (parts, separator) => parts.map((part, at) => [at > 0 && separator, part]);
@@ -114,11 +116,10 @@ export function shares(logic) {
   if (fractions !== operands && !["var", "cat"].includes(operation(operands[0])[0])) return null;
   const sum = fractions.reduce((total, [, weight = 1]) => total + weight, 0);
   if (sum <= 0) return null;
-  const all = fractions.map(([variant, weight = 1]) => ({
+  return fractions.map(([variant, weight = 1]) => ({
     variant: String(variant),
     percent: (weight * 100) / sum,
   }));
-  return all.some(({ percent }) => percent > 0 && percentText(percent) === percentText(0)) ? null : all;
 }
 
 export const sharesText = (all) =>

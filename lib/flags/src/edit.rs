@@ -65,10 +65,7 @@ impl Flag {
         self.check_enabled()?;
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
         let place = rollout_place(&mut targeting)?;
-        let (hashed, old) = match operation(place) {
-            Some((_, arguments)) => arguments.split_at(arguments.len() - fractions(arguments).len()),
-            None => Default::default(),
-        };
+        let (hashed, old) = hashed_and_fractions(place);
         let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
         let is_pair = |names: &Vec<String>| names.len() < 2 || names.len() == 2 && names.contains(&variant);
         let Some(names) = names.filter(is_pair) else {
@@ -121,19 +118,15 @@ impl Flag {
         {
             refuse!("the percentages must add up to 100");
         }
-        let order = self.rollout();
-        parts.sort_by_key(|(variant, _)| {
-            order.iter().position(|(old, _)| old == variant).unwrap_or(usize::MAX)
-        });
         let is_whole = parts.iter().all(|(_, steps)| steps.is_multiple_of(STEPS_PER_PERCENT));
         let unit = if is_whole { STEPS_PER_PERCENT } else { 1 };
 
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
         let place = rollout_place(&mut targeting)?;
-        let mut arguments = match operation(place) {
-            Some((_, old)) => old[..old.len() - fractions(old).len()].to_vec(),
-            None => Vec::new(),
-        };
+        let (hashed, old) = hashed_and_fractions(place);
+        let order = Vec::from_iter(old.iter().filter_map(|fraction| variant_name(fraction.get(0)?)));
+        parts.sort_by_key(|(variant, _)| order.iter().position(|old| old == variant).unwrap_or(usize::MAX));
+        let mut arguments = hashed.to_vec();
         arguments.extend(parts.iter().map(|(variant, steps)| json!([variant, steps / unit])));
         *place = json!({ "fractional": arguments });
         self.definition.targeting = Some(targeting);
@@ -149,15 +142,7 @@ impl Flag {
     #[must_use]
     pub fn rollout(&self) -> Vec<(String, f64)> {
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
-        let Some(("fractional", arguments)) = operation(last_branch(&mut targeting)) else {
-            return Vec::new();
-        };
-        let share = |fraction: &Value| {
-            Some((variant_name(fraction.get(0)?)?, fraction.get(1).map_or(Some(1.0), Value::as_f64)?))
-        };
-        let shares = fractions(arguments).iter().map(share).collect::<Option<Vec<_>>>().unwrap_or_default();
-        let sum: f64 = shares.iter().map(|(_, weight)| weight).sum();
-        shares.into_iter().map(|(variant, weight)| (variant, weight * 100.0 / sum)).collect()
+        shares(last_branch(&mut targeting)).unwrap_or_default()
     }
 
     /// Whether it has targeting besides its [rollout](Self::rollout).
@@ -195,6 +180,29 @@ impl Flag {
     }
 }
 
+/// The variants and percentages of a `fractional`; none if they depend on the context.
+pub(crate) fn shares(rule: &Value) -> Option<Vec<(String, f64)>> {
+    let ("fractional", arguments @ [first, ..]) = operation(rule)? else { return None };
+    // With a constant to hash, all users get the same result. A computed list counts as one more share.
+    if !first.is_array() && (!first.is_object() || can_give_list(first)) {
+        return None;
+    }
+    let share = |fraction: &Value| {
+        Some((variant_name(fraction.get(0)?)?, fraction.get(1).map_or(Some(1.0), Value::as_f64)?))
+    };
+    let shares = fractions(arguments).iter().map(share).collect::<Option<Vec<_>>>()?;
+    let sum: f64 = shares.iter().map(|(_, weight)| weight).sum();
+    Some(shares.into_iter().map(|(variant, weight)| (variant, weight * 100.0 / sum)).collect())
+}
+
+fn can_give_list(rule: &Value) -> bool {
+    match operation(rule) {
+        Some(("if" | "and" | "or", arguments)) => arguments.iter().any(can_give_list),
+        Some((operator, _)) => matches!(operator, "merge" | "map" | "filter"),
+        None => rule.is_array(),
+    }
+}
+
 /// The part of the targeting that a rollout replaces: a `fractional`, or no operation.
 fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
     let has_split = has_split(targeting);
@@ -210,6 +218,12 @@ fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
         None => {}
     }
     Ok(place)
+}
+
+/// The arguments of a `fractional`: at most one that is hashed, and the rest. Empty for a literal.
+fn hashed_and_fractions(rule: &Value) -> (&[Value], &[Value]) {
+    let (_, arguments) = operation(rule).unwrap_or_default();
+    arguments.split_at(arguments.len() - fractions(arguments).len())
 }
 
 /// A percentage in thousandths of a percent.

@@ -5,7 +5,7 @@
 use serde_json::Value;
 
 use crate::Flag;
-use crate::edit::variant_name;
+use crate::edit::{shares, variant_name};
 use crate::rule::operation;
 
 impl Flag {
@@ -77,7 +77,7 @@ fn comparison(logic: &Value) -> Option<String> {
 
 fn result(logic: &Value) -> String {
     let words = match operation(logic) {
-        Some(("fractional", operands)) => rollout(operands),
+        Some(("fractional", [first, ..])) => rollout(logic, first),
         Some(("$ref", [Value::String(name)])) => Some(format!("the result of the shared rule {name}")),
         _ if logic.is_null() => Some("the default variant".to_owned()),
         _ => variant_name(logic),
@@ -85,23 +85,18 @@ fn result(logic: &Value) -> String {
     words.unwrap_or_else(|| format!("the result of {logic}"))
 }
 
-/// None if a variant or a weight may be computed, or if a share would be rounded to 0 %.
-fn rollout(operands: &[Value]) -> Option<String> {
-    let (split, fractions) = match operands {
-        [hashed, fractions @ ..] if !hashed.is_array() => {
-            (format!(", split by {}", hashed_properties(hashed)?), fractions)
-        }
-        _ => (String::new(), operands),
-    };
-    let share = |fraction: &Value| {
-        Some((variant_name(fraction.get(0)?)?, fraction.get(1).map_or(Some(1.0), Value::as_f64)?))
-    };
-    let shares = fractions.iter().map(share).collect::<Option<Vec<_>>>()?;
-    let sum: f64 = shares.iter().map(|(_, weight)| weight).sum();
-    let percent = |weight: f64| (weight * 100_000.0 / sum).round() / 1000.0;
-    let texts = shares.iter().map(|(variant, weight)| format!("{} % {variant}", percent(*weight)));
-    let hides_share = shares.iter().any(|(_, weight)| *weight > 0.0 && percent(*weight) <= 0.0);
-    (sum > 0.0 && !hides_share).then(|| Vec::from_iter(texts).join(", ") + &split)
+/// None if a variant or a weight may be computed.
+fn rollout(logic: &Value, first: &Value) -> Option<String> {
+    let texts = shares(logic)?.into_iter().map(|(name, share)| format!("{} {name}", percent_text(share)));
+    let text = Vec::from_iter(texts).join(", ");
+    Some(if first.is_array() { text } else { format!("{text}, split by {}", hashed_properties(first)?) })
+}
+
+/// A percentage with up to three decimal places, or eight next to 0 and 100, so that no share is hidden.
+#[must_use]
+pub fn percent_text(percent: f64) -> String {
+    let scale = if (0.001..=99.999).contains(&percent) { 1e3 } else { 1e8 };
+    format!("{} %", (percent * scale).round() / scale)
 }
 
 fn hashed_properties(hashed: &Value) -> Option<String> {

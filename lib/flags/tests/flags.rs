@@ -395,3 +395,38 @@ fn a_rule_changes_only_the_users_that_meet_it_and_reads_back_as_it_was_given() {
     flag.remove_rule(1).unwrap();
     assert_eq!((flag.default_variant(), flag.has_rules()), (Some("on"), false));
 }
+
+#[test]
+fn a_rollout_has_percentages_only_if_they_hold_for_every_context() {
+    for (first, is_rollout) in [
+        (json!({ "var": "company" }), true),
+        (json!({ "or": [{ "var": "email" }, { "var": "id" }] }), true),
+        (
+            json!({ "if": [{ "in": [{ "var": "plan" }, ["team"]] }, { "var": "team" }, { "var": "id" }] }),
+            true,
+        ),
+        (json!({ "if": [{ "var": "staff" }, ["true", 99], ["true", 10]] }), false),
+        (json!({ "merge": ["true", { "var": "weight" }] }), false),
+        (json!(["true", { "var": "weight" }]), false),
+        (json!("constant"), false),
+        (Value::Null, false),
+    ] {
+        let text = with_rule(&json!({ "fractional": [first, ["on", 1], ["off", 3]] }));
+        let mut flag = Flag::parse("f", text.as_bytes()).unwrap();
+        let expected = if is_rollout { vec![("on".into(), 25.0), ("off".into(), 75.0)] } else { Vec::new() };
+        assert_eq!(flag.rollout(), expected, "{first}");
+        assert_eq!(flag.other_targeting().is_none(), is_rollout, "{first}");
+        flag.split(&[("off", 60.0), ("on", 40.0)]).unwrap();
+        let sentence = flag.sentences().concat();
+        assert!(sentence.find("40").unwrap() < sentence.find("60").unwrap(), "the order stays: {sentence}");
+    }
+}
+
+#[test]
+fn no_share_is_rounded_to_none_or_all() {
+    let least = 100.0 / f64::from(i32::MAX);
+    assert_eq!(
+        [0.0, least, 0.001, 100.0 / 3.0, 100.0 - least, 100.0].map(vaylix_flags::percent_text),
+        ["0 %", "0.00000005 %", "0.001 %", "33.333 %", "99.99999995 %", "100 %"]
+    );
+}

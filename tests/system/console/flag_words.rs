@@ -25,12 +25,15 @@ fn flag(sweden_weight: u32) -> Value {
 }
 
 /// Each would read as "100 %" of one variant, although some users get the other.
-fn rollouts_without_words() -> [Value; 3] {
+fn rollouts_without_words() -> [Value; 2] {
     [
-        json!({ "fractional": [["on", 1], ["off", 999_999]] }),
         json!({ "fractional": [{ "if": [{ "var": "staff" }, ["on", 99], ["on", 10]] }, ["off", 1]] }),
         json!({ "fractional": [null, ["on", 1]] }),
     ]
+}
+
+fn flag_with_tiny_share() -> Value {
+    flag_with(&json!({ "fractional": [["on", 1], ["off", 999_999]] }))
 }
 
 fn flag_with(targeting: &Value) -> Value {
@@ -86,6 +89,10 @@ fn nested_rules_and_percentages_read_as_sentences() {
         node.set("flags/pay", flag_with(&rollout).to_string().as_bytes());
         browser.await_text("#flag-others", &format!("serve the result of {rollout}"));
     }
+    browser.route("#/flags?set=shop");
+    browser.await_text(".serving", "the result of an expression");
+    node.set("flags/pay", flag_with_tiny_share().to_string().as_bytes());
+    browser.await_text(".serving", "0.0001 % on");
 }
 
 #[test]
@@ -127,5 +134,11 @@ fn flag_get_adds_sentences_below_its_table() {
         crate::call(server.admin_address().unwrap(), "PUT", "/v1/keys/flags%2Fpay", &value);
         let shown = run(&server, "flag get pay").ok();
         assert!(shown.contains(&format!("Serve the result of {rollout}.")), "{shown}");
+        assert!(!shown.contains('%'), "{shown}");
     }
+    let value = json!({ "text": flag_with_tiny_share().to_string() }).to_string();
+    crate::call(server.admin_address().unwrap(), "PUT", "/v1/keys/flags%2Fpay", &value);
+    let shown = run(&server, "flag get pay").ok();
+    assert!(shown.contains("on 0.0001 %, off 99.9999 %; default off"), "{shown}");
+    assert!(shown.contains("Serve 0.0001 % on, 99.9999 % off."), "{shown}");
 }

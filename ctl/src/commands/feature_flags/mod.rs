@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::v1::*;
-use vaylix_flags::Flag;
+use vaylix_flags::{Flag, percent_text};
 use vaylix_proto::Code;
 
 use self::rules::RuleVerb;
@@ -404,8 +404,7 @@ fn gives(flag: &FlagSummary) -> String {
 }
 
 fn by_targeting(flag: &FlagSummary, has_rules: bool) -> String {
-    let share =
-        |share: &FlagShare| format!("{} {} %", share.variant, (share.percent * 1000.0).round() / 1000.0);
+    let share = |share: &FlagShare| format!("{} {}", share.variant, percent_text(share.percent));
     let shares = flag.rollout.iter().map(share).collect::<Vec<_>>().join(", ");
     let default =
         if flag.default_variant.is_empty() { "the application's default" } else { &flag.default_variant };
