@@ -53,9 +53,11 @@ const isBehind = (member) => Number(member.lagEntries ?? 0) > LAG_ENTRIES_MAX;
 export function memberState(member, status) {
   const unknown = ["Unknown", "plain"];
   if (isStale()) return unknown;
-  if (member.own) return status.ready ? ["Healthy", "good"] : ["Not ready", "bad"];
-  if (Number(member.silenceMs ?? 0) > SILENCE_MS_MAX)
+  if (member.own && !status.ready) return ["Not ready", "bad"];
+  if (!member.own && Number(member.silenceMs ?? 0) > SILENCE_MS_MAX)
     return [`Unreachable for ${span(member.silenceMs)}`, "bad"];
+  if (member.stopping) return ["Stopping", "warn"];
+  if (member.own) return ["Healthy", "good"];
   if (isLeaderless(status)) return member.silenceMs === undefined ? unknown : ["Reachable", "good"];
   if (isBehind(member)) return ["Catching up", "warn"];
   // A new leader has not heard from it yet, or a leader of an earlier release does not tell.
@@ -105,12 +107,14 @@ const certificateTrouble = (days) =>
 
 /** Problems that do not stop the node, the worst first. */
 function troubles(status) {
-  const behind = membersIn("warn", status);
+  const behind = membersIn("warn", status).filter((member) => !member.stopping);
+  const stopping = membersIn("warn", status).filter((member) => member.stopping);
   const findings = Number(status.lastVerification?.findingCount ?? 0);
   const { certificate } = status;
   const free = Number(live.figures?.diskFreeBytes ?? 0) / Number(live.figures?.diskTotalBytes ?? 0);
   return [
     silentText(status).slice(0, -1),
+    stopping.length > 0 && `${named(stopping)} ${stopping.length === 1 ? "is" : "are"} stopping`,
     findings > 0 && `The last storage verification found ${many(findings, "problem")}`,
     free < FREE_PART_MIN && "This node's disk is almost full",
     certificate && certificateTrouble(Number(certificate.daysRemaining ?? 0)),

@@ -12,7 +12,7 @@ use http::{HeaderName, StatusCode, header};
 use serde::Serialize;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
-use vaylix_access::{Access, Caller, LeaderReport};
+use vaylix_access::{Caller, LeaderReport};
 use vaylix_admin_proto::v1::{LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, WatchRequest};
 
 use crate::auth::RequestAuth;
@@ -32,7 +32,7 @@ const HEADERS: [(HeaderName, &str); 2] = [
 pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
     let mut caller = auth.identify().await?;
     let access = auth.access()?;
-    let mut status = node_status(&access, &mut caller).await?;
+    let mut overview = access.reports.overview(&mut caller).await?;
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     let lifecycle = auth.lifecycle;
     Ok(response(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
@@ -43,7 +43,9 @@ pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
         let mut leader_watcher = LeaderWatcher::default();
         loop {
             let figures = *metrics.borrow_and_update();
+            let mut status = cluster::status(&overview);
             let leader_admin_address = leader_watcher.add_leader_report(&caller, &mut status).await;
+            cluster::add_stopping(&mut status, &overview, &leader_watcher.report);
             send(event("status", "", &LiveStatus { status: Some(status), figures, leader_admin_address }))
                 .await?;
             tokio::select! {
@@ -53,7 +55,8 @@ pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
                 changed = metrics.changed() => changed.map_err(|_| ApiError::stopping())?,
             }
             caller.check_login()?;
-            status = node_status(&access, &mut caller).await?;
+            // This checks the caller's permission again.
+            overview = access.reports.overview(&mut caller).await?;
         }
     })))
 }
@@ -94,11 +97,6 @@ impl LeaderWatcher {
         cluster::add_leader_report(status, &self.report);
         self.report.admin_address.clone().unwrap_or_default()
     }
-}
-
-/// The current status. The caller's permission is checked each time.
-async fn node_status(access: &Access, caller: &mut Caller) -> Result<NodeStatus> {
-    Ok(cluster::status(&access.reports.overview(caller).await?))
 }
 
 /// The events of the audit log, as they are written. Each node numbers its own log, so the id of an event is

@@ -344,7 +344,7 @@ async fn status_with_leader_report(caller: &Caller, overview: &NodeReport) -> (N
     (status, report)
 }
 
-fn add_stopping(status: &mut NodeStatus, overview: &NodeReport, report: &LeaderReport) {
+pub(crate) fn add_stopping(status: &mut NodeStatus, overview: &NodeReport, report: &LeaderReport) {
     for (shown, member) in status.members.iter_mut().zip(&overview.members) {
         let reported = report.members.iter().find(|reported| reported.node == member.node);
         shown.stopping = Some(member.is_stopping || reported.is_some_and(|reported| reported.is_stopping));

@@ -179,3 +179,18 @@ fn a_frozen_node_neither_hides_a_sent_change_nor_delays_a_logout() {
     browser.await_element("#login-user");
     node.server.signal("CONT").unwrap();
 }
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_member_that_waits_to_shut_down_is_shown_as_stopping() {
+    let mut scene = Scene::with_flags(&["--shutdown-wait-seconds", "3600"]);
+    scene.log_in();
+    let waiting = (scene.leader + 1) % 3;
+    scene.cluster.kill((scene.leader + 2) % 3).unwrap();
+    scene.browser.await_text("main .member.bad", "Unreachable for");
+    scene.cluster.server(waiting).unwrap().signal("TERM").unwrap();
+    scene.browser.await_text("main .member.warn", "Stopping");
+    scene.browser.await_text(".glance", &format!("n{} is stopping", waiting + 1));
+    scene.browser.route("#/cluster");
+    scene.browser.await_text("main table .state.warn", "Stopping");
+}
