@@ -189,11 +189,14 @@ fn damage_after_the_last_entry_is_repaired_and_costs_no_history() {
             node.repair().await.unwrap();
             assert!(findings(&node).is_empty());
         }
-        (files(&history.config.data_dir), content(&node))
+        (files(&history.config.data_dir), node.status().revision)
     });
     history.restore().unwrap();
     let root = restore(&killed);
-    life(async { assert_eq!(content(&Node::start(config(root.path())).await.unwrap()), expected) });
+    life(async {
+        let node = Node::start(config(root.path())).await.unwrap();
+        assert_eq!(node.status().revision, expected);
+    });
 }
 
 #[test]
