@@ -111,6 +111,8 @@ export function keyPanel(root, key, place, changed) {
     ["key-tab-value", "Value", hash({ ...place, key })],
     ["key-tab-history", "History", hash({ ...place, tab: "history", key })],
   ]);
+  // An open menu keeps its entries, and most of them exist only once the key has loaded.
+  const actionMenu = menu("Actions for this key", actions, { id: "key-menu", hidden: true });
   fill(
     root,
     h(
@@ -124,7 +126,7 @@ export function keyPanel(root, key, place, changed) {
         key === "" && "(empty)",
       ),
       marks,
-      menu("Actions for this key", actions, { id: "key-menu" }),
+      actionMenu,
       h(
         "button",
         {
@@ -212,6 +214,7 @@ export function keyPanel(root, key, place, changed) {
       entry = undefined;
       show(failed(refusal, "read access to this key", "this value", load));
     }
+    actionMenu.hidden = false;
   }
 
   /** The row of the key in a list, which has no value; undefined without one. */

@@ -107,8 +107,11 @@ fn no_change_reaches_another_cluster_before_the_page_has_noticed_it() {
         }
         node.browser.pick("#key-menu", "Delete");
         node.browser.await_element(CONFIRM);
-        // The page also polls its key, and would notice the other cluster if the restart took long.
-        node.browser.script("for (let id = setInterval(() => {}); id > 0; id--) clearInterval(id);", &[]);
+        // A poll or a retry would notice the other cluster too, so all requests before the click hang.
+        let hang = "const send = fetch;
+            window.fetch = () => new Promise(() => {});
+            addEventListener('click', () => (window.fetch = send), { capture: true });";
+        node.browser.script(hang, &[]);
         node.server.kill().unwrap();
         let _other = Server::start(&[&flags("production")[..], &["--disable-auth"]].concat()).unwrap();
         node.call("PUT", "/v1/keys/k", r#"{"text":"v"}"#);
