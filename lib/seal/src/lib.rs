@@ -7,10 +7,12 @@
 //! The nonce is a counter within the file (4 zero bytes, 8 bytes big-endian). One writer encrypts a file from its
 //! creation on, and no other process continues it, so no nonce repeats under one key.
 //!
-//! The cipher is that of ring, which TLS links already. It is four times as fast as the crate `aes-gcm`.
+//! The cipher is generic, so its code is generated here. As a crate of its own it is fully optimised in debug builds,
+//! while the engine compiles quickly.
 
+use aes_gcm::aead::inout::InOutBuf;
+use aes_gcm::{AeadInOut, Aes256Gcm, KeyInit, Nonce, Tag};
 use hkdf::Hkdf;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
@@ -24,7 +26,7 @@ pub const TAG_BYTES: usize = 16;
 pub struct NotAuthentic;
 
 /// The key of one file.
-pub struct FileKey(LessSafeKey);
+pub struct FileKey(Aes256Gcm);
 
 impl FileKey {
     /// Derives the key of the file with this salt and header; `purpose` is the kind of file.
@@ -33,43 +35,36 @@ impl FileKey {
         Hkdf::<Sha256>::new(Some(salt), secret)
             .expand_multi_info(&[purpose, header], &mut *derived)
             .expect("32 bytes are within what HKDF-SHA256 can give");
-        Self(cipher(&derived))
+        Self(Aes256Gcm::new((&*derived).into()))
     }
 
     /// Encrypts `buffer[from..]` in place and appends the tag. `counter` must be new for this file.
     pub fn seal(&self, counter: u64, associated: &[u8], buffer: &mut Vec<u8>, from: usize) {
         let tag = self
             .0
-            .seal_in_place_separate_tag(nonce(counter), Aad::from(associated), &mut buffer[from..])
+            .encrypt_inout_detached(&nonce(counter), associated, InOutBuf::from(&mut buffer[from..]))
             .expect("a file is sealed in pieces far below the 64 GiB limit of AES-GCM");
-        buffer.extend_from_slice(tag.as_ref());
+        buffer.extend_from_slice(&tag);
     }
 
-    /// Decrypts a chunk in place and returns the plaintext. A failure destroys the chunk.
+    /// Decrypts a chunk in place and returns the plaintext.
     pub fn open<'a>(
         &self,
         counter: u64,
         associated: &[u8],
         sealed: &'a mut [u8],
     ) -> Result<&'a mut [u8], NotAuthentic> {
-        self.0.open_in_place(nonce(counter), Aad::from(associated), sealed).map_err(|_| NotAuthentic)
+        let (buffer, tag) = sealed.split_last_chunk_mut::<TAG_BYTES>().ok_or(NotAuthentic)?;
+        let (content, tag) = (InOutBuf::from(&mut *buffer), Tag::from(*tag));
+        self.0
+            .decrypt_inout_detached(&nonce(counter), associated, content, &tag)
+            .map_err(|_| NotAuthentic)?;
+        Ok(buffer)
     }
 }
 
-impl Drop for FileKey {
-    /// Overwrites the key, which ring would leave in memory.
-    fn drop(&mut self) {
-        self.0 = cipher(&[0; 32]);
-        std::hint::black_box(&self.0);
-    }
-}
-
-fn cipher(key: &[u8; 32]) -> LessSafeKey {
-    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("AES-256 takes 32 bytes"))
-}
-
-fn nonce(counter: u64) -> Nonce {
+fn nonce(counter: u64) -> Nonce<aes_gcm::aead::consts::U12> {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&counter.to_be_bytes());
-    Nonce::assume_unique_for_key(nonce)
+    nonce.into()
 }
