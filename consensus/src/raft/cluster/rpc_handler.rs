@@ -80,7 +80,7 @@ impl RpcHandler {
                     }
                     VoteRpc::Vote(request) => encode(&Box::pin(election.handle_vote(request)).await),
                 }),
-                PeerCall::Heartbeat => replication.handle_heartbeat(decode(&body)?).await,
+                PeerCall::Heartbeat => election.handle_heartbeat(decode(&body)?).await,
                 PeerCall::Append => Ok(encode(&Box::pin(replication.handle_append(decode(&body)?)).await?)),
                 PeerCall::Snapshot => {
                     Ok(encode(&Box::pin(replication.receive_snapshot(decode(&body)?)).await?))

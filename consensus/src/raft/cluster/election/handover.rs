@@ -18,9 +18,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use openraft::raft::VoteRequest;
 use openraft::{CommittedLeaderId, LogId, Vote};
 use tokio::time::{Instant, sleep, sleep_until};
+use vaylix_proto::ErrorReply;
 
 use super::Election;
 use super::verdict::{Reason, Survey, Tick};
@@ -28,6 +30,7 @@ use crate::clock;
 use crate::leadership::LeaderId;
 use crate::raft::cluster::local::{AbortOnDrop, leads};
 use crate::raft::cluster::peers::ClusterRequest;
+use crate::raft::cluster::replication::AppendRequest;
 
 impl Election {
     /// Sends heartbeats while this node leads, and steps down when it must. Runs until the node stops.
@@ -161,11 +164,20 @@ impl Election {
         }
     }
 
+    /// The heartbeat of a later leader deposes this one. openraft learns of that only when its disk responds.
+    pub(crate) async fn handle_heartbeat(&self, heartbeat: AppendRequest) -> Result<Bytes, ErrorReply> {
+        self.replication.check_history(&heartbeat)?;
+        if let Some(own) = self.local.state.may_write().filter(|own| *own < heartbeat.vote.leader_id.into()) {
+            Box::pin(self.give_up(own, Reason::Deposed)).await;
+        }
+        self.replication.acknowledge(heartbeat).await
+    }
+
     /// Ends this leadership without a transfer. The node stops serving at once: openraft may wait for a hanging disk,
     /// and clients must not wait with it.
     pub(crate) async fn give_up(&self, leadership: LeaderId, reason: Reason) {
         let state = &self.local.state;
-        if matches!(reason, Reason::Unreachable | Reason::Stalled) {
+        if matches!(reason, Reason::Unreachable | Reason::Stalled | Reason::Deposed) {
             tracing::warn!(term = leadership.term, "{reason}: resigning");
             return state.resign(leadership);
         }

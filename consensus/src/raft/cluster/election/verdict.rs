@@ -88,6 +88,8 @@ pub(crate) enum Reason {
     NoQuorum,
     #[error("its voters have voted in a later term")]
     LaterTerm,
+    #[error("another leader has been elected")]
+    Deposed,
 }
 
 /// What a leader knows at each heartbeat.

@@ -66,9 +66,8 @@ impl Replication {
     }
 
     /// Handles a heartbeat, which also asks whether the sender still leads (ReadIndex). A node whose last vote is for
-    /// the sender acknowledges it at once, without waiting for the disk.
-    pub(crate) async fn handle_heartbeat(&self, heartbeat: AppendRequest) -> Result<Bytes, ErrorReply> {
-        self.check_history(&heartbeat)?;
+    /// the sender acknowledges it at once, without waiting for the disk. The caller has checked its history.
+    pub(crate) async fn acknowledge(&self, heartbeat: AppendRequest) -> Result<Bytes, ErrorReply> {
         let leader = LeaderId::from(heartbeat.vote.leader_id);
         if self.local.state.last_vote() == Some(leader) {
             self.local.state.contact.record();
@@ -76,10 +75,6 @@ impl Replication {
             // If the previous heartbeat is still waiting, this one adds nothing.
             drop(self.acked.try_send(heartbeat));
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
-        }
-        if let Some(own) = self.local.state.may_write().filter(|own| *own < leader) {
-            // This leader is deposed already. openraft learns of that only when its disk responds.
-            self.local.state.resign(own);
         }
         let committed = heartbeat.leader_commit;
         let _permit = self.acquire_pending_permit()?;
