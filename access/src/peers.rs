@@ -6,5 +6,5 @@
 pub use vaylix_consensus::limits::ENTRY_BYTES_MAX;
 pub use vaylix_consensus::{
     AppendQueue, CONNECT_PAUSE_MAX, Connections, LocalNode, NodeId, NodeIdentity, Peer, PeerCall,
-    PeerResponseFuture, PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
+    PeerResponseFuture, PeerTransport, RpcHandler, Unreachable,
 };

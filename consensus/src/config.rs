@@ -13,8 +13,7 @@ use vaylix_engine::wal;
 
 use crate::BoxFuture;
 use crate::limits::{
-    GATHER_YIELDS_DEFAULT, KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STUCK_TIMEOUT_DEFAULT,
-    WATCH_HISTORY_BYTES_DEFAULT,
+    KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STUCK_TIMEOUT_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
 
 /// How a node runs. [`Config::new`] has the defaults.
@@ -47,8 +46,6 @@ pub struct Config {
     pub has_durable_history: bool,
     /// The interval between sweeps for expired keys.
     pub sweep_interval: Duration,
-    /// The maximum number of times that the engine worker yields before it closes a batch.
-    pub gather_yields: u32,
     /// How long a failing disk may keep a write waiting before its callers are told that its outcome is unknown.
     pub stuck_timeout: Duration,
     /// The heartbeat interval and the election timeouts.
@@ -175,7 +172,6 @@ impl Config {
             watch_history_bytes: WATCH_HISTORY_BYTES_DEFAULT,
             has_durable_history: false,
             sweep_interval: Duration::from_secs(1),
-            gather_yields: GATHER_YIELDS_DEFAULT,
             stuck_timeout: STUCK_TIMEOUT_DEFAULT,
             timing: Timing::default(),
             cluster: None,

@@ -196,7 +196,7 @@ impl StartError {
     }
 }
 
-/// Why a snapshot was not taken. The log is complete all the same.
+/// Why a snapshot was not taken, or the storage key was not rotated. The log is complete all the same.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// Writing failed.
@@ -228,15 +228,4 @@ impl From<StorageError> for RepairError {
     fn from(error: StorageError) -> Self {
         Self::Failed(error.into())
     }
-}
-
-/// Why the storage key was not rotated, or is not in use everywhere yet.
-#[derive(Debug, thiserror::Error)]
-pub enum RotationError {
-    /// The keyring or a file under the new key could not be written.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The node is stopping.
-    #[error("the node is stopping")]
-    Closed,
 }

@@ -117,7 +117,9 @@ mod tests {
     /// The tests identify a job by its size.
     fn job(caller: u64, bytes: usize) -> Job {
         let change = Change::Proposed(Payload::Command(Command::Incr { key: "n".into() }), None);
-        Job::of_change(caller, None, change, bytes, tracing::Span::none())
+        let mut job = Job::of_change(caller, None, change);
+        job.bytes = bytes;
+        job
     }
 
     fn drain(queue: &mut FairQueue) -> Vec<(u64, usize)> {

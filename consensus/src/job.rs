@@ -79,15 +79,7 @@ pub(crate) fn units(bytes: usize) -> u32 {
 }
 
 impl Job {
-    /// `bytes` is the estimated size of the change in the log.
-    pub(crate) fn of_change(
-        caller: u64,
-        access_revision: Option<u64>,
-        change: Change,
-        bytes: usize,
-        span: Span,
-    ) -> Self {
-        let content = Content::Change(Box::new(change));
+    fn new(caller: u64, access_revision: Option<u64>, content: Content, bytes: usize) -> Self {
         Self {
             user: vaylix_fairness::current(),
             caller,
@@ -95,31 +87,22 @@ impl Job {
             content,
             bytes,
             units: units(bytes),
-            span,
+            span: Span::none(),
             answers: Answers::default(),
         }
     }
 
+    pub(crate) fn of_change(caller: u64, access_revision: Option<u64>, change: Change) -> Self {
+        let bytes = change.bytes();
+        Self::new(caller, access_revision, Content::Change(Box::new(change)), bytes)
+    }
+
     /// A burst that begins with this command.
-    pub(crate) fn of_command(command: &SmallCommand<'_>) -> (Self, Pending) {
+    pub(crate) fn of_command(command: &SmallCommand<'_>) -> Self {
         let SmallCommand { caller, access_revision, bytes, frees_space, .. } = *command;
         let mut ops = EncodedOps::default();
         ops.push(&command.op);
-        let (content, answers) = (Content::Burst { ops, frees_space }, Answers::default());
-        let (access_revision, pending) = (Some(access_revision), answers.pending(0));
-        (
-            Self {
-                user: command.user,
-                caller,
-                access_revision,
-                content,
-                bytes,
-                units: units(bytes),
-                span: Span::none(),
-                answers,
-            },
-            pending,
-        )
+        Self::new(caller, Some(access_revision), Content::Burst { ops, frees_space }, bytes)
     }
 
     /// Adds the next command of the same caller, if this is a burst of such commands and has room.

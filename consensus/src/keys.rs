@@ -13,11 +13,11 @@ use tokio::sync::Mutex;
 use vaylix_engine::error::StorageError;
 
 use crate::clock;
-use crate::error::{RotationError, SnapshotError};
+use crate::error::SnapshotError;
 use crate::host;
 use crate::limits::KEY_AGE_CHECK_MAX;
 use crate::parts::Parts;
-use crate::snapshots::Snapshots;
+use crate::snapshots::{Snapshots, blocking};
 
 /// The age of a key is checked this many times per maximum age, which bounds how late a rotation is.
 const CHECKS_PER_AGE: u32 = 10;
@@ -43,8 +43,8 @@ impl KeyRotator {
             }
             match self.rotate().await {
                 Ok(_) => {}
-                Err(RotationError::Closed) => return,
-                Err(RotationError::Storage(error)) => {
+                Err(SnapshotError::Closed) => return,
+                Err(SnapshotError::Storage(error)) => {
                     tracing::error!(%error, "storage key rotation failed; will retry");
                 }
             }
@@ -57,14 +57,13 @@ impl KeyRotator {
 
     /// Returns the id of the new key when everything that is written from now on is encrypted under it. A snapshot that
     /// fails is only logged, and retried in the background.
-    pub(crate) async fn rotate(self: &Arc<Self>) -> Result<String, RotationError> {
+    pub(crate) async fn rotate(self: &Arc<Self>) -> Result<String, SnapshotError> {
         let _guard = self.lock.lock().await;
         let keys = Arc::clone(self);
-        let rotated = host::blocking(move || keys.replace_active());
-        let id = rotated.await.map_err(|_cancelled| RotationError::Closed)??;
+        let id = blocking(move || keys.replace_active()).await??;
         match self.snapshots.take().await {
             Ok(()) => {}
-            Err(SnapshotError::Closed) => return Err(RotationError::Closed),
+            Err(SnapshotError::Closed) => return Err(SnapshotError::Closed),
             Err(SnapshotError::Storage(error)) => {
                 tracing::error!(%error, "snapshot after key rotation failed; will retry");
                 self.node.applied_state.snapshot_due.notify_one();

@@ -19,9 +19,8 @@ pub(crate) enum Loss {
 
 /// The time of the last message of a leader.
 pub(crate) struct LeaderContact {
-    last: Mutex<Instant>,
-    /// When the first message of a leader arrived; `None` until then.
-    first: Mutex<Option<Instant>>,
+    started: Instant,
+    last: Mutex<Option<Instant>>,
     /// When this node last voted for another node.
     last_vote: Mutex<Instant>,
     pub(crate) loss: watch::Sender<Loss>,
@@ -31,21 +30,14 @@ impl Default for LeaderContact {
     /// Takes the current time as that of the last contact, so that a full election timeout passes first.
     fn default() -> Self {
         let now = Instant::now();
-        Self {
-            last: Mutex::new(now),
-            first: Mutex::default(),
-            last_vote: Mutex::new(now),
-            loss: watch::Sender::default(),
-        }
+        Self { started: now, last: Mutex::default(), last_vote: Mutex::new(now), loss: Default::default() }
     }
 }
 
 impl LeaderContact {
     /// A message of a leader that this node accepts has arrived.
     pub(crate) fn record(&self) {
-        let now = Instant::now();
-        *self.last.lock() = now;
-        self.first.lock().get_or_insert(now);
+        *self.last.lock() = Some(Instant::now());
     }
 
     /// Restarts the election timeout after a vote for another node, which needs time to take over.
@@ -59,12 +51,12 @@ impl LeaderContact {
     }
 
     pub(crate) fn last(&self) -> Instant {
-        *self.last.lock()
+        self.last.lock().unwrap_or(self.started)
     }
 
     /// Time since the last contact with a leader; `None` if there never was one.
     pub(crate) fn since_last_contact(&self) -> Option<Duration> {
-        self.first.lock().is_some().then(|| self.last().elapsed())
+        self.last.lock().map(|last| last.elapsed())
     }
 
     /// Since when the leader is lost.

@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::entry_trace::EntryTraces;
+use crate::error::ReadError;
 use crate::incoming_snapshot::IncomingSnapshot;
 use crate::leader_contact::LeaderContact;
 use crate::log_time::LogTime;
@@ -50,7 +51,7 @@ pub enum Consistency {
 }
 
 /// Whether a node may answer a read that begins now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum MayRead {
     /// The node may answer at once, from its applied state.
     Now,
@@ -60,22 +61,7 @@ pub(crate) enum MayRead {
     AfterLeader,
     /// The node is a former leader, and must first catch up with its successor.
     AfterStepDown,
-    No(NoRead),
-}
-
-/// Why a node answers no reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoRead {
-    /// The node is starting or stopping.
-    Closed,
-    Quarantined,
-    Removed,
-    /// The node is [stalled](Readiness::is_stalled).
-    Stalled,
-    /// The node knows no leader to ask.
-    NoLeader,
-    /// The node may lack what was acknowledged before its start.
-    NotCaughtUp,
+    No(ReadError),
 }
 
 /// What openraft reports about the cluster. A standalone node has no such view.
@@ -177,14 +163,14 @@ impl LeadershipState {
     /// Whether this node may answer a read that begins now.
     pub(crate) fn may_read(&self, consistency: Consistency) -> MayRead {
         if self.raft_view.get().is_none() {
-            return if self.are_reads_open() { MayRead::Now } else { MayRead::No(NoRead::Closed) };
+            return if self.are_reads_open() { MayRead::Now } else { MayRead::No(ReadError::Closed) };
         }
         // The only voter may have a learner, which can apply a committed entry first.
         if self.are_reads_open() && self.commit_index() <= self.applied_index() {
             return MayRead::Now;
         }
         if self.is_quarantined() {
-            return MayRead::No(NoRead::Quarantined);
+            return MayRead::No(ReadError::Quarantined);
         }
         let is_linearizable = match consistency {
             Consistency::Linearizable => true,
@@ -192,7 +178,7 @@ impl LeadershipState {
             Consistency::Local | Consistency::Stale => false,
         };
         if is_linearizable && self.readiness.is_stalled() {
-            return MayRead::No(NoRead::Stalled);
+            return MayRead::No(ReadError::Stalled);
         }
         // In this order: a node that loses its leadership is marked as stale first.
         match (self.holds_leadership(), consistency) {
@@ -202,15 +188,16 @@ impl LeadershipState {
             (false, _) => {}
         }
         if self.is_removed() {
-            MayRead::No(NoRead::Removed)
+            MayRead::No(ReadError::Removed)
         } else if consistency == Consistency::Linearizable {
-            self.who_leads().map_or(MayRead::No(NoRead::NoLeader), |_| MayRead::AfterLeader)
+            self.who_leads()
+                .map_or(MayRead::No(ReadError::NotLeader { leader: None }), |_| MayRead::AfterLeader)
         } else if consistency != Consistency::Stale && self.is_stale_after_step_down.load(Ordering::Acquire) {
             MayRead::AfterStepDown
         } else if self.is_caught_up() && self.log_time.is_known() {
             MayRead::Now
         } else {
-            MayRead::No(NoRead::NotCaughtUp)
+            MayRead::No(ReadError::Unconfirmed)
         }
     }
 
@@ -546,24 +533,28 @@ mod tests {
         use Consistency::{Linearizable, LinearizableOnLeader, Local};
         let state = member(Some(ME + 1));
         assert_eq!(state.who_leads(), None, "it has not heard from that leader");
-        assert_eq!(state.may_read(Linearizable), MayRead::No(NoRead::NoLeader));
+        assert_eq!(state.may_read(Linearizable), MayRead::No(ReadError::NotLeader { leader: None }));
         state.contact.record();
         assert_eq!(state.who_leads(), Some(ME + 1));
         assert_eq!(state.may_read(Linearizable), MayRead::AfterLeader);
-        assert_eq!(state.may_read(Local), MayRead::No(NoRead::NotCaughtUp), "it may have been down for long");
+        assert_eq!(
+            state.may_read(Local),
+            MayRead::No(ReadError::Unconfirmed),
+            "it may have been down for long"
+        );
         state.record_commit_index(5);
         state.set_applied_index(4);
         state.log_time.learn(1, 1);
-        assert_eq!(state.may_read(LinearizableOnLeader), MayRead::No(NoRead::NotCaughtUp));
+        assert_eq!(state.may_read(LinearizableOnLeader), MayRead::No(ReadError::Unconfirmed));
         state.set_applied_index(5);
         state.record_commit_index(9);
         assert_eq!(state.may_read(LinearizableOnLeader), MayRead::Now, "only the first report counts");
         state.contact.loss.send_replace(crate::leader_contact::Loss::Confirmed(Instant::now()));
         assert_eq!((state.who_leads(), state.may_read(Local)), (None, MayRead::Now));
         state.set_removed(true);
-        assert_eq!(state.may_read(Local), MayRead::No(NoRead::Removed));
+        assert_eq!(state.may_read(Local), MayRead::No(ReadError::Removed));
         state.set_quarantined(true);
-        assert_eq!(state.may_read(Local), MayRead::No(NoRead::Quarantined));
+        assert_eq!(state.may_read(Local), MayRead::No(ReadError::Quarantined));
     }
 
     #[test]
@@ -587,7 +578,7 @@ mod tests {
         state.record_commit_index(0);
         state.log_time.learn(1, 1);
         assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
-        assert_eq!(state.may_read(Linearizable), MayRead::No(NoRead::NoLeader));
+        assert_eq!(state.may_read(Linearizable), MayRead::No(ReadError::NotLeader { leader: None }));
     }
 
     #[test]
@@ -602,7 +593,10 @@ mod tests {
             (None, None),
             "openraft still calls itself leader"
         );
-        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::No(NoRead::NoLeader));
+        assert_eq!(
+            state.may_read(Consistency::Linearizable),
+            MayRead::No(ReadError::NotLeader { leader: None })
+        );
         let again = LeaderId { term: MINE.term + 2, node: ME };
         state.record_vote(again);
         state.record_applied(again);
@@ -616,7 +610,7 @@ mod tests {
         state.record_commit_index(0);
         state.log_time.learn(1, 1);
         state.readiness.set_stalled(true);
-        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::No(NoRead::Stalled));
+        assert_eq!(state.may_read(Consistency::Linearizable), MayRead::No(ReadError::Stalled));
         assert_eq!(state.may_read(Consistency::LinearizableOnLeader), MayRead::Now);
         assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
     }

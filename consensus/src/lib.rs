@@ -68,8 +68,7 @@ mod worker;
 pub use answer::{Committed, Pending};
 pub use config::{Acknowledge, ClusterConfig, Config, Origin, Seed, Timing};
 pub use error::{
-    LeaderHint, MembershipError, ProposeError, ReadError, RepairError, RotationError, SnapshotError,
-    StartError,
+    LeaderHint, MembershipError, ProposeError, ReadError, RepairError, SnapshotError, StartError,
 };
 pub use fatal::set_log_flush;
 pub use identity::{ClusterId, Identity, NodeId};
@@ -93,6 +92,6 @@ pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a
 
 pub use transport::{
     CONNECT_PAUSE_MAX, Connections, ForwardHandler, ForwardTarget, LocalNode, NoPeers, NodeIdentity, Peer,
-    PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture, Unreachable,
+    PeerCall, PeerResponseFuture, PeerTransport, Unreachable,
 };
 pub use view::View;

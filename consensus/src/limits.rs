@@ -35,7 +35,7 @@ pub const QUEUE_UNIT_BYTES: usize = 1024;
 
 /// The maximum number of times that the worker yields before it closes a batch. With 256 callers, the average
 /// batch has 205 commands with three yields, and 255 with eight. A single caller causes no yield.
-pub const GATHER_YIELDS_DEFAULT: u32 = 8;
+pub const GATHER_YIELDS_MAX: u32 = 8;
 
 /// How long a failing disk may keep a write waiting before its callers get an unknown outcome, unless configured otherwise.
 pub const STUCK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);

@@ -20,15 +20,14 @@ use crate::answer::Pending;
 use crate::clock;
 use crate::config::Config;
 use crate::error::{
-    LeaderHint, MembershipError, ProposeError, ReadError, RepairError, RotationError, SnapshotError,
-    StartError,
+    LeaderHint, MembershipError, ProposeError, ReadError, RepairError, SnapshotError, StartError,
 };
 use crate::fatal::{end_process, no_panic_in_task};
 use crate::host;
 use crate::identity::{Identity, NodeId};
 use crate::job::SmallCommand;
 use crate::keys::KeyRotator;
-use crate::leadership::{Consistency, MayRead, NoRead};
+use crate::leadership::{Consistency, MayRead};
 use crate::lease_keeper::{LeaseKeeper, for_one_entry};
 use crate::limits::LEASE_TTL_MIN;
 use crate::log_time::watch_clock;
@@ -127,11 +126,9 @@ impl Node {
         });
         let worker = Worker {
             node: node.clone(),
-            cluster: config.cluster,
             member: cluster.clone(),
             jobs,
             snapshots: snapshots.clone(),
-            gather_yields: config.gather_yields,
             stuck_timeout: config.stuck_timeout,
         };
         let (stop, stopping) = oneshot::channel();
@@ -292,12 +289,7 @@ impl Node {
                         return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time));
                     }
                     MayRead::AfterStepDown => cluster?.reads.wait_until_caught_up_after_step_down().await,
-                    MayRead::No(NoRead::Closed) => return Err(ReadError::Closed),
-                    MayRead::No(NoRead::Quarantined) => return Err(ReadError::Quarantined),
-                    MayRead::No(NoRead::Removed) => return Err(ReadError::Removed),
-                    MayRead::No(NoRead::Stalled) => return Err(ReadError::Stalled),
-                    MayRead::No(NoRead::NoLeader) => return Err(ReadError::NotLeader { leader: None }),
-                    MayRead::No(NoRead::NotCaughtUp) => return Err(ReadError::Unconfirmed),
+                    MayRead::No(error) => return Err(error),
                 }
             }
             Err(ReadError::Unconfirmed)
@@ -406,7 +398,7 @@ impl Node {
     /// Like [`read`](Self::read), but returns `None` if the read would have to wait or would fail.
     #[must_use]
     pub fn try_read(&self, consistency: Consistency) -> Option<View> {
-        (self.0.node.leadership_state.may_read(consistency) == MayRead::Now).then(|| self.local())
+        matches!(self.0.node.leadership_state.may_read(consistency), MayRead::Now).then(|| self.local())
     }
 
     /// Whether this node takes writes.
@@ -917,8 +909,8 @@ impl Node {
     /// steps happen by themselves.
     ///
     /// # Errors
-    /// [`RotationError`]; the node continues, under the old key or the new one.
-    pub fn rotate_storage_key(&self) -> BoxFuture<'_, Result<String, RotationError>> {
+    /// [`SnapshotError`]; the node continues, under the old key or the new one.
+    pub fn rotate_storage_key(&self) -> BoxFuture<'_, Result<String, SnapshotError>> {
         Box::pin(async move { self.0.keys.rotate().await })
     }
 

@@ -17,7 +17,8 @@ use vaylix_proto::Code;
 use crate::error::StartError;
 use crate::host;
 use crate::identity::ClusterId;
-use crate::raft::offline::{RaftContent, cluster_of, write_restored};
+use crate::raft::hard_state::HardState;
+use crate::raft::offline::{RaftContent, write_restored};
 
 /// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,9 +87,9 @@ pub fn restore(
         base_sequence: rebuilt.base.unwrap_or(0),
         replayed_entries: rebuilt.replayed,
     };
-    match cluster_of(&dir, &keyring) {
-        Some(cluster) => rebuilt.root.set_origin(origin(cluster, &restored).into()),
-        None => tracing::warn!(
+    match HardState::cluster(&dir, &keyring) {
+        Ok(Some(cluster)) => rebuilt.root.set_origin(origin(cluster, &restored).into()),
+        Ok(None) | Err(_) => tracing::warn!(
             "the source has no readable vote, so the new node cannot compare its data with an archive"
         ),
     }

@@ -81,13 +81,15 @@ pub(crate) fn channel() -> (Queue, Jobs) {
 }
 
 /// Adds a job with one command, and wakes the worker.
-fn push(mut enqueued: MutexGuard<'_, Enqueued>, job: Job) {
+fn push(mut enqueued: MutexGuard<'_, Enqueued>, job: Job) -> Pending {
+    let pending = job.answers.pending(0);
     enqueued.jobs.push_back(job);
     let worker = enqueued.worker.take();
     drop(enqueued);
     if let Some(worker) = worker {
         worker.wake();
     }
+    pending
 }
 
 impl Queue {
@@ -124,9 +126,9 @@ impl Queue {
             Ok(change) => change.by(author),
             Err(error) => return Some(Pending::refused(error)),
         };
-        let bytes = change.bytes();
-        let permits = self.shared.capacity.try_acquire_many(units(bytes)).ok()?;
-        Some(self.send(permits, &span, caller, Some(access_revision), change, bytes))
+        let job = Job::of_change(caller, Some(access_revision), change);
+        let permits = self.shared.capacity.try_acquire_many(job.units).ok()?;
+        Some(self.send(permits, &span, job))
     }
 
     /// Enqueues a small command if there is capacity now, if possible in the last job of its caller. `None`:
@@ -141,9 +143,7 @@ impl Queue {
         {
             return Some(pending);
         }
-        let (job, pending) = Job::of_command(command);
-        push(enqueued, job);
-        Some(pending)
+        Some(push(enqueued, Job::of_command(command)))
     }
 
     /// Counts a command that is about to be enqueued. `None` if the queue is closed.
@@ -194,9 +194,9 @@ impl Queue {
         access_revision: Option<u64>,
         change: Change,
     ) -> Pending {
-        let bytes = change.bytes();
-        match self.acquire(units(bytes)).await {
-            Ok(permits) => self.send(permits, within, caller, access_revision, change, bytes),
+        let job = Job::of_change(caller, access_revision, change);
+        match self.acquire(job.units).await {
+            Ok(permits) => self.send(permits, within, job),
             Err(_closed) => Pending::refused(ProposeError::Closed),
         }
     }
@@ -209,20 +209,10 @@ impl Queue {
         self.shared.capacity.acquire_many(units).await
     }
 
-    fn send(
-        &self,
-        permits: SemaphorePermit<'_>,
-        within: &Span,
-        caller: u64,
-        access_revision: Option<u64>,
-        change: Change,
-        bytes: usize,
-    ) -> Pending {
-        let job = Job::of_change(caller, access_revision, change, bytes, proposal_span(within));
-        let pending = job.answers.pending(0);
+    fn send(&self, permits: SemaphorePermit<'_>, within: &Span, mut job: Job) -> Pending {
+        job.span = proposal_span(within);
         let Some(enqueued) = self.enter(permits) else { return Pending::refused(ProposeError::Closed) };
-        push(enqueued, job);
-        pending
+        push(enqueued, job)
     }
 
     /// Rejects all further proposals; those that are enqueued are still served.

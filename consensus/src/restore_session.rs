@@ -4,7 +4,6 @@
 //! and a commit only after all parts, so a lost part cannot go unnoticed.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::OwnedMutexGuard;
@@ -154,11 +153,5 @@ impl RestoreSession {
             let change = Change::RestorePart { restore, part: 0, entries: Arc::default() };
             self.queue.commit(change).await.map(|_| ())
         })
-    }
-}
-
-impl fmt::Debug for RestoreSession {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RestoreSession").field("restore", &self.restore).field("parts", &self.parts).finish()
     }
 }

@@ -76,14 +76,8 @@ pub fn run<T: Send + 'static>(
 /// # Errors
 /// When no thread can be started.
 pub fn spawn_low(name: &str, work: Box<dyn FnOnce(&Throttle) + Send>) -> io::Result<()> {
-    let run = move || {
-        if let Err(error) = set_thread_niceness(NICENESS) {
-            tracing::debug!(%error, "cannot lower thread priority: background work runs at normal priority");
-        }
-        // The limit of a container can change while it runs.
-        work(&Throttle::begin(cgroup::cpu_limit(Path::new("/"))));
-    };
-    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
+    // The limit of a container can change while it runs.
+    spawn(name, NICENESS, Box::new(move || work(&Throttle::begin(cgroup::cpu_limit(Path::new("/"))))))
 }
 
 /// Runs `work` on a separate thread of the lowest priority: short work that a caller can do itself if it cannot wait
@@ -92,15 +86,17 @@ pub fn spawn_low(name: &str, work: Box<dyn FnOnce(&Throttle) + Send>) -> io::Res
 /// # Errors
 /// When no thread can be started.
 pub fn spawn_nicest(name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-    thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || {
-            if let Err(error) = set_thread_niceness(NICENESS_MAX) {
-                tracing::debug!(%error, "cannot lower thread priority");
-            }
-            work();
-        })
-        .map(drop)
+    spawn(name, NICENESS_MAX, work)
+}
+
+fn spawn(name: &str, niceness: i32, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+    let run = move || {
+        if let Err(error) = set_thread_niceness(niceness) {
+            tracing::debug!(%error, "cannot lower thread priority: background work runs at normal priority");
+        }
+        work();
+    };
+    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
 #[cfg(target_os = "linux")]

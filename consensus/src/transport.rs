@@ -4,8 +4,6 @@
 //! of that it exchanges the identities of the two sides, their [`NodeIdentity`]s. Whether the two belong together is decided
 //! here, by the [`RpcHandler`] of each side.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,11 +83,8 @@ impl From<ErrorReply> for Unreachable {
     }
 }
 
-/// A future of a transport that opens connections.
-pub type PreconnectFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
-
 /// The future of [`PeerTransport::call`]: the body of the peer's response.
-pub type PeerResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, Unreachable>> + Send + 'a>>;
+pub type PeerResponseFuture<'a> = BoxFuture<'a, Result<Bytes, Unreachable>>;
 
 /// Answers requests that followers pass on to this node as the leader. Their bodies are opaque to the consensus layer.
 pub type ForwardHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
@@ -151,7 +146,7 @@ pub trait PeerTransport: Send + Sync + 'static {
     /// Opens the connections to `peer` that votes, heartbeats and entries need, unless they are open, so that a change
     /// of leader does not wait for them. With `may_forward`, also opens that for forwarded requests. A connection that
     /// cannot be opened now is left to the next call.
-    fn preconnect<'a>(&'a self, peer: &'a Peer, may_forward: bool) -> PreconnectFuture<'a> {
+    fn preconnect<'a>(&'a self, peer: &'a Peer, may_forward: bool) -> BoxFuture<'a, ()> {
         let _ = (peer, may_forward);
         Box::pin(std::future::ready(()))
     }

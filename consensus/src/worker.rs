@@ -52,13 +52,14 @@ use vaylix_engine::state::Outcome;
 use vaylix_engine::wal::{Purpose, single_record_bytes};
 
 use crate::answer::{Answer, Committed};
-use crate::config::{Acknowledge, ClusterConfig};
+use crate::config::Acknowledge;
 use crate::error::ProposeError;
 use crate::fair_queue::FairQueue;
 use crate::job::{Job, commands};
 use crate::leadership::LeaderId;
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, FREEING_BATCH_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX,
+    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, FREEING_BATCH_BYTES_MAX, GATHER_YIELDS_MAX,
+    PARALLEL_APPEND_BYTES_MAX,
 };
 use crate::pace::{INTERVAL_MIN, Pace};
 use crate::parts::Parts;
@@ -74,12 +75,8 @@ pub(crate) struct Worker {
     pub(crate) jobs: Jobs,
     pub(crate) node: Arc<Parts>,
     pub(crate) snapshots: Arc<Snapshots>,
-    /// What a write waits for in a cluster; `None` for a standalone node.
-    pub(crate) cluster: Option<ClusterConfig>,
     /// This node as a cluster member; `None` for a standalone node.
     pub(crate) member: Option<Arc<Cluster>>,
-    /// The maximum number of yields before a batch is closed.
-    pub(crate) gather_yields: u32,
     /// How long a failing disk may keep a write waiting before its callers are told that its outcome is unknown. At this
     /// interval the worker also checks whether it is the disk that the write waits for.
     pub(crate) stuck_timeout: Duration,
@@ -155,7 +152,7 @@ impl Worker {
                 biased;
                 outcome = outcome => return Event::Ended(outcome),
                 // Another leader decides the outcome.
-                () = self.node.leadership_state.wait_until_lost(*leadership), if self.cluster.is_some() => {
+                () = self.node.leadership_state.wait_until_lost(*leadership), if self.member.is_some() => {
                     return Event::Ended(Err(ProposeError::OutcomeUnknown));
                 }
                 () = stop.wait(), if is_stuck => return Event::Abandoned,
@@ -186,7 +183,7 @@ impl Worker {
     fn expire(&self, entry: &mut InFlight) {
         let wal = self.node.wal.stats();
         let time_left = self.write_timeout().saturating_sub(wal.writing_for);
-        if wal.is_stuck || time_left.is_zero() || self.cluster.is_some() {
+        if wal.is_stuck || time_left.is_zero() || self.member.is_some() {
             self.fail(std::mem::take(&mut entry.jobs), &ProposeError::OutcomeUnknown);
         } else {
             let waited_seconds = entry.proposed_at.elapsed().as_secs();
@@ -200,7 +197,7 @@ impl Worker {
 
     /// Rejects a command that arrives while an entry is stuck: it did not happen.
     async fn refuse_while_stuck(&self, job: Job) {
-        let error = if self.cluster.is_some() && !self.node.wal.is_stuck() {
+        let error = if self.member.is_some() && !self.node.wal.is_stuck() {
             ProposeError::NoQuorum
         } else {
             let error = self.reserve_log_space(single_record_bytes(job.bytes), Purpose::Free).await.err();
@@ -234,7 +231,7 @@ impl Worker {
             return;
         }
         let begun = Instant::now();
-        for _ in 0..self.gather_yields {
+        for _ in 0..GATHER_YIELDS_MAX {
             tokio::task::yield_now().await;
             self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
             if waiting.len() >= enough {
@@ -412,14 +409,14 @@ impl Worker {
 
     /// How long callers wait for the disk and for other nodes.
     fn write_timeout(&self) -> Duration {
-        self.cluster.as_ref().map_or(self.stuck_timeout, |cluster| cluster.acknowledge_timeout)
+        self.member.as_ref().map_or(self.stuck_timeout, |cluster| cluster.local.config.acknowledge_timeout)
     }
 
     /// Whether every voter has the entry, if the configuration asks for that. Returns as soon as it is so or the
     /// deadline has passed.
     async fn is_replicated_to_all(&self, sequence: u64, deadline: Instant) -> bool {
-        match &self.cluster {
-            Some(ClusterConfig { acknowledge: Acknowledge::All, .. }) => {
+        match self.member.as_ref().map(|cluster| cluster.local.config.acknowledge) {
+            Some(Acknowledge::All) => {
                 timeout_at(deadline, wait_until_replicated_to_all(&self.node.raft, sequence)).await.is_ok()
                     && self.node.leadership_state.may_write().is_some()
             }
@@ -611,8 +608,7 @@ mod tests {
     fn an_entry_in_memory_is_not_larger_than_its_bytes() {
         let job = || {
             let change = Change::Proposed(Payload::Command(Command::Incr { key: "n".into() }), None);
-            let bytes = change.bytes();
-            Job::of_change(NODE_ITSELF, None, change, bytes, Span::none())
+            Job::of_change(NODE_ITSELF, None, change)
         };
         let jobs: Vec<_> = std::iter::repeat_with(job).take(BATCH_COMMANDS_MAX).collect();
         let bytes = encode(&jobs, None, 1, 0);

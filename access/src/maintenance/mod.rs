@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use vaylix_consensus::{BoxFuture, Repair, RotationError};
+use vaylix_consensus::{BoxFuture, Repair, SnapshotError};
 use vaylix_proto::{ErrorReply, OperationKind, Reply};
 
 use self::scrub::ScrubSummary;
@@ -71,8 +71,8 @@ impl Maintenance {
         let operation = Operation::audited(OperationKind::RotateStorageKey, "storage_key_rotation", &[]);
         caller.operate(operation, |gateway| async {
             gateway.node.rotate_storage_key().await.map_err(|error| match error {
-                RotationError::Storage(error) => errors::engine(error.code(), error).into(),
-                RotationError::Closed => errors::closed().into(),
+                SnapshotError::Storage(error) => errors::engine(error.code(), error).into(),
+                SnapshotError::Closed => errors::closed().into(),
             })
         })
     }

@@ -74,11 +74,7 @@ impl HardState {
         }
         let node = NodeId::new(stored.node).ok_or_else(|| unreadable("node 0".to_owned()))?;
         let vote =
-            stored.vote.map(
-                |StoredVote { term, node, committed }| {
-                    if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) }
-                },
-            );
+            stored.vote.map(|vote| Vote { committed: vote.committed, ..Vote::new(vote.term, vote.node) });
         Ok(Self { identity: Identity { node, cluster: ClusterId::from_bytes(stored.cluster) }, vote })
     }
 

@@ -20,7 +20,7 @@ use super::hard_state::HardState;
 use super::snapshot_file::{self, PreviousSnapshot};
 use crate::error::StartError;
 use crate::host;
-use crate::identity::{ClusterId, Identity};
+use crate::identity::Identity;
 
 /// Decodes the Raft parts of log records, snapshot headers and the vote for the engine.
 pub struct RaftContent;
@@ -44,11 +44,6 @@ impl Content for RaftContent {
     fn check_vote(&self, vote: &[u8]) -> Result<(), StorageError> {
         HardState::decode(vote).map(|_| ())
     }
-}
-
-/// The cluster of a node; `None` if its vote is missing or damaged.
-pub(crate) fn cluster_of(dir: &DataDir, keyring: &Keyring) -> Option<ClusterId> {
-    HardState::cluster(dir, keyring).ok()?
 }
 
 /// Fills a directory that holds nothing but a keyring: a new node that has applied everything up to the rebuilt state

@@ -86,9 +86,3 @@ impl<'de> Deserialize<'de> for Applied {
 /// The state in a snapshot: an immutable view, encoded only when it is written or sent.
 #[derive(Clone, Default)]
 pub(crate) struct Image(pub(crate) Option<StateView>);
-
-impl std::fmt::Debug for Image {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_some() { "Image(..)" } else { "Image(empty)" })
-    }
-}

@@ -20,7 +20,7 @@ use tokio_rustls::rustls::Error::InvalidCertificate;
 use vaylix_access::BoxFuture;
 use vaylix_access::peers::{
     CONNECT_PAUSE_MAX, Connections, LocalNode, NodeIdentity, Peer, PeerCall, PeerResponseFuture,
-    PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
+    PeerTransport, RpcHandler, Unreachable,
 };
 use vaylix_proto::frame::Compression;
 
@@ -256,7 +256,7 @@ impl PeerTransport for Transport {
         })
     }
 
-    fn preconnect<'a>(&'a self, peer: &'a Peer, may_forward: bool) -> PreconnectFuture<'a> {
+    fn preconnect<'a>(&'a self, peer: &'a Peer, may_forward: bool) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let forward = may_forward.then_some(Channel::Forward);
             for channel in [Channel::Control, Channel::Log].into_iter().chain(forward) {
