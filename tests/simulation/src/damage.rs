@@ -19,12 +19,10 @@ use vaylix_engine::scrub::Watch;
 use crate::clients::Operator;
 use crate::durable_files::{CrashMode, Files};
 use crate::nemesis::Nemesis;
-use crate::plan::{CrashPoint, FAULTY_TIME, pick};
+use crate::plan::{CrashPoint, FAULTY_TIME, FileFaults, pick};
 use crate::process::Process;
 use crate::world::{World, millis, name_of, seconds};
 
-/// Every third seed has episodes.
-const SEEDS_PER_DAMAGED_RUN: u64 = 3;
 const PAUSE_MAX_MS: u64 = 10_000;
 const DOWNTIME_MAX_MS: u64 = 3_000;
 /// Stands for the schedule of the verification.
@@ -74,7 +72,7 @@ struct MajorityVictim {
 impl Damage {
     pub(crate) fn new(world: &Arc<World>, operator: Arc<Operator>, seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed.rotate_left(32) ^ 0xDA);
-        let has_episodes = seed % SEEDS_PER_DAMAGED_RUN == SEEDS_PER_DAMAGED_RUN - 1;
+        let has_episodes = world.shape.file_faults == FileFaults::Damage;
         let next_at = if has_episodes { millis(rng.u64(..PAUSE_MAX_MS)) } else { FAULTY_TIME };
         Self { world: Arc::clone(world), operator, rng, next_at, episode: None }
     }
@@ -191,7 +189,9 @@ impl Damage {
         let mut content = files[name].to_vec();
         // A segment may end with zeros that were never written.
         let written = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-        let at = self.rng.usize(..written.next_multiple_of(SECTOR_BYTES).min(content.len()));
+        // The header of a segment is small, and has a repair of its own.
+        let end = pick(&mut self.rng, [SECTOR_BYTES, written, written]).next_multiple_of(SECTOR_BYTES);
+        let at = self.rng.usize(..end.min(content.len()));
         content[at] ^= 1 << self.rng.u8(..8);
         files.insert(name.into(), content.into());
         self.world.machine(node).has_damage = true;

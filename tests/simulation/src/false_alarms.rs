@@ -14,7 +14,7 @@ use vaylix_consensus::Node;
 use crate::damage::Findings;
 use crate::durable_files::Files;
 use crate::nemesis::Nemesis;
-use crate::plan::FAULTY_TIME;
+use crate::plan::{FAULTY_TIME, FileFaults};
 use crate::process::Process;
 use crate::world::{World, millis, name_of};
 
@@ -31,7 +31,8 @@ pub(crate) struct FalseAlarms {
 
 impl FalseAlarms {
     pub(crate) fn new(world: &Arc<World>, seed: u64) -> Self {
-        let next_at = if world.shape.has_false_alarms { Duration::ZERO } else { FAULTY_TIME };
+        let has_alarms = world.shape.file_faults == FileFaults::FalseAlarms;
+        let next_at = if has_alarms { Duration::ZERO } else { FAULTY_TIME };
         Self { world: Arc::clone(world), rng: Rng::with_seed(seed.rotate_left(32) ^ 0xFA), next_at }
     }
 

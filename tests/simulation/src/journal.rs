@@ -24,6 +24,7 @@ const TOO_STRICT_ASSERTIONS: [&str; 2] = [
 ];
 
 pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
+pub(crate) const UNREACHABLE_LEADER: &str = "an unreachable leader";
 
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
 pub(crate) const RARE_STATES: [(&str, &str); 19] = [
@@ -35,7 +36,7 @@ pub(crate) const RARE_STATES: [(&str, &str); 19] = [
     ("initial members that wait for their volumes", "none has a bootstrap file"),
     ("a leader that is not ready and hands over", "is not ready and has transferred leadership"),
     ("a stalled node", "this node is stalled"),
-    ("an unreachable leader", "cannot connect to this leader"),
+    (UNREACHABLE_LEADER, "cannot connect to this leader"),
     ("a stalled leader", "this leader is stalled"),
     ("a node on an old copy", "the data directory is an old copy"),
     ("a node beside old copies", "has applied writes that its leader lacks"),

@@ -14,7 +14,8 @@
 //! | `false_alarms` | adds stray files and fails reads, on nodes whose data is intact |
 //! | `old_copies` | restores machines from copies, at the end of a run |
 //!
-//! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly.
+//! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly. Under `cargo test`, tokio schedules
+//! tasks at random. So no test may rely on one run to reach a state or to find a planted bug.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::print_stdout, reason = "the summary of the runs is the result")]
@@ -44,7 +45,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
-use self::journal::RARE_STATES;
+use self::journal::{RARE_STATES, UNREACHABLE_LEADER};
 use self::plan::{Fault, Incident, Plan, Victim};
 use self::run::{Run, Summary};
 use self::world::seconds;
@@ -95,8 +96,11 @@ const BROKEN_LOG: &[&str] = &[
     " early",
 ];
 
-/// A search for a known fault gives up after so many runs.
+/// A search for a known fault or a rare state gives up after so many runs.
 const SEARCH_RUNS_MAX: u64 = 2_000;
+
+/// Each of these seeds is likely to reach what a script is written for.
+const SCRIPTED_SEEDS: Range<u64> = 1..21;
 
 const RUNS_PER_REPORT: u64 = 500;
 
@@ -141,18 +145,40 @@ fn expect_no_finding(seeds: Range<u64>, is_enough: impl Fn(&Summary) -> bool + S
     let (summary, failed) = run_seeds(seeds, None, is_enough);
     println!("{summary}");
     if let Some(run) = failed {
-        panic!("{run}");
+        panic!("{run}\nfor the whole journal: tests/simulation/run --seed SEED");
     }
     summary
 }
 
+/// Adds runs of these seeds until each state has been reached. Runs that miss a state say nothing about it.
+fn expect_states(states: &[&str], mut summary: Summary, mut seeds: Range<u64>, plan: impl Fn(u64) -> Plan) {
+    while let Some(state) = states.iter().find(|state| !summary.has_reached(state)) {
+        let seed = seeds.next().unwrap_or_else(|| panic!("no run has reached {state}"));
+        let run = Run::of_plan(plan(seed), None);
+        assert!(run.journal.finding.is_none(), "{run}");
+        summary.add(&run);
+    }
+}
+
+/// A bug that breaks safety can trip any check first, so the search continues until it trips an expected one.
 fn expect_finding(first_seed: u64, (fault, words): (InjectedFault, &[&str])) -> Summary {
     let (summary, failed) =
-        run_seeds(first_seed..first_seed + SEARCH_RUNS_MAX, Some(fault), |summary| summary.findings > 0);
-    let run = failed.unwrap_or_else(|| panic!("{fault:?} was not found in {summary}"));
-    let finding = run.journal.finding.as_deref().unwrap();
-    assert!(words.iter().any(|words| finding.contains(words)), "{fault:?} has another finding:\n{run}");
+        run_seeds(search_from(first_seed), Some(fault), |summary| summary.has_found(words));
+    assert!(summary.has_found(words), "{fault:?} was not found in {summary}");
+    if words == NO_PROGRESS {
+        expect_no_progress(fault, &failed.unwrap());
+    }
     summary
+}
+
+/// A bug that only stops progress explains no other finding.
+fn expect_no_progress(bug: InjectedFault, run: &Run) {
+    let finding = run.journal.finding.as_deref().unwrap();
+    assert!(NO_PROGRESS.iter().any(|words| finding.contains(words)), "{bug:?} has another finding: {run}");
+}
+
+fn search_from(first_seed: u64) -> Range<u64> {
+    first_seed..first_seed + SEARCH_RUNS_MAX
 }
 
 fn variable(name: &str) -> u64 {
@@ -166,8 +192,9 @@ fn fresh_seed() -> u64 {
 #[test]
 fn fixed_seeds_keep_all_promises() {
     let summary = expect_no_finding(FIXED_SEEDS, |_| false);
-    // The last states of the list take hours.
-    summary.expect_states(&RARE_STATES[..5]);
+    // The other states take too many runs without optimisation.
+    let states = RARE_STATES.map(|(state, _)| state);
+    expect_states(&states[..5], summary, FIXED_SEEDS.end..5 * FIXED_SEEDS.end, Plan::draw);
 }
 
 /// The others take too long without optimisation.
@@ -180,14 +207,12 @@ fn the_first_known_faults_are_found() {
 
 /// Checks that a cluster makes progress during these incidents, and that it makes none with the planted bug.
 fn expect_progress_unless(bug: InjectedFault, nodes: usize, incidents: &[Incident]) {
-    let run = Run::of_plan(Plan::scripted(nodes, incidents), None);
+    let run = Run::of_plan(Plan::scripted(SCRIPTED_SEEDS.start, nodes, incidents), None);
     assert!(run.journal.finding.is_none(), "{run}");
     // An election can end the outage by chance, so one seed may miss the bug.
-    let mut runs =
-        (1..=20).map(|seed| Run::of_plan(Plan { seed, ..Plan::scripted(nodes, incidents) }, Some(bug)));
+    let mut runs = SCRIPTED_SEEDS.map(|seed| Run::of_plan(Plan::scripted(seed, nodes, incidents), Some(bug)));
     let run = runs.find(|run| run.journal.finding.is_some()).expect("no seed finds the bug");
-    let finding = run.journal.finding.as_deref().unwrap_or_default();
-    assert!(NO_PROGRESS.iter().any(|words| finding.contains(words)), "{bug:?} was not found:\n{run}");
+    expect_no_progress(bug, &run);
 }
 
 #[test]
@@ -207,9 +232,8 @@ fn leadership_leaves_a_closed_zone_although_a_voter_cannot_report_it() {
     let [transfer, zone] = plan::closed_zone(seconds(10));
     // At least one of these two is outside the zone.
     let cut = |places| Incident { victim: Victim::LowestIds(1), fault: Fault::CutFrom(places), ..zone };
-    let run = Run::of_plan(Plan::scripted(5, &[transfer, zone, cut(1), cut(2)]), None);
-    assert!(run.journal.finding.is_none(), "{run}");
-    assert!(run.journal.counts.contains_key("an unreachable leader"), "{run}");
+    let plan = |seed| Plan::scripted(seed, 5, &[transfer, zone, cut(1), cut(2)]);
+    expect_states(&[UNREACHABLE_LEADER], Summary::default(), SCRIPTED_SEEDS, plan);
 }
 
 #[test]
@@ -218,7 +242,8 @@ fn fresh_seeds_keep_all_promises() {
     let first = fresh_seed();
     println!("seeds from {first}");
     let time = seconds(3_600 * variable("VAYLIX_SIMULATION_HOURS"));
-    expect_no_finding(first..u64::MAX, |summary| summary.simulated >= time).expect_states(&RARE_STATES);
+    let summary = expect_no_finding(first..u64::MAX, |summary| summary.simulated >= time);
+    expect_states(&RARE_STATES.map(|(state, _)| state), summary, search_from(fresh_seed()), Plan::draw);
 }
 
 #[test]

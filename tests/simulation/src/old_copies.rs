@@ -20,7 +20,7 @@ const OBSERVED_TIME: Duration = seconds(8);
 pub(crate) fn restore(world: &Arc<World>, nemesis: &mut Nemesis) {
     let mut victims: Vec<_> = world.nodes().collect();
     world.rng().shuffle(&mut victims);
-    if world.rng().u8(..4) == 0 {
+    if world.rng().bool() {
         victims.truncate(1);
     }
     let mut copies = Vec::new();

@@ -42,8 +42,16 @@ pub(crate) struct Shape {
     pub(crate) snapshot_log_bytes: u64,
     /// Whether the clocks of a minority, the nodes below `nodes / 2`, may jump.
     pub(crate) has_bad_clocks: bool,
-    /// Whether nodes keep older snapshots, and meet stray files and failed reads. Such runs have no damage.
-    pub(crate) has_false_alarms: bool,
+    pub(crate) file_faults: FileFaults,
+}
+
+/// What happens to files, beside the incidents. A run has one kind, because false alarms need intact data.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum FileFaults {
+    None,
+    /// Nodes keep older snapshots, and meet stray files and failed reads.
+    FalseAlarms,
+    Damage,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -148,7 +156,11 @@ impl Plan {
             segment_bytes: pick(rng, [4 << 10, 32 << 10]),
             snapshot_log_bytes: pick(rng, [2 << 10, 2 << 10, 16 << 10, 256 << 10]),
             has_bad_clocks: rng.u8(..4) == 0,
-            has_false_alarms: seed % 3 == 1,
+            file_faults: match seed % 3 {
+                0 => FileFaults::None,
+                1 => FileFaults::FalseAlarms,
+                _ => FileFaults::Damage,
+            },
         };
         let pause_max_ms = pick(rng, [4_000, 10_000, 25_000]);
         let mut incidents = Vec::new();
@@ -173,15 +185,21 @@ impl Plan {
             }
             at += millis(rng.u64(..pause_max_ms));
         }
-        let ends_with_old_copies = rng.u8(..3) == 0;
+        let ends_with_old_copies = rng.bool();
         if shape.nodes == 5 && rng.u8(..3) == 0 {
             incidents.extend(closed_zone(millis(rng.u64(5_000..90_000))));
+        }
+        if rng.bool() {
+            incidents.extend(interrupted_installation(rng, incidents.len()));
+        }
+        if rng.bool() {
+            incidents.extend(interrupted_removal(rng, shape));
         }
         Self { seed, shape, incidents, ends_with_old_copies }
     }
 
     /// A run on fast machines with false alarms, and with no other faults than these.
-    pub(crate) fn scripted(nodes: usize, incidents: &[Incident]) -> Self {
+    pub(crate) fn scripted(seed: u64, nodes: usize, incidents: &[Incident]) -> Self {
         let shape = Shape {
             nodes,
             step: millis(20),
@@ -192,9 +210,9 @@ impl Plan {
             segment_bytes: 32 << 10,
             snapshot_log_bytes: 256 << 10,
             has_bad_clocks: false,
-            has_false_alarms: true,
+            file_faults: FileFaults::FalseAlarms,
         };
-        Self { seed: 1, shape, incidents: incidents.to_vec(), ends_with_old_copies: false }
+        Self { seed, shape, incidents: incidents.to_vec(), ends_with_old_copies: false }
     }
 }
 
@@ -208,6 +226,41 @@ pub(crate) fn closed_zone(at: Duration) -> [Incident; 2] {
             fault: Fault::ClosedZone,
             lasts: seconds(40),
         },
+    ]
+}
+
+/// An isolated leader fills its window, while its successor purges a shorter log. It then gets a snapshot, and
+/// crashes before it has truncated its own log. `first` is the number of the first of these incidents.
+fn interrupted_installation(rng: &mut Rng, first: usize) -> [Incident; 5] {
+    let at = millis(rng.u64(5_000..110_000));
+    let lasts = millis(6_000);
+    let snapshot = |after| Incident {
+        at: at + after,
+        victim: Victim::All,
+        fault: Fault::Snapshot,
+        lasts: Duration::ZERO,
+    };
+    // A truncation begins with the file of the next segment.
+    let crash = Fault::Crash(CrashMode::PowerLoss, CrashPoint::OnDisk { file: "next", changes: 0 });
+    [
+        Incident { at, victim: Victim::Leader, fault: Fault::Isolated, lasts },
+        Incident { at, victim: Victim::Leader, fault: Fault::Load, lasts: LOAD_TIME },
+        snapshot(millis(1_200)),
+        snapshot(millis(2_000)),
+        Incident { at: at + lasts, victim: Victim::SameAs(first), fault: crash, lasts: millis(500) },
+    ]
+}
+
+/// A leader crashes while it removes a member. Slow links prolong the joint configuration.
+fn interrupted_removal(rng: &mut Rng, shape: Shape) -> [Incident; 3] {
+    // The operator acts once a second, so the crash meets any step of the removal.
+    let at = millis(rng.u64(5_000..110_000));
+    let lasts = millis(3_000);
+    let crash = Fault::Crash(CrashMode::Killed, CrashPoint::Now);
+    [
+        Incident { at, victim: Victim::Leader, fault: Fault::Delayed(millis(250)), lasts },
+        Incident { at, victim: Victim::Node(rng.usize(..shape.nodes)), fault: Fault::Leaves, lasts },
+        Incident { at: at + millis(1_700), victim: Victim::Leader, fault: crash, lasts },
     ]
 }
 

@@ -26,7 +26,7 @@ use crate::durable_files::{self, CrashMode, Files};
 use crate::false_alarms::fail_reads;
 use crate::journal::as_speaker;
 use crate::network::Transport;
-use crate::plan::CrashPoint;
+use crate::plan::{CrashPoint, FileFaults};
 use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
 
 /// The default of `--replication-ack-timeout-ms`.
@@ -106,7 +106,11 @@ impl Process {
                 ..wal::Config::default()
             },
             snapshot_log_bytes: Some(shape.snapshot_log_bytes),
-            pitr: if shape.has_false_alarms { SHORT_RETENTION } else { Retention::NONE },
+            pitr: if shape.file_faults == FileFaults::FalseAlarms {
+                SHORT_RETENTION
+            } else {
+                Retention::NONE
+            },
             cluster: Some(ClusterConfig {
                 joins: false,
                 rejoins_after_damage: true,

@@ -72,15 +72,14 @@ impl Run {
     }
 }
 
-/// The finding, and how to see it again.
+/// The finding comes first, because CI cuts long output short.
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Plan { seed, shape, .. } = &self.plan;
         let lines = &self.journal.lines;
-        writeln!(f, "{}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"))?;
-        writeln!(f, "{shape:?}")?;
         writeln!(f, "seed {seed}: {}", self.journal.finding.as_deref().unwrap_or("no finding"))?;
-        write!(f, "for the whole journal: tests/simulation/run --seed {seed}")
+        writeln!(f, "{shape:?}")?;
+        write!(f, "{}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"))
     }
 }
 
@@ -89,20 +88,22 @@ pub(crate) struct Summary {
     pub(crate) runs: u64,
     pub(crate) simulated: Duration,
     counts: BTreeMap<&'static str, u64>,
-    pub(crate) findings: u64,
+    findings: Vec<String>,
 }
 
 impl Summary {
-    /// Runs that miss a state say nothing about it.
-    pub(crate) fn expect_states(&self, states: &[(&str, &str)]) {
-        for (state, _) in states {
-            assert!(self.counts.contains_key(state), "no run has reached {state}");
-        }
+    pub(crate) fn has_reached(&self, state: &str) -> bool {
+        self.counts.contains_key(state)
+    }
+
+    /// Whether a finding has one of these phrases.
+    pub(crate) fn has_found(&self, phrases: &[&str]) -> bool {
+        self.findings.iter().any(|finding| phrases.iter().any(|phrase| finding.contains(phrase)))
     }
 
     pub(crate) fn add(&mut self, run: &Run) {
         self.runs += 1;
-        self.findings += u64::from(run.journal.finding.is_some());
+        self.findings.extend(run.journal.finding.clone());
         self.simulated += run.simulated;
         for (what, count) in &run.journal.counts {
             *self.counts.entry(what).or_default() += count;
@@ -113,7 +114,7 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated.as_secs_f64() / 3_600.0;
-        write!(f, "{} runs, {hours:.2} simulated hours, {} findings", self.runs, self.findings)?;
+        write!(f, "{} runs, {hours:.2} simulated hours, {} findings", self.runs, self.findings.len())?;
         self.counts.iter().try_for_each(|(what, count)| write!(f, "\n{count:10} {what}"))
     }
 }
