@@ -257,7 +257,7 @@ impl LogStore {
     }
 
     /// As [`read_entries`](Self::read_entries). If more entries are wanted than one read returns, starts the next read.
-    async fn read_for_follower(&mut self, from: u64, to: u64) -> Result<Vec<Entry>> {
+    pub(super) async fn read_sequentially(&mut self, from: u64, to: u64) -> Result<Vec<Entry>> {
         let vote = self.shared.leadership_state.last_vote();
         let entries = match self.read_ahead.take(vote, from, to).await {
             Some(entries) => entries,
@@ -360,7 +360,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// [placeholder](codec::placeholder), which the network refuses to send. openraft then asks again, until it learns
     /// that the log begins after the damage.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>> {
-        match self.read_for_follower(start, end).await {
+        match self.read_sequentially(start, end).await {
             Err(error) if self.report_damage(codec::sequence(start).get(), &error) => {
                 let last = self.wal.last_id().ok_or(error)?;
                 Ok(vec![codec::placeholder(LogId::new(codec::log_id(&last).leader_id, start))])

@@ -75,7 +75,7 @@ impl StoreBuilder<TypeConfig, SkipPurged, FillGaps, TempDir> for InTempDir {
             u64::MAX,
         )
         .unwrap();
-        let state_machine = StateMachine::new(Arc::new(applied_state), store.wal);
+        let state_machine = StateMachine::new(Arc::new(applied_state), log_store.clone());
         Ok((temp, SkipPurged(log_store), FillGaps { inner: state_machine, next: 0 }))
     }
 }

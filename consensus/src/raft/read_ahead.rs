@@ -1,4 +1,4 @@
-//! Reads the next entries for a follower that is far behind, while it stores the previous ones.
+//! Reads the next entries of the log while a follower stores the previous ones, or this node applies them.
 
 use tokio::task::JoinHandle;
 

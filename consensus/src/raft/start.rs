@@ -12,7 +12,7 @@ use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
-use vaylix_engine::wal::{self, Wal};
+use vaylix_engine::wal::{self, VerifiedLog, Wal};
 use vaylix_engine::{set_aside, snapshot, vote};
 use vaylix_proto::Code;
 
@@ -75,7 +75,7 @@ pub(crate) async fn start(
     let found = &recovery.wal;
     let log_store =
         LogStore::new(dir.clone(), keyring.clone(), wal.clone(), hard_state, leadership_state.clone(), found);
-    let state_machine = StateMachine::new(applied_state.clone(), wal.clone());
+    let state_machine = StateMachine::new(applied_state.clone(), log_store.clone());
     let raft_config = Arc::new(match &config.cluster {
         Some(_) => member_config(config.timing),
         None => raft_config(config.timing),
@@ -250,31 +250,25 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         leadership_state.record_vote(LeaderId::from(vote.leader_id));
     }
     let log_bytes_max = config.snapshot_log_bytes.unwrap_or(u64::MAX);
-    let previous_snapshot =
-        if config.pitr.keeps_any() { PreviousSnapshot::Kept } else { PreviousSnapshot::Replaced };
+    let previous = if config.pitr.keeps_any() { PreviousSnapshot::Kept } else { PreviousSnapshot::Replaced };
     tracker.begin("loading the snapshot");
-    let applied_state = AppliedState::recover(
-        node,
-        leadership_state.clone(),
-        dir.clone(),
-        keyring.clone(),
-        previous_snapshot,
-        log_bytes_max,
-    )?;
+    let (log, applied_state) = VerifiedLog::read_during(&dir, &keyring, covered, || {
+        let leadership = leadership_state.clone();
+        AppliedState::recover(node, leadership, dir.clone(), keyring.clone(), previous, log_bytes_max)
+            .inspect(|_| tracker.begin("reading the log"))
+    })?;
     applied_state.reader().history().set_bytes_max(config.watch_history_bytes);
     applied_state.reader().history().set_durable(config.has_durable_history);
     let snapshot_index = applied_state.applied_record_index();
-    tracker.begin("reading the log");
+    if stored.is_none() {
+        require_fresh(&dir, log.found())?;
+    }
+    require_no_gap(&dir, log.found(), snapshot_index)?;
     // A snapshot may free space. A follower needs this callback: unlike the leader's worker, it does not ask
     // for a snapshot when the log has no space.
     let snapshot_due = applied_state.snapshot_due.clone();
     let log_config = wal::Config { on_disk_full: Arc::new(move || snapshot_due.notify_one()), ..config.wal };
-    let (wal, mut found) = Wal::open_if(&dir, log_config, keyring.clone(), covered, |found| {
-        if stored.is_none() {
-            require_fresh(&dir, found)?;
-        }
-        require_no_gap(&dir, found, snapshot_index)
-    })?;
+    let (wal, mut found) = Wal::open_verified(&dir, log_config, keyring.clone(), log)?;
     if stored.is_none() {
         hard_state.store(&dir, &keyring)?;
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
@@ -489,8 +483,8 @@ mod tests {
         assert!(!leadership_state.are_reads_open(), "but not that no other node leads");
 
         let node = hard_state.identity.node.get();
-        let state_machine = StateMachine::new(applied_state.clone(), wal.clone());
         let log_store = LogStore::new(dir, keyring, wal, hard_state, leadership_state.clone(), &recovery.wal);
+        let state_machine = StateMachine::new(applied_state.clone(), log_store.clone());
         let raft_config = openraft::Config { enable_elect: false, ..raft_config(config.timing) };
         let network = Network(Arc::new(PeerReplicators::new(Arc::new(NoPeers), applied_state.clone())));
         let raft = Raft::new(node, Arc::new(raft_config), network, log_store, state_machine).await.unwrap();

@@ -12,17 +12,16 @@ use openraft::storage::RaftStateMachine;
 use openraft::{LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StoredMembership};
 use parking_lot::Mutex;
 use tracing::Span;
-use vaylix_engine::wal::Wal;
 
 use super::applied_state::{AppliedState, Meta, Stored};
 use super::codec::{self, Entry};
+use super::log_store::LogStore;
 use super::{Applied, Image, Member, TypeConfig, storage_error};
 use crate::host;
-use crate::limits::LOG_READ_BYTES_MAX;
 
 pub(crate) struct StateMachine {
     applied_state: Arc<AppliedState>,
-    wal: Wal,
+    log: LogStore,
     /// The last snapshot that openraft knows of.
     reported: Arc<Mutex<Option<LogId<u64>>>>,
 }
@@ -30,9 +29,9 @@ pub(crate) struct StateMachine {
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 
 impl StateMachine {
-    pub(crate) fn new(applied_state: Arc<AppliedState>, wal: Wal) -> Self {
+    pub(crate) fn new(applied_state: Arc<AppliedState>, log: LogStore) -> Self {
         let reported = applied_state.stored().and_then(|stored| stored.meta.last_log_id);
-        Self { applied_state, wal, reported: Arc::new(Mutex::new(reported)) }
+        Self { applied_state, log, reported: Arc::new(Mutex::new(reported)) }
     }
 
     /// A child span of the entry's proposal; disabled if the proposal is not traced.
@@ -45,29 +44,17 @@ impl StateMachine {
             target: "span.apply", parent: &within, "apply", log.index = codec::sequence(index).get()
         )
     }
-}
 
-/// Reads back, in chunks, the batches that a [`codec::placeholder`] stands for.
-struct LogContent<'a> {
-    wal: &'a Wal,
-    /// The entries that were read ahead.
-    entries: VecDeque<Entry>,
-}
-
-impl LogContent<'_> {
-    async fn load(&mut self, entry: &Entry) -> Result<Entry> {
-        if self.entries.front().is_none_or(|next| next.log_id != entry.log_id) {
-            let (wal, from) = (self.wal.clone(), codec::sequence(entry.log_id.index).get());
-            self.entries = blocking(move || {
-                let records =
-                    wal.read(from, u64::MAX, LOG_READ_BYTES_MAX).map_err(storage_error::read_logs)?;
-                let entries = records.into_iter().map(codec::to_entry);
-                entries.collect::<std::result::Result<_, _>>().map_err(storage_error::read_logs)
-            })
-            .await?;
+    /// Reads the batch that a [`codec::placeholder`] stands for. `chunk` keeps the entries that were read with
+    /// it, which end before the index `end`.
+    async fn load(&mut self, entry: &Entry, chunk: &mut VecDeque<Entry>, end: u64) -> Result<Entry> {
+        if chunk.front().is_none_or(|next| next.log_id != entry.log_id) {
+            *chunk = self.log.read_sequentially(entry.log_id.index, end).await?.into();
+            // A chunk that was read ahead takes no wait, and heartbeats need this thread too.
+            tokio::task::yield_now().await;
         }
         let missing = || io::Error::other(format!("log entry {} is gone", entry.log_id));
-        let found = self.entries.pop_front().filter(|found| found.log_id == entry.log_id);
+        let found = chunk.pop_front().filter(|found| found.log_id == entry.log_id);
         found.ok_or_else(|| storage_error::read_logs(missing()))
     }
 }
@@ -88,13 +75,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut applied: Vec<Applied> = Vec::new();
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        let end = entries.last().map_or(0, |last| last.log_id.index + 1);
+        let mut chunk = VecDeque::new();
         // Only the entries in the worker's window have callers who wait. The other answers are freed at once:
         // a follower that catches up, or a start, applies many entries in one call.
-        let mut content = LogContent { wal: &self.wal, entries: VecDeque::new() };
+        let mut applied = Vec::new();
         for entry in entries {
             self.applied_state.apply_pause.wait_until_over().await;
-            let entry = if codec::lacks_content(&entry) { content.load(&entry).await? } else { entry };
+            let entry =
+                if codec::lacks_content(&entry) { self.load(&entry, &mut chunk, end).await? } else { entry };
             // The span ends when the entry is applied.
             let _span = self.apply_span(&entry);
             #[cfg(feature = "simulation")]

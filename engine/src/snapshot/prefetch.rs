@@ -12,7 +12,7 @@ use super::Reader;
 use crate::progress::Progress;
 
 /// The chunks that may be ready before the caller needs them.
-const CHUNKS_AHEAD_MAX: usize = 2;
+const CHUNKS_AHEAD_MAX: usize = 8;
 
 /// The content of a snapshot.
 pub(super) struct Content {

@@ -70,7 +70,7 @@ pub use frame::{BODY_BYTES_MAX, single_record_bytes};
 pub(crate) use purge_marker::{KIND as PURGE_MARKER, load as load_purge_marker};
 pub use read_only::{ReadOnlyLog, SegmentInfo};
 pub use record::{Record, RecordId};
-pub use recovery::{Recovery, TornTail};
+pub use recovery::{Recovery, TornTail, VerifiedLog};
 pub use reserve::{Purpose, ReserveCompletion};
 pub use scrub::DamagedSegment;
 pub use shared::Completion;
@@ -138,23 +138,22 @@ impl Wal {
         keyring: Arc<Keyring>,
         covered: u64,
     ) -> Result<(Self, Recovery)> {
-        Self::open_if(dir, config, keyring, covered, |_| Ok(()))
+        let verified = VerifiedLog::read(dir, &keyring, covered)?;
+        Self::open_verified(dir, config, keyring, verified)
     }
 
-    /// The same if `check` accepts the log. It is called when everything has been read and verified and nothing has
-    /// been changed yet.
+    /// The second half of opening a log: repairs what a crash has left, and begins a segment.
     ///
     /// # Errors
-    /// As [`Wal::open`], and those of `check`.
-    pub fn open_if(
+    /// As [`Wal::open`].
+    pub fn open_verified(
         dir: &DataDir,
         config: Config,
         keyring: Arc<Keyring>,
-        covered: u64,
-        check: impl FnOnce(&Recovery) -> Result<()>,
+        verified: VerifiedLog,
     ) -> Result<(Self, Recovery)> {
         let Opened { mut log, next_number, marker_number, empty_segment, recovery } =
-            recovery::open(dir, &config, &keyring, covered, check)?;
+            recovery::open(dir, &config, &keyring, verified)?;
         let supersedes = empty_segment.as_ref().is_some_and(|empty_segment| empty_segment.header.supersedes);
         let header =
             Header::new(next_number, log.next().unwrap_or(FIRST_INDEX), log.last, supersedes, &keyring)?;

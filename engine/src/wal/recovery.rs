@@ -184,26 +184,56 @@ pub(super) struct RecoveryPlan {
     next_number: u64,
 }
 
-/// Opens the log of the directory. Closed segments wholly at or below `covered` are not read. `check` is called last,
-/// before anything is changed.
-pub(super) fn open(
-    dir: &DataDir,
-    config: &Config,
-    keyring: &Keyring,
-    covered: u64,
-    check: impl FnOnce(&Recovery) -> Result<()>,
-) -> Result<Opened> {
-    let mut outline = Outline::default();
-    let plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |record| {
-        outline.push(record);
-        Ok(())
-    })?;
+/// A log that has been read and verified. Nothing on disk has changed yet.
+pub struct VerifiedLog {
+    plan: RecoveryPlan,
+    outline: Outline,
+}
+
+impl VerifiedLog {
+    /// Closed segments wholly at or below `covered` are not read.
+    pub(super) fn read(dir: &DataDir, keyring: &Keyring, covered: u64) -> Result<Self> {
+        let mut outline = Outline::default();
+        let plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |record| {
+            outline.push(record);
+            Ok(())
+        })?;
+        Ok(Self { plan, outline })
+    }
+
+    /// Reads the log after the record `covered` on a second thread, while this one runs `work`.
+    ///
+    /// # Errors
+    /// That of `work`; otherwise as [`Wal::open`](super::Wal::open).
+    pub fn read_during<T>(
+        dir: &DataDir,
+        keyring: &Keyring,
+        covered: u64,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<(Self, T)> {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("wal-read".into());
+            let reading = thread.spawn_scoped(scope, || Self::read(dir, keyring, covered))?;
+            let done = work()?;
+            Ok((reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?, done))
+        })
+    }
+
+    /// Where the log begins and ends. The terms of unread segments are not known yet.
+    #[must_use]
+    pub fn found(&self) -> &Recovery {
+        &self.plan.recovery
+    }
+}
+
+/// Repairs what a crash has left.
+pub(super) fn open(dir: &DataDir, config: &Config, keyring: &Keyring, log: VerifiedLog) -> Result<Opened> {
+    let VerifiedLog { plan, mut outline } = log;
     let RecoveryPlan { is_new, classified, mut recovery, leftovers, marker_number, next_number, .. } = plan;
     let ClassifiedSegments { live, obsolete, .. } = classified;
     let (unread, damage) = TermIndex::find(recovery.purged, &live);
     recovery.unread = unread;
     recovery.unknown_up_to = damage.as_ref().map(|damage| damage.up_to);
-    check(&recovery)?;
     if let Some(term_index::Damage { up_to, error }) = damage {
         let condition = if error.is_io() { "cannot be read" } else { "is damaged" };
         tracing::error!(
