@@ -370,8 +370,9 @@ impl<R: Read> Image<R> {
     /// The history that leads to `view`, if its keys are kept.
     fn past(&mut self, view: &StateView, key_mode: KeyMode) -> Result<Option<Past>, DecodeError> {
         let (floor, records_floor) = (self.u64()?, self.u64()?);
-        let (mut stored, mut last) = (Vec::new(), floor.saturating_add(1));
-        for _ in 0..self.u64()? {
+        reject_if(floor > view.revision, "the history begins after the state")?;
+        let mut last = floor.saturating_add(1);
+        let mut stored = (0..self.u64()?).map(|_| -> Result<_, DecodeError> {
             let (revision, [cause]) = (self.u64()?, self.array()?);
             reject_if(revision < last || revision > view.revision, "events are not in order")?;
             last = revision;
@@ -386,20 +387,17 @@ impl<R: Read> Image<R> {
                     self.key(len)?.into()
                 }
             };
-            stored.extend((key_mode == KeyMode::Keep).then_some(StoredEvent {
-                revision,
-                cause,
-                key,
-                previous,
-            }));
+            Ok(StoredEvent { revision, cause, key, previous })
+        });
+        if key_mode == KeyMode::Count {
+            return stored.try_for_each(|event| event.map(drop)).map(|()| None);
         }
-        reject_if(floor > view.revision, "the history begins after the state")?;
-        let events = Past::link(stored, &view.keys);
+        let events = Past::link(stored, floor, &view.keys)?;
         if events.is_none() {
             // The state is whole without it.
             tracing::error!("the history in a snapshot does not lead to its keys, and is left out");
         }
-        Ok(events.filter(|_| key_mode == KeyMode::Keep).map(|events| Past { floor, records_floor, events }))
+        Ok(events.map(|events| Past { floor, records_floor, events }))
     }
 
     fn text(&mut self, len: u32, problem: &'static str) -> Result<ByteString, DecodeError> {

@@ -21,13 +21,6 @@ use super::view::StateView;
 /// Number of shards. With a few million keys, each has some ten thousand.
 const SHARDS: usize = 256;
 
-/// The number of keys that are prefetched together.
-pub const PREFETCH_KEYS_MAX: usize = 32;
-
-/// One item for each prefetched key. A prefetch takes each step of a lookup for all keys in one short loop,
-/// so that the CPU overlaps the cache misses. Merging the loops would serialize them again.
-pub(super) type Group<T> = arrayvec::ArrayVec<T, PREFETCH_KEYS_MAX>;
-
 /// The entries by key, expired ones included.
 pub(super) struct Index {
     hasher: RandomState,
@@ -245,7 +238,11 @@ impl Index {
             base_revision: keys.base_revision(),
         };
         let mut tables: Vec<_> = std::iter::repeat_with(table).take(SHARDS).collect();
-        for entry in keys.iter() {
+        let mut ahead = keys.iter();
+        for (position, entry) in keys.iter().enumerate() {
+            if position % PREFETCH_KEYS_MAX == 0 {
+                ahead.by_ref().take(PREFETCH_KEYS_MAX).for_each(Entry::prefetch);
+            }
             let hash = self.hash(entry.key_bytes());
             tables[shard_of(hash)]
                 .entries

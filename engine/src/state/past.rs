@@ -40,18 +40,49 @@ pub(super) struct StoredEvent {
 
 impl Past {
     /// The events of a snapshot with these keys, the oldest first. None if they do not lead to the keys.
-    pub(super) fn link(stored: Vec<StoredEvent>, keys: &Keyspace) -> Option<VecDeque<Event>> {
-        let (mut events, mut later) = (VecDeque::with_capacity(stored.len()), HashMap::new());
-        for StoredEvent { revision, cause, key, previous } in stored.into_iter().rev() {
-            let present = keys.get(&key).cloned();
-            let current = later.insert(key, previous.clone()).unwrap_or(present);
-            let is_end = matches!(cause, Cause::Deleted | Cause::Expired | Cause::LeaseEnded);
-            let fits =
-                current.as_ref().map_or(is_end && previous.is_some(), |entry| entry.modified() == revision);
-            events.push_front(fits.then_some(Event { revision, cause, current, previous })?);
+    ///
+    /// Most events are the last of their key. Their entries are found by revision, which takes far fewer cache
+    /// misses than a search of the tree. A revision has at most one event for each key.
+    pub(super) fn link<E>(
+        stored: impl Iterator<Item = Result<StoredEvent, E>>,
+        floor: u64,
+        keys: &Keyspace,
+    ) -> Result<Option<VecDeque<Event>>, E> {
+        let mut recent: Vec<_> = keys
+            .iter()
+            .map(|entry| (entry.modified(), entry))
+            .filter(|(modified, _)| *modified > floor)
+            .collect();
+        // The sort is stable, so the entries of a revision stay in the order of their keys.
+        recent.sort_by_key(|(modified, _)| *modified);
+        let mut events = VecDeque::new();
+        // By key, the positions of the events that wait for the previous entry of a later one.
+        let mut unlinked = HashMap::new();
+        let mut fits = true;
+        for event in stored {
+            let StoredEvent { revision, cause, key, previous } = event?;
+            if let Some(earlier) = unlinked.remove(&key) {
+                fits &= link_to(&mut events[earlier], previous.as_ref());
+            }
+            let found = recent.binary_search_by(|(modified, entry)| {
+                modified.cmp(&revision).then_with(|| entry.key_bytes().cmp(&key))
+            });
+            let current = found.ok().map(|at| recent[at].1.clone());
+            if current.is_none() {
+                unlinked.insert(key, events.len());
+            }
+            events.push_back(Event { revision, cause, current, previous });
         }
-        Some(events)
+        fits &= unlinked.into_iter().all(|(key, last)| link_to(&mut events[last], keys.get(key)));
+        Ok(fits.then_some(events))
     }
+}
+
+/// Sets the entry after an event. Returns whether the event can have led to it.
+fn link_to(event: &mut Event, current: Option<&Entry>) -> bool {
+    event.current = current.cloned();
+    let is_end = matches!(event.cause, Cause::Deleted | Cause::Expired | Cause::LeaseEnded);
+    current.map_or(is_end && event.previous.is_some(), |entry| entry.modified() == event.revision)
 }
 
 /// The keys of a span that have changed since a revision, each with its entry at that revision.

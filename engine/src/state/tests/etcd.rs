@@ -168,6 +168,22 @@ fn a_snapshot_gets_each_key_once_in_the_order_of_revisions_and_the_last_deletion
 }
 
 #[test]
+fn a_history_that_does_not_lead_to_the_keys_is_left_out() {
+    let mut fixture = recording();
+    for key in ["a", "a", "a", "b"] {
+        steps(&mut fixture, vec![put(key, "1", 0)]).unwrap();
+    }
+    let is_kept_without = |missing| {
+        let mut view = fixture.state.root().with_history(fixture.state.reader().history());
+        std::sync::Arc::make_mut(view.past.as_mut().unwrap()).events.remove(missing);
+        let mut image = Vec::new();
+        view.encode(&mut image).unwrap();
+        StateView::decode(&image[..]).unwrap().past.is_some()
+    };
+    assert_eq!([1, 2, usize::MAX].map(is_kept_without), [false, false, true]);
+}
+
+#[test]
 fn a_compaction_travels_with_a_snapshot() {
     let mut fixture = recording();
     let mut revisions = Vec::new();
