@@ -49,10 +49,8 @@ enum Stage {
 }
 
 impl Pending {
-    fn new(
-        AuthorizedRequest { authorized, context }: AuthorizedRequest,
-        answer: vaylix_consensus::Pending,
-    ) -> Self {
+    fn new(admitted: AuthorizedRequest, answer: vaylix_consensus::Pending) -> Self {
+        let AuthorizedRequest { authorized, context } = admitted;
         Self { authorized, context: Some(context), stage: Stage::Proposed(answer) }
     }
 }
@@ -86,11 +84,12 @@ impl Gateway {
             return Some(Ok(pong(message.as_ref())));
         }
         let view = self.view_now(authorized.linearizable)?;
-        if is_point_read(&authorized.command) {
+        let is_point = is_point_read(&authorized.command);
+        if is_point {
             self.recorder.counters.increment(Metric::FastReads);
         }
         let mut budget = ReadBudget::bytes(self.server_info.frame_len_max);
-        let answer = if is_range_read(&authorized.command) {
+        let answer = if !is_point && is_range_read(&authorized.command) {
             let root = view.reader.try_root()?;
             query(&root, authorized, view.now_ms, &mut budget.with_keys_examined(KEYS_INLINE_MAX))
         } else {
@@ -117,7 +116,7 @@ impl Gateway {
 
     /// The view for a read of this client, if it is available without waiting.
     pub(crate) fn view_now_for(&self, client: &ClientContext, linearizable: bool) -> Option<View> {
-        let linearizable = linearizable || client.has_linearizable_reads();
+        let linearizable = linearizable || client.linearizable_reads;
         match client.read_time_ms {
             Some(time_ms) if !linearizable && self.node.is_caught_up() => {
                 Some(View { reader: self.reader.clone(), now_ms: self.reader.now(time_ms) })
@@ -134,7 +133,7 @@ impl Gateway {
     ) -> Result<View, ErrorReply> {
         match self.view_now_for(client, linearizable) {
             Some(view) => Ok(view),
-            None => self.view(linearizable || client.has_linearizable_reads()).await,
+            None => self.view(linearizable || client.linearizable_reads).await,
         }
     }
 

@@ -359,7 +359,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         };
         let (context, has_writes) = (context.within(span), self.replies.has_writes());
         let action = self.session.decide(&request, context, self.clock.received_at, now, has_writes);
-        if !matches!(action, Action::Forward(_)) || self.forwarded.is_full() {
+        if !self.forwarded.is_empty() && (!matches!(action, Action::Forward(_)) || self.forwarded.is_full()) {
             self.forward().await?;
         }
         let answer = match self.try_execute(&request, action) {
@@ -622,12 +622,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Takes the answers that have come together with the one just taken. Writes of one batch are answered
     /// one after the other by another thread: letting it finish saves a system call for each.
     async fn collect(&mut self) -> Result<(), End> {
+        let gateway = &self.server.gateway;
         let mut has_yielded = false;
         while let (Some(write), outbox) = self.replies.parts() {
             if outbox.has_backlog() {
                 break;
             }
-            match now_or_never(self.server.gateway.finish(write)).await {
+            match poll_fn(|context| Poll::Ready(pin!(gateway.finish(write)).poll(context))).await {
                 Poll::Ready(answer) => self.replies.finish_write(answer)?,
                 Poll::Pending if has_yielded => break,
                 Poll::Pending => {
@@ -769,10 +770,4 @@ where
         output
     })
     .await
-}
-
-/// The result of `work` if it takes no waiting.
-async fn now_or_never<F: Future>(work: F) -> Poll<F::Output> {
-    let mut work = pin!(work);
-    poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await
 }

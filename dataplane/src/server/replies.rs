@@ -161,7 +161,7 @@ impl Outbox {
         let id = answer.request_id();
         let revision = self.read_revision.map(|read| answer.revision().unwrap_or(read));
         let mut answer = answer.complete();
-        if body_len(&answer) > self.body_len_max() {
+        if answer.is_err() && body_len(&answer) > self.body_len_max() {
             // The message of the error does not fit, but code and name may. Otherwise the encoder refuses the frame.
             answer = answer.map_err(|error| ErrorReply { message: Text::new(), ..error });
         }

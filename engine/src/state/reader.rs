@@ -278,6 +278,9 @@ impl Reader {
         now_ms: u64,
         budget: &mut ReadBudget,
     ) -> Result<Option<Reply>, Exceeded> {
+        if let Command::Get { key } = command {
+            return Ok(Some(self.get(key, now_ms).map_or(Reply::NotFound, Reply::Value)));
+        }
         let now_ms = self.now(now_ms);
         if let Command::MGet { keys } = command {
             budget.take_bytes(4)?;

@@ -8,7 +8,6 @@
 //! Branches store the bounds between their children by value, each as short as possible. They also store the
 //! size of each child, so the size of any range of keys takes logarithmic time.
 
-use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Bound;
 use std::slice;
@@ -565,7 +564,7 @@ fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
 }
 
 fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
-    entries.binary_search_by(|entry| -> Ordering { entry.key_bytes().cmp(key) })
+    entries.binary_search_by(|entry| entry.key_bytes().cmp(key))
 }
 
 /// The shortest fence between two neighbours.

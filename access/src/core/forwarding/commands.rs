@@ -151,7 +151,7 @@ impl Gateway {
                 login: self.forwarded_login(client).ok()??,
                 commands: commands.iter().map(WireCommand::of).collect::<Option<_>>()?,
                 timeout_ms: time_max.as_millis().try_into().unwrap_or(u64::MAX),
-                linearizable: client.has_linearizable_reads(),
+                linearizable: client.linearizable_reads,
                 explained_denials: client.explained_denials,
                 names_control_plane: client.listener() == Listener::ControlPlane,
                 message: client.message.as_deref().map(str::to_owned),

@@ -174,7 +174,7 @@ impl Gateway {
             identity: identity.cloned(),
             revision,
             kind,
-            linearizable: client.has_linearizable_reads(),
+            linearizable: client.linearizable_reads,
             write: None,
             needs,
             message: client.message.clone(),
@@ -187,7 +187,7 @@ impl Gateway {
     /// Whether a request needs the newest state, and this node may lack it. Linearizable reads need that
     /// state, and so do writes at a node that considers itself the leader.
     pub(crate) fn may_refuse_wrongly(&self, client: &ClientContext, is_for_leader: bool) -> bool {
-        let is_owed = if is_for_leader { self.node.is_leader() } else { client.has_linearizable_reads() };
+        let is_owed = if is_for_leader { self.node.is_leader() } else { client.linearizable_reads };
         is_owed && self.node.try_read(Consistency::Linearizable).is_none()
     }
 

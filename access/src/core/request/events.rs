@@ -44,7 +44,7 @@ impl Entry {
     }
 
     /// Writes the audit events of the request.
-    pub(super) fn record(mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
+    pub(super) fn record(&mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
         if let Some(span) = &self.span {
             finish(span, result);
         }

@@ -178,10 +178,6 @@ impl ClientContext {
         self.explained_denials = true;
     }
 
-    pub(crate) fn has_linearizable_reads(&self) -> bool {
-        self.linearizable_reads
-    }
-
     pub(crate) fn peer(&self) -> SocketAddr {
         self.info.connection.peer
     }
@@ -670,7 +666,7 @@ impl RequestContext {
 impl Drop for RequestContext {
     /// The client has gone before an answer was known.
     fn drop(&mut self) {
-        if let Some(entry) = self.0.take() {
+        if let Some(mut entry) = self.0.take() {
             let latency = entry.begun.elapsed();
             entry.record(&Err(errors::outcome_unknown()), latency);
         }
@@ -741,7 +737,7 @@ impl AuditedResponse {
     }
 
     fn record(&mut self) {
-        if let Some(entry) = self.entry.take() {
+        if let Some(mut entry) = self.entry.take() {
             entry.record(&self.result, Duration::from_nanos(self.latency_ns));
         }
     }
