@@ -21,6 +21,13 @@ use super::view::StateView;
 /// Number of shards. With a few million keys, each has some ten thousand.
 const SHARDS: usize = 256;
 
+/// The number of keys that are prefetched together.
+pub const PREFETCH_KEYS_MAX: usize = 32;
+
+/// One item for each prefetched key. A prefetch takes each step of a lookup for all keys in one short loop,
+/// so that the CPU overlaps the cache misses. Merging the loops would serialize them again.
+pub(super) type Group<T> = arrayvec::ArrayVec<T, PREFETCH_KEYS_MAX>;
+
 /// The entries by key, expired ones included.
 pub(super) struct Index {
     hasher: RandomState,
