@@ -42,7 +42,7 @@ impl DefaultReads {
         config.connection.credentials = cluster.login().cloned();
         if self.is_in_outage
             && !is_confirmed_anywhere(&config, command).await
-            && let Some((reply, node)) = read_locally(config.clone(), cluster.at(), command).await
+            && let Some((reply, node)) = read_locally(config.clone(), cluster, command).await
         {
             return (Ok(Ok(reply)), Some(node));
         }
@@ -56,7 +56,7 @@ impl DefaultReads {
         }
         if is_unconfirmed(&response, cluster)
             && !is_under_lock()
-            && let Some((reply, node)) = read_locally(config, cluster.at(), command).await
+            && let Some((reply, node)) = read_locally(config, cluster, command).await
         {
             self.is_in_outage = true;
             return (Ok(Ok(reply)), Some(node));
@@ -101,24 +101,25 @@ async fn is_confirmed_anywhere(config: &ClusterConfig, command: &Command) -> boo
     probes.join_all().await.iter().any(|result| matches!(result, Ok(Some(_))))
 }
 
-/// Reads a follower's state. A former leader refuses local reads of keys.
+/// Reads the state of a follower in the session's cluster. A former leader refuses local reads of keys.
 async fn read_locally(
     mut config: ClusterConfig,
-    last: &Endpoint,
+    session: &Cluster,
     command: &Command,
 ) -> Option<(Reply, Endpoint)> {
     config.connection.linearizable_reads = false;
     // The first server decides which cluster the new connection accepts.
-    config.seeds.sort_by_key(|seed| seed != last);
+    config.seeds.sort_by_key(|seed| seed != session.at());
     // This read waits for no election, only for servers that hang.
     config.deadline /= 2;
-    read(config, command.clone()).await
+    let (reply, source) = read(config, command.clone()).await?;
+    (source.id() == session.id()).then(|| (reply, source.at().clone()))
 }
 
 /// Reads on a new connection. After a failure, the caller reports the error of the linearizable read.
-async fn read(config: ClusterConfig, command: Command) -> Option<(Reply, Endpoint)> {
+async fn read(config: ClusterConfig, command: Command) -> Option<(Reply, Cluster)> {
     let mut cluster = Cluster::connect(config).await.ok()?;
     cluster.log_in().await.ok()?.ok()?;
     let reply = cluster.call(&command).await.ok()?.ok()?;
-    Some((reply, cluster.at().clone()))
+    Some((reply, cluster))
 }

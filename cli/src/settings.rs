@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_local_unless_asked_otherwise() {
+    fn reads_are_linearizable_unless_asked_otherwise() {
         let linearizable = |arguments: &[&str], environment| {
             resolve(arguments, environment).unwrap().cluster.connection.linearizable_reads
         };

@@ -1,5 +1,7 @@
 //! Reads of the control plane and of `vaylix-client` on nodes that may be behind.
 
+use std::io::Write as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use vaylix_proto::{Command, Reply};
@@ -10,7 +12,7 @@ use vaylix_testkit::outcome::{outcome, outcome_with_input};
 use vaylix_testkit::process::Process;
 use vaylix_testkit::stall::Stall;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
-use vaylix_testkit::{binary, http, session};
+use vaylix_testkit::{Server, binary, http, session};
 
 use crate::support::{Cluster, LONG_ACK_TIMEOUT, STABLE_ELECTIONS, TIMEOUT, until};
 
@@ -195,6 +197,32 @@ fn without_a_quorum_only_a_follower_answers_and_only_by_default() {
             "{script:?}"
         );
     });
+}
+
+#[test]
+fn a_read_does_not_fall_back_to_another_cluster() {
+    let [mut own, mut other] = ["production", "staging"].map(|value| {
+        let server = Server::start(&[]).unwrap();
+        assert_eq!(call(&server, "PUT", "/v1/keys/k?raw", value).0, 200);
+        server
+    });
+    let url = format!("vaylix://{},{}", own.address(), other.address());
+    let mut command = session::command(&["--url", &url, "--exit-on-error"]).unwrap();
+    command.stdin(Stdio::piped());
+    let mut script = Process::spawn(command).unwrap();
+    let mut input = script.take_stdin().unwrap();
+    let next_value = || {
+        std::iter::from_fn(|| script.next_line().unwrap())
+            .find(|line| line == "production" || line == "staging")
+    };
+    input.write_all(b"get k\n").unwrap();
+    // On an overloaded machine, the client may skip the first server.
+    let connected = if next_value().unwrap() == "production" { &mut own } else { &mut other };
+    connected.kill().unwrap();
+    input.write_all(b"get k\n").unwrap();
+    drop(input);
+    assert_eq!(next_value(), None);
+    assert_eq!(script.wait().unwrap().code(), Some(1));
 }
 
 #[test]

@@ -220,6 +220,13 @@ impl Cluster {
         &self.at
     }
 
+    /// The id of the cluster whose servers this client accepts; none with one seed, or until a server has
+    /// named it.
+    #[must_use]
+    pub fn id(&self) -> Option<[u8; 16]> {
+        self.members.generation().cluster
+    }
+
     /// The revision of the last answer: see [`Connection::revision`].
     #[must_use]
     pub fn revision(&self) -> u64 {
