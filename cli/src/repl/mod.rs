@@ -16,7 +16,7 @@ use vaylix_proto::text::Joiner;
 
 use crate::error::Error;
 use crate::input::Event;
-use crate::output::print_error;
+use crate::output::{print_error, warn};
 use helper::Helper;
 
 /// A line editor with history.
@@ -73,7 +73,17 @@ impl Prompt {
             };
             self.editor.set_helper(Some(helper));
             match self.editor.readline(prompt) {
-                Ok(text) => self.pasted.extend(text.split('\n').flat_map(|line| self.joiner.push(line))),
+                Ok(text) => {
+                    // Text that was pasted by accident can contain lines that are commands.
+                    if !self.joiner.is_open()
+                        && completion::unknown_word(&text).is_some()
+                        && let Some((first, _)) = text.trim().split_once('\n')
+                    {
+                        warn("client.session", "the pasted lines were not run: the first is not a command")?;
+                        return Ok(first.to_owned());
+                    }
+                    self.pasted.extend(text.split('\n').flat_map(|line| self.joiner.push(line)));
+                }
                 // Ctrl-C discards a typed line, and ends the session only on an empty one.
                 Err(ReadlineError::Interrupted) if matches!(self.editor.helper(), Some(Helper::Command { has_text }) if has_text.get()) =>
                     {}

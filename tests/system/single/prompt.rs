@@ -51,6 +51,19 @@ fn an_unknown_command_is_reported_and_ctrl_c_exits_only_on_an_empty_line() {
 }
 
 #[test]
+fn pasted_lines_run_only_if_the_first_is_a_command() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let server = Server::start(&[]).unwrap();
+    let paste = |text: &str| type_lines(&server, &[&format!("\x1b[200~{text}\x1b[201~")]);
+    paste("incr k\n# a comment\nincr k");
+    let shown = paste("To remove the key, run:\ndel k");
+    assert_eq!(get(&server, "k").as_deref(), Some(&b"2"[..]));
+    assert!(shown.contains("were not run") && shown.contains("CMD-002"), "{shown}");
+}
+
+#[test]
 fn a_transaction_is_typed_line_by_line() {
     if !skip::can_run(skip::TERMINAL) {
         return;
