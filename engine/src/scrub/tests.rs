@@ -507,3 +507,19 @@ fn no_damage_is_found_on_an_intact_node_under_load() {
     let (_, observer) = node.scrub();
     assert!(observer.findings.is_empty(), "{:?}", observer.findings);
 }
+
+#[test]
+fn a_segment_of_purged_and_superseded_records_is_no_finding_before_its_removal() {
+    let mut node = Node::start();
+    node.append_records(2);
+    node.take_snapshot();
+    node.append(1, 3);
+    node.wal.truncate_from(3).unwrap();
+    node.append_records(1);
+    let path = node.path("wal/1-3.wal");
+    let content = fs::read(&path).unwrap();
+    node.wal.purge_to(id(2, 2)).unwrap();
+    fs::write(&path, content).unwrap();
+    let (_, observer) = node.scrub();
+    assert!(observer.findings.is_empty(), "{:?}", observer.findings);
+}

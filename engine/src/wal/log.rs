@@ -14,6 +14,8 @@ use crate::error::Result;
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) start: u64,
+    /// The record before `start`, as the header names it.
+    pub(super) previous: Option<RecordId>,
     /// The last live record; `None` while there is none.
     pub(super) last: Option<u64>,
     /// Whether the file has records after the last live one, which a later segment supersedes.
@@ -186,8 +188,8 @@ impl Log {
         superseded
     }
 
-    /// Removes the records up to and including `up_to`. Returns the closed segments that contain no others.
-    pub(super) fn purge(&mut self, up_to: RecordId) -> Vec<Segment> {
+    /// Removes the records up to and including `up_to`.
+    pub(super) fn purge(&mut self, up_to: RecordId) {
         self.purged = Some(up_to);
         self.outline.keep(up_to.index.saturating_add(1), u64::MAX);
         if self.last.is_none_or(|last| last.index <= up_to.index) {
@@ -198,11 +200,13 @@ impl Log {
         while self.tail.front().is_some_and(|front| front.id.index <= up_to.index) {
             self.pop_front();
         }
-        let mut purged = Vec::new();
-        while self.segments.len() > 1 && self.segments[0].last.is_none_or(|last| last <= up_to.index) {
-            purged.extend(self.segments.pop_front());
-        }
-        purged
+    }
+
+    /// Removes the oldest segment if it is closed and all its records are purged or superseded.
+    pub(super) fn pop_purged(&mut self) -> Option<Segment> {
+        let purged = self.purged?.index;
+        let is_closed = self.segments.len() > 1;
+        self.segments.pop_front_if(|oldest| is_closed && oldest.last <= Some(purged))
     }
 
     /// The active segment.

@@ -143,10 +143,12 @@ impl LiveSegment {
     pub(super) fn into_segment(self) -> Segment {
         let Self { found, key, scanned: Scanned { last, live_last, end, frame_positions, .. } } = self;
         let has_superseded = live_last != last;
-        let (start, last) = (found.header.start, live_last.map(|last| last.index));
+        let Header { start, previous, .. } = found.header;
+        let last = live_last.map(|last| last.index);
         Segment {
             path: found.path,
             start,
+            previous,
             last,
             has_superseded,
             end,

@@ -293,9 +293,10 @@ impl UnconfirmedFinding {
 fn is_transitional(header: &Header, name: Name, known: &[Header], purged: u64) -> bool {
     let is_purged = matches!(name, Name::Closed { end, .. } if end <= purged);
     let is_newer = known.iter().all(|known| known.number < header.number);
+    let first_live = header.start.max(purged + 1);
     let is_superseded = known
         .iter()
-        .any(|known| known.supersedes && known.number > header.number && known.start <= header.start);
+        .any(|known| known.supersedes && known.number > header.number && known.start <= first_live);
     // One without records is removed after its successor has been created.
     let is_replaced = matches!(name, Name::Active { .. })
         && known.iter().any(|known| known.number > header.number && known.start == header.start);

@@ -713,6 +713,10 @@ impl Writer {
 
     /// Removes obsolete files, durably. After an error, the rest is removed with the next ones.
     fn delete_obsolete_files(&mut self) -> Result<()> {
+        // Besides a purge, a truncation or a rotation can leave a closed segment without live records.
+        while let Some(segment) = self.shared.state.lock().log.pop_purged() {
+            self.obsolete_files.push_back((segment.path, segment.has_superseded));
+        }
         let disk = self.dir.disk();
         let mut unsynced = false;
         while let Some((path, has_superseded)) = self.obsolete_files.front() {
@@ -734,8 +738,11 @@ impl Writer {
         let Some(wanted) = index.checked_sub(1) else { return Ok(None) };
         let source = {
             let log = &self.shared.state.lock().log;
-            // A repair closes a damaged segment, whose last record may be unreadable.
-            if let Some(known) = log.purged.into_iter().chain(log.last).find(|id| id.index == wanted) {
+            // The last record of a damaged segment may be unreadable.
+            let ends = log.segments.iter().filter_map(|segment| segment.previous);
+            if let Some(known) =
+                log.purged.into_iter().chain(log.last).chain(ends).find(|id| id.index == wanted)
+            {
                 return Ok(Some(known));
             }
             log.source(wanted, index, 0)?
@@ -831,8 +838,7 @@ impl Writer {
                 outcome => outcome?,
             }
         }
-        let purged = self.shared.state.lock().log.purge(up_to);
-        self.obsolete_files.extend(purged.into_iter().map(|segment| (segment.path, segment.has_superseded)));
+        self.shared.state.lock().log.purge(up_to);
         self.delete_obsolete_files()?;
         if self.needs_retry() {
             self.top_up();
@@ -1041,6 +1047,7 @@ impl Active {
         Segment {
             path: self.file.path().to_owned(),
             start: self.start,
+            previous: self.previous,
             last: None,
             has_superseded: false,
             end: self.end,

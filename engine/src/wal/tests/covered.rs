@@ -321,3 +321,41 @@ fn a_covered_segment_that_was_cut_at_a_frame_is_detected() {
     assert_eq!(wal.read(79, 80, 1).unwrap()[0].id, ids[78]);
     assert_eq!(wal.read(81, 82, 1).unwrap()[0].id, ids[80]);
 }
+
+#[test]
+fn a_truncation_right_after_a_damaged_segment_does_not_read_it() {
+    let fixture = fixture();
+    let written = write_log_of_many_terms(&fixture);
+    let path = fixture.path().join("wal/41-80.wal");
+    let mut content = fs::read(&path).unwrap();
+    *content.last_mut().unwrap() ^= 1;
+    fs::write(&path, content).unwrap();
+    let (wal, _) = open_covered(&fixture, 80).unwrap();
+    // The second truncation replaces a segment that this process has created.
+    for term in [100, 101] {
+        wal.truncate_from(81).unwrap();
+        assert_eq!(wal.last_id(), Some(written[79].id));
+        append(&wal, vec![record_of(term, 81, 50)]).unwrap();
+    }
+    wal.close().unwrap();
+    let (wal, _) = open_covered(&fixture, 80).unwrap();
+    assert_eq!(wal.read(81, u64::MAX, usize::MAX).unwrap(), [record_of(101, 81, 50)]);
+}
+
+/// No purge would remove such a segment, so a repair could not either.
+#[test]
+fn a_damaged_segment_is_removed_when_a_truncation_leaves_only_purged_records_in_it() {
+    let fixture = fixture();
+    let log = fixture.open();
+    log.append(records(1..=4));
+    log.wal.purge_to(id(1, 2)).unwrap();
+    let path = fixture.path().join("wal/active-1.wal");
+    let mut content = fs::read(&path).unwrap();
+    content[20] ^= 1;
+    fs::write(&path, content).unwrap();
+    log.wal.truncate_from(3).unwrap();
+    assert_eq!(segment_names(fixture.path()), ["active-3.wal"]);
+    log.append(vec![record_of(2, 3, 50)]);
+    drop(log);
+    assert_eq!(fixture.open().all(), [record_of(2, 3, 50)]);
+}
