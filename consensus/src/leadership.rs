@@ -25,7 +25,6 @@ use tokio::time::Instant;
 
 use crate::entry_trace::EntryTraces;
 use crate::error::ReadError;
-use crate::incoming_snapshot::IncomingSnapshot;
 use crate::leader_contact::LeaderContact;
 use crate::log_time::LogTime;
 use crate::readiness::Readiness;
@@ -82,7 +81,6 @@ pub(crate) struct LeadershipState {
     holds_leadership: AtomicBool,
     serving: AtomicBool,
     facts: Mutex<LeadershipFacts>,
-    reads_open: watch::Sender<bool>,
     leadership: watch::Sender<Option<LeaderId>>,
     /// When this node lost its leadership, until it catches up or leads again. `is_stale_after_step_down`
     /// mirrors whether this is set, for readers that must not wait for a lock.
@@ -112,8 +110,6 @@ pub(crate) struct LeadershipState {
     write_pauses: watch::Sender<usize>,
     /// Held from the last check of `write_pauses` until openraft has the entry.
     proposing: tokio::sync::Mutex<()>,
-    /// The snapshot from the leader that is being stored.
-    pub(crate) incoming_snapshot: IncomingSnapshot,
     pub(crate) log_time: LogTime,
     /// The entries in flight, for tracing.
     pub(crate) entry_traces: EntryTraces,
@@ -335,10 +331,9 @@ impl LeadershipState {
         self.serving.load(Ordering::Acquire)
     }
 
-    /// Returns as soon as reads are open.
-    pub(crate) async fn wait_until_reads_open(&self) {
-        let mut reads_open = self.reads_open.subscribe();
-        reads_open.wait_for(|open| *open).await.expect("the sender lives as long as `self`");
+    /// Returns when this node may write. The reads of an only voter are open by then.
+    pub(crate) async fn wait_until_leader(&self) {
+        self.watch_leadership().wait_for(Option::is_some).await.expect("the sender lives as long as `self`");
     }
 
     /// Watches since when this node has been a former leader that has not caught up with the next one. It may have been
@@ -472,7 +467,6 @@ impl LeadershipState {
         }
         self.are_reads_open.store(reads_open, Ordering::Release);
         self.leadership.send_if_modified(|was| std::mem::replace(was, leadership) != leadership);
-        self.reads_open.send_if_modified(|was| std::mem::replace(was, reads_open) != reads_open);
     }
 }
 

@@ -37,7 +37,6 @@ mod fatal;
 mod fault_injection;
 pub mod host;
 mod identity;
-mod incoming_snapshot;
 mod job;
 mod keys;
 mod leader_contact;

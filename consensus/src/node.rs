@@ -602,11 +602,7 @@ impl Node {
 
     /// Returns when this node is leader.
     pub fn wait_until_leader(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let mut leadership = self.0.node.leadership_state.watch_leadership();
-            // The sender lives as long as the node.
-            drop(leadership.wait_for(Option::is_some).await);
-        })
+        Box::pin(self.0.node.leadership_state.wait_until_leader())
     }
 
     /// Whether this node of a cluster has a log, or has ever voted.

@@ -285,7 +285,7 @@ fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
     }
     let Some(segment) = node.wal.damaged_segment(finding) else { return Remedy::Operator };
     let is_to_be_purged = !segment.can_be_skipped;
-    if !is_to_be_purged && segment.closed_end.is_some_and(|end| end <= covered(node)) {
+    if !is_to_be_purged && segment.closed_end.is_some_and(|end| end <= node.applied_state.stored_index()) {
         return Remedy::KeepHistory { advice: SEGMENT_ADVICE };
     }
     // The log holds history, which is deleted only if it is certainly damaged.
@@ -293,11 +293,6 @@ fn remedy(node: &Parts, finding: &StorageError) -> Remedy {
         return Remedy::Operator;
     }
     Remedy::Repair(DamagedFile::Segment { start: segment.start, is_to_be_purged })
-}
-
-/// The last record that the snapshot on disk covers.
-fn covered(node: &Parts) -> u64 {
-    node.applied_state.stored().map_or(0, |stored| stored.record_index())
 }
 
 /// Repairs what the last verification has found. One failure does not keep the other files from their repair.
@@ -375,7 +370,7 @@ async fn replace_segment(
         }
         sleep(APPLY_POLL_INTERVAL).await;
     };
-    if covered(node) < last {
+    if node.applied_state.stored_index() < last {
         snapshots.rewrite(false).await?;
     }
     if is_to_be_purged {

@@ -243,7 +243,7 @@ impl Snapshots {
     }
 
     async fn skip_damage(&self, damaged: u64) -> Result<(), SnapshotError> {
-        let covered = || self.node.applied_state.stored().map_or(0, |stored| stored.record_index());
+        let covered = || self.node.applied_state.stored_index();
         // openraft purges only what a snapshot covers.
         if covered() < damaged {
             self.take().await?;
@@ -320,7 +320,7 @@ impl Snapshots {
     /// the older snapshots that the log no longer continues.
     pub(crate) async fn purge_damaged(&self, last: u64) -> Result<(), RepairError> {
         let _guard = self.lock.lock().await;
-        let covered = self.node.applied_state.stored().map_or(0, |stored| stored.record_index());
+        let covered = self.node.applied_state.stored_index();
         let reported = tokio::time::timeout(REPORT_TIME_MAX, raft::report_snapshot(&self.node.raft, covered));
         reported.await.map_err(|_elapsed| RepairError::NotPurged)??;
         raft::purge(&self.node.raft, last).await?;
@@ -383,7 +383,7 @@ impl Snapshots {
         let (applied_state, view) = (self.node.applied_state.clone(), view.clone());
         let work = move |throttle: &Throttle| {
             let factor = || if is_urgent { 0.0 } else { applied_state.throttle_factor() };
-            applied_state.store_throttled(&view, || throttle.pause_if_busy(factor()))
+            applied_state.store(&view, || throttle.pause_if_busy(factor()))
         };
         throttle::run("vaylix-snapshot", work).await.map_err(|error| {
             // The thread did not start, or panicked, and has not counted this failure.

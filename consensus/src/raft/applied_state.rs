@@ -42,6 +42,7 @@ use crate::status::{KeyStatus, SnapshotCounts};
 
 /// openraft's description of a snapshot, with our types.
 pub(crate) type Meta = SnapshotMeta<u64, Member>;
+type Snapshot = openraft::Snapshot<super::TypeConfig>;
 
 /// A snapshot is written without throttling once the log has grown by this part (1/2) beyond the size at which it was
 /// due. So the log stays below twice that size if such a snapshot takes no longer than the log takes to grow by the
@@ -86,8 +87,8 @@ pub(crate) struct AppliedState {
     is_applying_costly_entry: AtomicBool,
     /// Wakes the snapshot task.
     pub(crate) snapshot_due: Arc<Notify>,
-    /// The view that is being sent to a node, or whose transfer was interrupted.
-    outgoing: Mutex<Option<OutgoingSnapshot>>,
+    /// The view that is being sent to a node, or whose transfer was interrupted, and since when.
+    outgoing: Mutex<Option<(Snapshot, Instant)>>,
     /// Whether the state is known to be wrong.
     pub(crate) quarantine: Quarantine,
     lacks_snapshot_space: AtomicBool,
@@ -113,13 +114,6 @@ pub(crate) struct Stored {
     pub(crate) info: Info,
 }
 
-/// A view for nodes that are too far behind for the log.
-struct OutgoingSnapshot {
-    meta: Meta,
-    root: StateView,
-    made: Instant,
-}
-
 /// A consistent view of the state with its position in the log.
 pub(crate) struct View {
     pub(crate) meta: Meta,
@@ -142,7 +136,6 @@ impl AppliedState {
         let mut stored = None;
         if let Some((meta, root, info)) = snapshot_file::load(&dir, &keyring)? {
             state.replace(root);
-            leadership_state.incoming_snapshot.record_stored(record_index(&meta));
             stored = Some(Stored { meta, info });
         }
         let (last_applied, membership) = match &stored {
@@ -434,6 +427,11 @@ impl AppliedState {
         due_log_bytes(self.log_bytes_max, self.stored_bytes())
     }
 
+    /// The last record that the snapshot on disk covers; 0 without one.
+    pub(crate) fn stored_index(&self) -> u64 {
+        self.stored.lock().as_ref().map_or(0, Stored::record_index)
+    }
+
     /// The size of the snapshot on disk; 0 without one.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.stored.lock().as_ref().map_or(0, |stored| stored.info.size_bytes)
@@ -500,36 +498,21 @@ impl AppliedState {
 
     /// The snapshot for nodes that are too far behind for the log, whose first record is, or would be, `log_begins`. It
     /// stays the same for a while, so that an interrupted transfer can resume.
-    pub(crate) fn outgoing_snapshot(&self, log_begins: u64) -> Option<openraft::Snapshot<super::TypeConfig>> {
+    pub(crate) fn outgoing_snapshot(&self, log_begins: u64) -> Option<Snapshot> {
+        self.expire_outgoing_snapshot();
         let mut outgoing = self.outgoing.lock();
-        let is_of_use = |snapshot: &OutgoingSnapshot| {
-            snapshot.made.elapsed() < SNAPSHOT_RESUME_TIME_MAX
-                && record_index(&snapshot.meta) + 1 >= log_begins
-        };
-        outgoing.take_if(|snapshot| !is_of_use(snapshot));
-        match &*outgoing {
-            Some(OutgoingSnapshot { meta, root, .. }) => {
-                let snapshot = Box::new(Image(Some(root.clone())));
-                Some(openraft::Snapshot { meta: meta.clone(), snapshot })
-            }
-            None => {
-                // Unlock first: `view` locks `core`, and applying an entry locks `outgoing` under it.
-                drop(outgoing);
-                self.view().map(View::into_snapshot)
-            }
+        outgoing.take_if(|(snapshot, _)| record_index(&snapshot.meta) + 1 < log_begins);
+        if let Some((snapshot, _)) = &*outgoing {
+            return Some(snapshot.clone());
         }
+        // Unlock first: `view` locks `core`, and applying an entry locks `outgoing` under it.
+        drop(outgoing);
+        self.view().map(View::into_snapshot)
     }
 
     /// A view is about to be sent: keeps it, so that other nodes get the same one until it has arrived.
-    pub(crate) fn keep_outgoing_snapshot(&self, snapshot: &openraft::Snapshot<super::TypeConfig>) {
-        let mut outgoing = self.outgoing.lock();
-        if let (None, Some(root)) = (&*outgoing, &snapshot.snapshot.0) {
-            *outgoing = Some(OutgoingSnapshot {
-                meta: snapshot.meta.clone(),
-                root: root.clone(),
-                made: Instant::now(),
-            });
-        }
+    pub(crate) fn keep_outgoing_snapshot(&self, snapshot: &Snapshot) {
+        self.outgoing.lock().get_or_insert_with(|| (snapshot.clone(), Instant::now()));
     }
 
     /// The view has arrived, or must not be sent any more.
@@ -539,7 +522,7 @@ impl AppliedState {
 
     /// Drops a view that is too old to be of use: it keeps values in memory that have been replaced since.
     pub(crate) fn expire_outgoing_snapshot(&self) {
-        self.outgoing.lock().take_if(|snapshot| snapshot.made.elapsed() >= SNAPSHOT_RESUME_TIME_MAX);
+        self.outgoing.lock().take_if(|(_, since)| since.elapsed() >= SNAPSHOT_RESUME_TIME_MAX);
     }
 
     /// The snapshot on disk.
@@ -548,13 +531,8 @@ impl AppliedState {
     }
 
     /// Makes a view the snapshot on disk, unless that is newer, or as new and encrypted under the active key. Blocks
-    /// until it is durable.
-    pub(crate) fn store(&self, view: &View) -> Result<Stored, StorageError> {
-        self.store_throttled(view, || ())
-    }
-
-    /// The same; calls `throttle` regularly, which may block to throttle the write.
-    pub(crate) fn store_throttled(&self, view: &View, throttle: impl Fn()) -> Result<Stored, StorageError> {
+    /// until it is durable. Calls `throttle` regularly, which may block.
+    pub(crate) fn store(&self, view: &View, throttle: impl Fn()) -> Result<Stored, StorageError> {
         self.store_image(&view.meta, view.log_bytes, |sink| {
             snapshot_file::encode(&view.root, sink, &throttle)
         })
@@ -570,7 +548,7 @@ impl AppliedState {
         throttle: impl Fn(),
     ) -> Result<bool, StorageError> {
         let _storing = self.storing.lock();
-        let stored_index = self.stored().map_or(0, |stored| stored.record_index());
+        let stored_index = self.stored_index();
         if stored_index > view.record_index() {
             return Ok(false);
         }
@@ -592,7 +570,6 @@ impl AppliedState {
         if let Some(stored) = self.stored()
             && (stored.meta.last_log_id > meta.last_log_id || self.is_stored(record_index(meta)))
         {
-            self.leadership_state.incoming_snapshot.record_stored(stored.record_index());
             return Ok(stored);
         }
         self.write_snapshot(meta, log_bytes, self.previous_snapshot, body)
@@ -613,13 +590,11 @@ impl AppliedState {
         self.slow_apply_ms.store(0, Ordering::Relaxed);
         let stored = Stored { meta: meta.clone(), info };
         *self.stored.lock() = Some(stored.clone());
-        // Wherever the snapshot came from, the log that it covers is not needed.
-        self.leadership_state.incoming_snapshot.record_stored(stored.record_index());
         Ok(stored)
     }
 
-    /// Makes a state received from the leader the snapshot on disk, before openraft has it installed: openraft stops when
-    /// that fails, and a full disk must not end the process. Blocks.
+    /// Makes a state received from the leader the snapshot on disk, before openraft installs it. openraft
+    /// purges the log without waiting for the installation, and stops if that fails on a full disk. Blocks.
     /// `body` writes its image, unless the snapshot on disk is as new.
     pub(crate) fn store_received(
         &self,
@@ -757,8 +732,8 @@ impl View {
     }
 
     /// The view as a snapshot for openraft.
-    pub(crate) fn into_snapshot(self) -> openraft::Snapshot<super::TypeConfig> {
-        openraft::Snapshot { meta: self.meta, snapshot: Box::new(Image(Some(self.root))) }
+    pub(crate) fn into_snapshot(self) -> Snapshot {
+        Snapshot { meta: self.meta, snapshot: Box::new(Image(Some(self.root))) }
     }
 }
 

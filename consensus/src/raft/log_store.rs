@@ -16,19 +16,19 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, LogId, OptionalSend, RaftLogReader, StorageError, Vote};
 use parking_lot::{Mutex, MutexGuard};
 use tracing::Span;
 use vaylix_engine::error::StorageError as EngineError;
-use vaylix_engine::histogram::DurationHistogram;
 use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::wal::{self, Record, RecordId, TermIndex, Wal};
 
 use super::TypeConfig;
+use super::applied_state::AppliedState;
 use super::codec::{self, Entry};
 use super::hard_state::HardState;
 use super::membership::is_sole_voter;
@@ -213,22 +213,14 @@ impl LogStore {
         to_entries(records.map_err(storage_error::read_logs)?)
     }
 
-    /// Whether the entries that openraft reads now may wait for long before they are applied.
-    fn is_apply_paused(&self) -> bool {
-        self.shared
-            .replicators
-            .get()
-            .is_some_and(|replicators| replicators.applied_state.apply_pause.is_active())
-    }
-
-    fn damaged_up_to(&self) -> u64 {
-        self.shared.replicators.get().map_or(0, |replicators| replicators.applied_state.damaged_log.up_to())
+    /// `None` on a standalone node, which neither pauses nor reads for followers.
+    fn member_state(&self) -> Option<&AppliedState> {
+        Some(&self.shared.replicators.get()?.applied_state)
     }
 
     /// Reports that the record `index` cannot be read. Returns whether a follower can get a snapshot instead.
     fn report_damage(&self, index: u64, error: &StorageError<u64>) -> bool {
-        let Some(replicators) = self.shared.replicators.get() else { return false };
-        let applied_state = &replicators.applied_state;
+        let Some(applied_state) = self.member_state() else { return false };
         if index > applied_state.applied_record_index() {
             return false;
         }
@@ -280,16 +272,6 @@ impl LogStore {
         &self.shared.dir
     }
 
-    /// When the log last made progress with writing records.
-    pub(crate) fn last_progress(&self) -> Instant {
-        self.wal.last_progress()
-    }
-
-    /// How long the syncs of the log have taken since the start.
-    pub(crate) fn sync_times(&self) -> DurationHistogram {
-        self.wal.stats().syncs
-    }
-
     /// Runs work that blocks on the disk on a thread that may block.
     async fn blocking<T: Send + 'static>(
         &self,
@@ -337,10 +319,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
         let first = self.wal.first_index().map_or(0, codec::raft_index);
         let from = from.max(first).max(self.purged().map_or(0, |purged| purged.index));
+        // During a pause, even the first entries may wait for long before they are applied.
+        let is_paused = || self.member_state().is_some_and(|state| state.apply_pause.is_active());
         let mut entries = Vec::new();
         let mut next = from;
         // While it starts, openraft only looks for ids and memberships.
-        let mut needs_content = self.shared.unread.lock().is_none() && !self.is_apply_paused();
+        let mut needs_content = self.shared.unread.lock().is_none() && !is_paused();
         while next < to {
             if !needs_content && let Some(id) = self.wal.id_if_kind(next + 1, codec::KIND_BATCH) {
                 entries.push(codec::placeholder(codec::log_id(&id)));
@@ -430,13 +414,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>> {
-        let node = self.node();
+        let is_own = |vote: Vote<u64>| vote.leader_id.node_id == self.node();
         let vote = self.shared.hard_state.lock().vote;
-        Ok(vote.map(
-            |vote| {
-                if vote.leader_id.node_id == node { Vote::new(vote.leader_id.term, node) } else { vote }
-            },
-        ))
+        Ok(vote.map(|vote| Vote { committed: vote.committed && !is_own(vote), ..vote }))
     }
 
     /// Writes nothing to disk. openraft calls it before it applies the entries.
@@ -484,13 +464,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<()> {
         let up_to = codec::record_id(&log_id);
         // openraft purges the damaged part, but the files stay.
-        if self.damaged_up_to() >= up_to.index {
+        if self.member_state().is_some_and(|state| state.damaged_log.up_to() >= up_to.index) {
             return Ok(());
-        }
-        if !self.shared.leadership_state.incoming_snapshot.wait_until_stored(up_to.index).await {
-            return Err(storage_error::write_logs(io::Error::other(
-                "the snapshot that covers the log was not stored",
-            )));
         }
         self.blocking(move |store| match store.wal.purge_to(up_to) {
             // openraft stops on a failure. Entries that stay are not read again, and the next purge deletes them.

@@ -43,7 +43,6 @@ pub(super) async fn form(
         storing.store_received(&received.0, |sink| snapshot_file::encode(&received.1, sink, &|| ()))
     });
     stored.await.map_err(|error| failed(&error))??;
-    applied_state.leadership_state().incoming_snapshot.expect(index);
     let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };
     raft.install_full_snapshot(Vote::new_committed(0, 0), snapshot).await.map_err(|error| failed(&error))?;
     Ok(())

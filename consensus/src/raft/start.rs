@@ -170,7 +170,7 @@ async fn elect_single_node(
         return Err(StartError::ClusterMember);
     }
     tokio::select! {
-        () = applied_state.leadership_state().wait_until_reads_open() => Ok(()),
+        () = applied_state.leadership_state().wait_until_leader() => Ok(()),
         reason = wait_until_stopped(raft) => {
             Err(StartError::Consensus(reason.unwrap_or_else(|| "it stopped".to_owned())))
         }
@@ -494,7 +494,8 @@ mod tests {
         assert!(!leadership_state.are_reads_open());
 
         raft.trigger().elect().await.unwrap();
-        leadership_state.wait_until_reads_open().await;
+        leadership_state.wait_until_leader().await;
+        assert!(leadership_state.are_reads_open());
         raft.ensure_linearizable().await.unwrap();
         assert!(applied_state.applied_record_index() > applied, "it has an entry of its new term");
         raft.shutdown().await.unwrap();

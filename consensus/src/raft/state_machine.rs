@@ -116,19 +116,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &Meta, image: Box<Image>) -> Result<()> {
         let applied_state = self.applied_state.clone();
         let meta = meta.clone();
-        blocking(move || {
-            applied_state.install(&meta, *image).map_err(|error| {
-                applied_state.leadership_state().incoming_snapshot.record_failure();
-                storage_error::write_snapshot(error)
-            })
-        })
-        .await
+        blocking(move || applied_state.install(&meta, *image).map_err(storage_error::write_snapshot)).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>> {
         // openraft expects nothing older than the last snapshot that it knows, and counts the log as purged before
         // the disk has done that. An older view would also set the progress of the follower back.
-        let stored = self.applied_state.stored().map_or(0, |stored| stored.record_index());
+        let stored = self.applied_state.stored_index();
         let begins_after = stored.max(self.applied_state.damaged_log.up_to());
         Ok(self.applied_state.outgoing_snapshot(begins_after + 1))
     }
@@ -156,7 +150,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let meta = match applied_state.stored().filter(is_newer) {
                 Some(stored) => stored.meta,
                 None => {
-                    applied_state.store(&view).map_err(storage_error::write_snapshot)?;
+                    applied_state.store(&view, || ()).map_err(storage_error::write_snapshot)?;
                     view.meta
                 }
             };

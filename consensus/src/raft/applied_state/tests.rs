@@ -101,7 +101,7 @@ fn divergent() -> (TestNode, TestNode, Vec<Entry>) {
     let mut log = vec![bootstrap(), set(1, "right"), set(2, "right"), entry(3, vec![Op::Mark])];
     right.apply(&log);
     wrong.apply(&[bootstrap(), set(1, "right"), set(2, "wrong")]);
-    wrong.applied_state.store(&wrong.applied_state.view().unwrap()).unwrap();
+    wrong.applied_state.store(&wrong.applied_state.view().unwrap(), || ()).unwrap();
     wrong.apply(&log[3..]);
     assert_eq!(right.mark().at, wrong.mark().at);
     assert_ne!(right.mark().digest, wrong.mark().digest);
@@ -162,20 +162,6 @@ fn a_repaired_state_replaces_the_wrong_one_in_memory_and_on_disk() {
     let again = recover(&temp);
     again.apply(&next).unwrap();
     assert_eq!(again.view().unwrap().root.digest(), right.root().digest());
-}
-
-/// An expected snapshot may never arrive if its leader is gone. Purging the log that the snapshot on disk
-/// covers must not wait for it.
-#[tokio::test]
-async fn a_start_knows_which_log_its_snapshot_covers() {
-    let node = TestNode::new();
-    node.apply(&[bootstrap(), set(1, "a")]);
-    let stored = node.applied_state.store(&node.applied_state.view().unwrap()).unwrap().record_index();
-    let TestNode { temp, applied_state } = node;
-    drop(applied_state);
-    let applied_state = recover(&temp);
-    applied_state.leadership_state().incoming_snapshot.expect(stored + 10);
-    assert!(applied_state.leadership_state().incoming_snapshot.wait_until_stored(stored).await);
 }
 
 #[test]

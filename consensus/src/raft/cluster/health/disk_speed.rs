@@ -113,10 +113,10 @@ impl Health {
     pub(super) async fn warn_of_slow_syncs(&self) {
         let mut ticks = clock::ticks(CHECK_INTERVAL);
         let mut warned_at = None::<Instant>;
-        let mut before = self.local.log_store.sync_times();
+        let mut before = self.local.log_store.wal().stats().syncs;
         loop {
             ticks.tick().await;
-            let now = self.local.log_store.sync_times();
+            let now = self.local.log_store.wal().stats().syncs;
             let syncs = now.len() - before.len();
             if syncs < SYNCS_MIN {
                 continue;

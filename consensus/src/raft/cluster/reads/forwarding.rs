@@ -91,9 +91,8 @@ impl Reads {
     async fn wait_until_taken_over(&self) {
         let leadership_state = &self.local.state;
         if leadership_state.is_taking_over() {
-            let mut leadership = leadership_state.watch_leadership();
             // After this time the client gets the refusal.
-            drop(timeout(self.local.timing.election_min, leadership.wait_for(Option::is_some)).await);
+            drop(timeout(self.local.timing.election_min, leadership_state.wait_until_leader()).await);
         }
     }
 

@@ -204,11 +204,10 @@ impl Replication {
     /// The leadership of this node. A new leader first waits until it has applied an entry of its own term.
     async fn wait_for_leadership(&self) -> Option<LeaderId> {
         if self.local.state.may_write().is_none() && self.local.state.is_taking_over() {
-            let mut leadership = self.local.state.watch_leadership();
             let mut metrics = self.local.raft.server_metrics();
             let known = async {
                 tokio::select! {
-                    _ = leadership.wait_for(Option::is_some) => {}
+                    () = self.local.state.wait_until_leader() => {}
                     _ = metrics.wait_for(|metrics| metrics.state != ServerState::Leader) => {}
                 }
             };
@@ -243,7 +242,7 @@ impl Replication {
     /// Records signs that the disk works, without waiting: a response of openraft, or progress of the log.
     /// openraft does not respond while a large entry is written, but the log makes progress then.
     pub(crate) fn check_disk_liveness(self: &Arc<Self>, leadership: LeaderId) {
-        self.heartbeats.record_disk_liveness(leadership, self.local.log_store.last_progress().into());
+        self.heartbeats.record_disk_liveness(leadership, self.local.log_store.wal().last_progress().into());
         let this = self.clone();
         self.local.raft.external_request(move |state| {
             let vote = state.vote_ref();

@@ -230,7 +230,6 @@ impl Replication {
             return Err(refused("the node has crashed".to_owned()));
         }
         self.local.applied_state.apply_pause.end("the leader has sent a snapshot");
-        self.local.state.incoming_snapshot.expect(last);
         tracing::info!(index = last, "installing a snapshot from the leader");
         match self.local.raft.install_full_snapshot(vote, snapshot).await {
             Ok(response) if response.vote > vote => Ok(PartResponse::HigherVote(response.vote)),
