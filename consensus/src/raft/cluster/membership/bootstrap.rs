@@ -37,7 +37,7 @@ use crate::raft::cluster::peers::{ClusterRequest, MemberEntry, NodeInfo};
 use crate::raft::{Member, origin};
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
-/// How often the seeds are asked. After a start, the interval grows to this by a hundredth per round.
+/// How often the seeds are asked.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failure to form the cluster: the next attempt may restore a whole state again.
 const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -52,14 +52,18 @@ impl Membership {
         let mut rounds = 0_u32;
         let mut logged = None;
         while !self.local.is_initialized() {
-            if let Err(obstacle) = self.discover().await
+            let outcome = self.discover().await;
+            // The leader accepts a replacement as soon as the earlier id has been silent for long enough.
+            let is_soon =
+                rounds < LOG_EVERY_ROUNDS && matches!(outcome, Err(ClusterError::NotRejoined { .. }));
+            if let Err(obstacle) = outcome
                 && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
             {
                 tracing::info!("not part of a cluster yet: {obstacle}");
                 logged = Some(obstacle);
             }
             rounds = rounds.wrapping_add(1);
-            sleep(DISCOVERY_INTERVAL * rounds.min(100) / 100).await;
+            sleep(if is_soon { DISCOVERY_INTERVAL / 8 } else { DISCOVERY_INTERVAL }).await;
         }
         self.delete_founding_file().await;
         let mut was_pair = false;
