@@ -115,7 +115,7 @@ impl CheckedBackup {
     }
 }
 
-fn backup_error(error: DumpError, should_continue: ContinueCheck<'_>) -> BackupError {
+pub(super) fn backup_error(error: DumpError, should_continue: ContinueCheck<'_>) -> BackupError {
     match error {
         DumpError::Io(_) if check_cancelled(should_continue).is_err() => BackupError::Stopped,
         DumpError::Io(error) => BackupError::Io(error),

@@ -502,6 +502,29 @@ fn a_removed_backup_is_gone_with_its_manifest_and_nothing_else_is() {
 }
 
 #[test]
+fn an_endless_upload_ends_when_it_is_no_text_is_stopped_or_cannot_be_written() {
+    struct Full;
+    impl Probe for Full {
+        fn before(&self, operation: Operation, _: &Path) -> io::Result<()> {
+            if matches!(operation, Operation::Write) { Err(Errno::NOSPC.into()) } else { Ok(()) }
+        }
+
+        fn after(&self, _: Operation, _: &Path) {}
+    }
+    let dir = scratch();
+    let failure = |backups: BackupDir, byte, should_continue| {
+        let chunks = std::iter::repeat(vec![byte; 1024]);
+        backups.receive("x.json", chunks, false, NOW_MS, should_continue, || true).unwrap_err()
+    };
+    let not_text = failure(open(dir.path()), 0x80, CONTINUE);
+    assert!(matches!(not_text, BackupError::Io(error) if error.kind() == io::ErrorKind::InvalidData));
+    assert!(matches!(failure(open(dir.path()), b' ', &|| false), BackupError::Stopped));
+    let not_written = failure(open_with_probe(dir.path(), Arc::new(Full)), b' ', CONTINUE);
+    assert!(matches!(not_written, BackupError::Io(error) if error.kind() == io::ErrorKind::StorageFull));
+    assert!(names(dir.path()).is_empty());
+}
+
+#[test]
 fn a_received_backup_gets_its_name_only_when_it_is_complete() {
     let dir = scratch();
     let backups = open(dir.path());

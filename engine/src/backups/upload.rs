@@ -1,68 +1,55 @@
-//! Writes an uploaded document while another thread checks it.
+//! Checks an uploaded document while another thread writes and syncs it.
 
-use std::io::{self, Cursor, Read, Write};
-use std::sync::mpsc::{self, Receiver};
+use std::io::{self, Read, Write as _};
+use std::sync::mpsc;
 use std::thread;
 
+use bytes::{Buf as _, Bytes};
+
+use super::checked::backup_error;
+use super::writer::BackupWriter;
+use super::{BackupError, ContinueCheck, check_cancelled};
 use crate::dump::DumpError;
 
-/// Chunks that are written and wait for the check, which works through them during a sync.
+/// Chunks that wait to be written, so that the check goes on during a sync.
 const CHUNKS_WAITING_MAX: usize = 12;
 
-/// Writes `chunks` to `sink`, and returns what `check` finds in them. The check inherits the priority of this
-/// thread, and a throttled `sink` throttles it too.
-pub(super) fn copy_checked<T: Send>(
-    chunks: impl IntoIterator<Item = Vec<u8>>,
-    sink: &mut impl Write,
-    check: impl FnOnce(ChunkReader) -> Result<T, DumpError> + Send,
-) -> io::Result<Result<T, DumpError>> {
+/// Writes `chunks` durably, and returns what `check` finds in them. The check takes most of the CPU time, so
+/// it runs on the thread that `should_continue` throttles.
+pub(super) fn fill_checked<T>(
+    writer: &mut BackupWriter<'_>,
+    chunks: impl Iterator<Item = Vec<u8>>,
+    should_continue: ContinueCheck<'_>,
+    check: impl FnOnce(&mut dyn Read) -> Result<T, DumpError>,
+) -> Result<T, BackupError> {
     thread::scope(|scope| {
-        let (written, received) = mpsc::sync_channel(CHUNKS_WAITING_MAX);
-        let document = ChunkReader { received, chunk: Cursor::default() };
-        let checking = thread::Builder::new().spawn_scoped(scope, || check(document))?;
-        for chunk in chunks {
-            sink.write_all(&chunk)?;
-            // A check ends early only with an error.
-            if written.send(chunk).is_err() {
-                break;
-            }
-        }
-        drop(written);
-        match checking.join().map_err(|_panic| io::Error::other("the check of the backup panicked"))? {
-            Err(DumpError::Io(error)) => Err(error),
-            checked => Ok(checked),
-        }
+        let (unwritten, received) = mpsc::sync_channel::<Bytes>(CHUNKS_WAITING_MAX);
+        let write = || {
+            writer.fill(&|| true, |sink| received.into_iter().try_for_each(|chunk| sink.write_all(&chunk)))
+        };
+        let writing = thread::Builder::new().spawn_scoped(scope, write)?;
+        // A failed write ends the document early, so its error comes first.
+        let chunks = chunks.map(Bytes::from).take_while(move |chunk| unwritten.send(chunk.clone()).is_ok());
+        let checked = check(&mut ChunkReader { chunks, chunk: Bytes::new(), should_continue });
+        writing.join().map_err(|_panic| io::Error::other("writing the backup panicked"))??;
+        checked.map_err(|error| backup_error(error, should_continue))
     })
 }
 
 /// The chunks of a document as one stream.
-pub(super) struct ChunkReader {
-    received: Receiver<Vec<u8>>,
-    chunk: Cursor<Vec<u8>>,
+struct ChunkReader<'a, I> {
+    chunks: I,
+    chunk: Bytes,
+    should_continue: ContinueCheck<'a>,
 }
 
-impl Read for ChunkReader {
+impl<I: Iterator<Item = Bytes>> Read for ChunkReader<'_, I> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.position() >= self.chunk.get_ref().len() as u64 {
-            let Ok(chunk) = self.received.recv() else { return Ok(0) };
-            self.chunk = Cursor::new(chunk);
+        check_cancelled(self.should_continue)?;
+        while self.chunk.is_empty() {
+            let Some(chunk) = self.chunks.next() else { return Ok(0) };
+            self.chunk = chunk;
         }
-        self.chunk.read(buffer)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::dump;
-
-    #[test]
-    fn a_failure_of_either_thread_ends_an_endless_upload() {
-        let check = |document| dump::check(document, 0);
-        let not_text = copy_checked(std::iter::repeat(vec![0x80]), &mut io::sink(), check);
-        assert_eq!(not_text.unwrap_err().kind(), io::ErrorKind::InvalidData);
-        let mut small_disk = Cursor::new([0; 2 * CHUNKS_WAITING_MAX]);
-        let not_written = copy_checked(std::iter::repeat(vec![b' ']), &mut small_disk, check);
-        assert_eq!(not_written.unwrap_err().kind(), io::ErrorKind::WriteZero);
+        (&mut self.chunk).reader().read(buffer)
     }
 }
