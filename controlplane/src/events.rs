@@ -46,6 +46,10 @@ pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
             let mut status = cluster::status(&overview);
             let leader_admin_address = leader_watcher.add_leader_report(&caller, &mut status).await;
             cluster::add_stopping(&mut status, &overview, &leader_watcher.report);
+            for member in &mut status.members {
+                // Clients of this stream have not asked for the field, so it appears only during a shutdown.
+                member.stopping = member.stopping().then_some(true);
+            }
             send(event("status", "", &LiveStatus { status: Some(status), figures, leader_admin_address }))
                 .await?;
             tokio::select! {
