@@ -154,7 +154,7 @@ async function follow(signal) {
   };
   while (!signal.aborted) {
     try {
-      await listen("/v1/events", { opened, event, signal });
+      await listen("/v1/events", { opened, event, signal, headers: { "vaylix-with-stopping": "true" } });
     } catch (refusal) {
       if (signal.aborted) return;
       if (refusal.signedOut) {

@@ -17,7 +17,7 @@ const EVENT_LENGTH_MAX = 4_000_000;
  *
  * Throws a `Refusal` when it is refused or breaks, an `AbortError` when `signal` ended it.
  */
-export async function listen(url, { opened, event, signal }) {
+export async function listen(url, { opened, event, signal, headers }) {
   const silence = new AbortController();
   let timer = setTimeout(() => silence.abort(), SILENCE_MS_MAX);
   const heard = () => {
@@ -26,7 +26,7 @@ export async function listen(url, { opened, event, signal }) {
   };
   try {
     const response = await fetch(url, {
-      headers: headersFor({ accept: "text/event-stream" }),
+      headers: headersFor({ accept: "text/event-stream", ...headers }),
       signal: AbortSignal.any([signal, silence.signal]),
       redirect: "manual",
       credentials: "same-origin",

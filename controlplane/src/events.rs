@@ -29,7 +29,7 @@ const HEADERS: [(HeaderName, &str); 2] = [
 ];
 
 /// The history, and then the node's status with its metrics every second.
-pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
+pub(crate) async fn status(auth: RequestAuth, with_stopping: bool) -> Result<Response> {
     let mut caller = auth.identify().await?;
     let access = auth.access()?;
     let mut overview = access.reports.overview(&mut caller).await?;
@@ -45,10 +45,8 @@ pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
             let figures = *metrics.borrow_and_update();
             let mut status = cluster::status(&overview);
             let leader_admin_address = leader_watcher.add_leader_report(&caller, &mut status).await;
-            cluster::add_stopping(&mut status, &overview, &leader_watcher.report);
-            for member in &mut status.members {
-                // Clients of this stream have not asked for the field, so it appears only during a shutdown.
-                member.stopping = member.stopping().then_some(true);
+            if with_stopping {
+                cluster::add_stopping(&mut status, &overview, &leader_watcher.report);
             }
             send(event("status", "", &LiveStatus { status: Some(status), figures, leader_admin_address }))
                 .await?;

@@ -318,6 +318,8 @@ fn events_report_status_and_metrics() {
     let next_sample = |events: &mut Events| -> Value {
         let event: Value = serde_json::from_str(&events.await_event("status").unwrap()).unwrap();
         assert_eq!(event["status"]["role"], "ROLE_LEADER", "{event}");
+        let member = event["status"]["members"][0].as_object().unwrap();
+        assert!(!member.contains_key("stopping"), "this client has not asked for it: {event}");
         event["figures"].clone()
     };
     let number =
