@@ -51,7 +51,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = vaylix_access::peers::ENTRY_BYTES_MA
 const CALLS_MAX: usize = 64;
 
 /// The same for requests of clients. The follower gives each user a share, and many users can have theirs.
-const FORWARDED_CALLS_MAX: usize = 4096;
+const FORWARDED_CALLS_MAX: usize = 16_384;
 
 /// Messages that wait together go in one write, until it has this many bytes.
 const GATHERED_BYTES_MAX: usize = 256 * 1024;

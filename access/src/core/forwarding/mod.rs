@@ -28,9 +28,10 @@ pub(crate) const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The permits of one user for requests to the leader. A request takes one, and another for each
-/// [`PLACE_BYTES`]. All users share one connection, so this bounds head-of-line blocking.
-pub(crate) const PLACES_PER_USER: usize = 64;
-const PLACE_BYTES: usize = 64 * 1024;
+/// [`PLACE_BYTES`]. All users share one connection, so this bounds head-of-line blocking. It also bounds
+/// how many of the user's writes share a log entry.
+pub(crate) const PLACES_PER_USER: usize = 256;
+const PLACE_BYTES: usize = 16 * 1024;
 
 /// What this node applies before it passes the leader's response on: the client reads here next.
 pub(crate) enum CatchUp {
