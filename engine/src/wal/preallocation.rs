@@ -21,6 +21,8 @@ use crate::error::{Result, failed_to};
 pub(super) const MEAN_FRAME_BYTES_MAX: u64 = 128 << 10;
 
 const PIECE_BYTES: usize = 512 << 10;
+/// Linux caches each write in one folio, and visits all blocks of a folio whenever the log changes one.
+const WRITE_BYTES: usize = 32 << 10;
 const PAUSE: Duration = Duration::from_millis(4);
 /// How long to wait after there was no space for a file.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -167,9 +169,11 @@ pub(super) fn create_zeroed(
     let mut offset = 0;
     while offset < len {
         let len_now = usize::try_from(len - offset).map_or(PIECE_BYTES, |left| left.min(PIECE_BYTES));
-        file.write_at(&zeros[..len_now], offset)?;
+        for part in zeros[..len_now].chunks(WRITE_BYTES) {
+            file.write_at(part, offset)?;
+            offset += part.len() as u64;
+        }
         file.sync_unused()?;
-        offset += len_now as u64;
         if !should_continue() {
             return Ok(None);
         }
