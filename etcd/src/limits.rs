@@ -79,6 +79,9 @@ pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// stream. The HTTP/2 library closes the connection unless this window has about 512 bytes for each unread frame.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 96 * STREAM_WINDOW_BYTES;
 
+/// Calls of one connection that wait for a leader before their login is checked. Each can fill its window.
+pub(crate) const ANONYMOUS_WAITS_MAX: usize = 24;
+
 /// How long calls in progress may take when the server stops.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use axum::body::Body;
 use http::{Request, Response};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use uuid::Uuid;
 use vaylix_access::etcd::{Etcd, LastToken};
 use vaylix_access::{Access, BoxFuture, Gateway, Metric, Reports, SharedConnection, TokenKey};
@@ -21,9 +21,9 @@ use vaylix_proto::RequestId;
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
-    ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX, CONNECTION_WINDOW_BYTES,
-    EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE, STREAM_WINDOW_BYTES,
-    TERM_AGE_MAX, VALUE_BYTES_DEFAULT, WAITING_PROBES_MAX,
+    ANONYMOUS_BODIES_MAX, ANONYMOUS_WAITS_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX,
+    CONNECTION_WINDOW_BYTES, EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE,
+    STREAM_WINDOW_BYTES, TERM_AGE_MAX, VALUE_BYTES_DEFAULT, WAITING_PROBES_MAX,
 };
 use crate::metrics::Metrics;
 use crate::room::{ConnectionRooms, UserRooms};
@@ -159,6 +159,7 @@ pub(crate) struct Connection {
     pub(crate) local: SocketAddr,
     pub(crate) place: Place,
     pub(crate) rooms: ConnectionRooms,
+    pub(crate) anonymous_waits: Semaphore,
     pub(crate) last_token: LastToken,
     /// The id of its next request: a UUID, counted up.
     request_id: Mutex<u128>,
@@ -194,6 +195,7 @@ impl Service for Listener {
             local: client.local,
             place: client.place,
             rooms: rooms.for_connection(),
+            anonymous_waits: Semaphore::new(ANONYMOUS_WAITS_MAX),
             last_token: LastToken::default(),
             request_id: Mutex::new(Uuid::now_v7().as_u128()),
         })

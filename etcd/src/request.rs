@@ -77,23 +77,28 @@ impl Origin {
         settings.url.clone().unwrap_or(format!("{scheme}://{address}"))
     }
 
-    /// Refuses a call that needs a leader while the node has none.
-    pub(crate) async fn check_leader(&self) -> Result<()> {
+    /// Refuses a call that needs a leader while the node has none. It waits for an election with its body
+    /// unread, so only a few calls may do that without a login.
+    pub(crate) async fn check_leader(&self, headers: &HeaderMap) -> Result<()> {
         if self.needs_leader {
+            let permit = self.connection.anonymous_waits.try_acquire();
+            if permit.is_err() && self.identify(headers).await.is_err() {
+                return Err(Status::NO_LEADER);
+            }
             self.shared.etcd.require_leader().await?;
         }
         Ok(())
     }
 
-    /// Returns when [`check_leader`](Self::check_leader) fails, for a stream that waits for its client.
+    /// Returns when the call needs a leader and the node has none, for a stream that waits for its client.
     pub(crate) async fn leader_lost(&self) -> Status {
         if !self.needs_leader {
             return std::future::pending().await;
         }
         loop {
             tokio::time::sleep(LEADER_POLL).await;
-            if let Err(lost) = self.check_leader().await {
-                return lost;
+            if let Err(lost) = self.shared.etcd.require_leader().await {
+                return lost.into();
             }
         }
     }

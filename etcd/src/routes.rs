@@ -206,7 +206,7 @@ async fn serve(
         if shared.gateway.requires_login() {
             shared.etcd.await_start().await;
         }
-        origin.check_leader().await?;
+        origin.check_leader(&head.headers).await?;
         if matches!(method.kind, Kind::Open | Kind::OpenParts) {
             return Ok((method, origin.anonymous(), None));
         }
