@@ -7,10 +7,12 @@
 use std::cell::RefCell;
 use std::io::{self, Read};
 
+use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
+use super::read::Element;
 use super::source::Source;
 
 /// The least number of bytes that are read at once.
@@ -65,10 +67,15 @@ impl<'a> Lookahead<'a> {
 
     /// Passes `entry`, which the stream parser has just read from an array, to `each`, and then the objects that
     /// follow it. Returns false as soon as `each` does.
-    pub(super) fn take_entries(&self, entry: &str, mut each: impl FnMut(&str) -> bool) -> bool {
+    pub(super) fn take_entries(
+        &self,
+        entry: &str,
+        version: Option<u64>,
+        mut each: impl FnMut(&Element<'_>) -> bool,
+    ) -> bool {
         let buffer = &mut *self.0.borrow_mut();
         buffer.source.renew_budget();
-        if !each(entry) {
+        if !each(&Element::Json(entry)) {
             return false;
         }
         // After a number, the stream parser has already read the next byte.
@@ -77,9 +84,13 @@ impl<'a> Lookahead<'a> {
         }
         loop {
             let rest = &buffer.bytes[buffer.start..];
-            match next_entry(rest) {
-                Next::Entry { json, len } => {
-                    if !each(json) {
+            let next = match version {
+                Some(2) => next_entry(rest, Element::V2),
+                _ => next_entry(rest, |raw: &RawValue| Element::Json(raw.get())),
+            };
+            match next {
+                Next::Entry { element, len } => {
+                    if !each(&element) {
                         return false;
                     }
                     let actual = buffer.gap.locate(buffer.parsed).after(&rest[..len]);
@@ -169,14 +180,14 @@ impl Gap {
 /// What follows an element of an array.
 enum Next<'a> {
     /// A comma and an object, which take `len` bytes together.
-    Entry { json: &'a str, len: usize },
+    Entry { element: Element<'a>, len: usize },
     /// More bytes are needed to tell.
     Incomplete,
     /// The end of the array, another kind of value, or an error.
     Other,
 }
 
-fn next_entry(bytes: &[u8]) -> Next<'_> {
+fn next_entry<'a, T: Deserialize<'a>>(bytes: &'a [u8], element: fn(T) -> Element<'a>) -> Next<'a> {
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
     let mut tokens = bytes.iter().enumerate().filter(|(_, byte)| !is_space(byte));
     let start = match (tokens.next(), tokens.next()) {
@@ -184,8 +195,9 @@ fn next_entry(bytes: &[u8]) -> Next<'_> {
         (None | Some((_, b',')), None) => return Next::Incomplete,
         _ => return Next::Other,
     };
-    match Deserializer::from_slice(&bytes[start..]).into_iter::<&RawValue>().next() {
-        Some(Ok(entry)) => Next::Entry { json: entry.get(), len: start + entry.get().len() },
+    let mut values = Deserializer::from_slice(&bytes[start..]).into_iter();
+    match values.next() {
+        Some(Ok(entry)) => Next::Entry { element: element(entry), len: start + values.byte_offset() },
         Some(Err(error)) if error.is_eof() => Next::Incomplete,
         Some(Err(_)) | None => Next::Other,
     }

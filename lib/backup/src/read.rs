@@ -49,12 +49,12 @@ pub fn check(mut source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
 fn check_document(mut source: Measured<&mut dyn Read>, now_ms: u64) -> Result<Checked, DumpError> {
     let (mut v1, mut v2) = (Findings::default(), Findings::default());
     let mut entry_count = 0;
-    let members = read(&mut source, &mut |json, known| {
+    let members = read(&mut source, &mut |element, known| {
         entry_count += 1;
         // By the rules of both versions, while the version is unknown.
         for (version, findings) in [(1, &mut v1), (2, &mut v2)] {
             if known.is_none_or(|known| known == version) && findings.error.is_none() {
-                findings.add(entry_count, entry(json, version, entry_count), now_ms);
+                findings.add(entry_count, entry(element, version, entry_count), now_ms);
             }
         }
         true
@@ -114,9 +114,9 @@ pub fn entries(
     mut each: impl FnMut(Entry<'static>) -> bool,
 ) -> Result<bool, DumpError> {
     let (mut position, mut continues) = (0, Ok(true));
-    let result = read(&mut source, &mut |json, _| {
+    let result = read(&mut source, &mut |element, _| {
         position += 1;
-        continues = entry(json, version, position).map(|entry| each(owned(entry)));
+        continues = entry(element, version, position).map(|entry| each(owned(entry)));
         matches!(continues, Ok(true))
     });
     if continues? { result.map(|_| true) } else { Ok(false) }
@@ -126,9 +126,16 @@ fn missing(member: &'static str) -> DumpError {
     DumpError::Document(serde_json::Error::missing_field(member))
 }
 
-/// Receives the JSON of each entry while it is parsed, and the version of the document if that came before the entries.
+/// An element of the array of entries.
+pub(super) enum Element<'a> {
+    Json(&'a str),
+    /// Parsed while its end was searched, which saves a second scan of the value.
+    V2(EntryV2<'a>),
+}
+
+/// Receives each entry while it is parsed, and the version of the document if that came before the entries.
 /// Returning false ends the reading.
-type EntrySink<'a> = &'a mut dyn FnMut(&str, Option<u64>) -> bool;
+type EntrySink<'a> = &'a mut dyn FnMut(&Element<'_>, Option<u64>) -> bool;
 
 /// Parses the whole document. Returns its other members.
 ///
@@ -291,7 +298,8 @@ impl<'de> Visitor<'de> for Entries<'_, '_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         // The entries are read as raw JSON first: an invalid one must not hide an error in the document.
         while let Some(entry) = list.next_element::<Box<RawValue>>()? {
-            if !self.document.take_entries(entry.get(), |json| (self.sink)(json, self.version)) {
+            if !self.document.take_entries(entry.get(), self.version, |next| (self.sink)(next, self.version))
+            {
                 return Err(A::Error::custom("reading stopped early"));
             }
         }
@@ -337,8 +345,8 @@ struct EntryV1<'a> {
     expires_at_ms: Option<u64>,
 }
 
-#[derive(Deserialize)]
-struct EntryV2<'a> {
+#[derive(Clone, Deserialize)]
+pub(super) struct EntryV2<'a> {
     key: Option<Cow<'a, str>>,
     key_base64: Option<String>,
     #[serde(borrow)]
@@ -347,14 +355,16 @@ struct EntryV2<'a> {
     version: u64,
 }
 
-fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, DumpError> {
+fn entry<'a>(element: &Element<'a>, document_version: u64, position: u64) -> Result<Entry<'a>, DumpError> {
     let malformed = |error| DumpError::Entry { position, error };
-    let entry = if document_version == 1 {
+    let entry = if let (Element::Json(json), 1) = (element, document_version) {
         let EntryV1 { key, value, expires_at_ms } = serde_json::from_str(json).map_err(malformed)?;
         Entry { key: bytes_of(key), value: bytes_of(value), expires_at_ms, version: 1 }
     } else {
-        let EntryV2 { key, key_base64, value_base64, expires_at_ms, version } =
-            serde_json::from_str(json).map_err(malformed)?;
+        let EntryV2 { key, key_base64, value_base64, expires_at_ms, version } = match element {
+            Element::Json(json) => serde_json::from_str(json).map_err(malformed)?,
+            Element::V2(parsed) => parsed.clone(),
+        };
         let invalid = |problem| malformed(serde_json::Error::custom(problem));
         let key = match (key, key_base64) {
             (Some(text), None) => bytes_of(text),
@@ -398,7 +408,9 @@ mod tests {
     fn an_entry_has_one_key_and_a_binary_one_has_no_deadline() {
         let key_of = |members: &str| {
             let json = format!(r#"{{{members}"value_base64":"","version":1}}"#);
-            entry(&json, 2, 1).map(|entry| entry.key.into_owned()).map_err(|error| error.to_string())
+            entry(&Element::Json(&json), 2, 1)
+                .map(|entry| entry.key.into_owned())
+                .map_err(|error| error.to_string())
         };
         assert_eq!(key_of(r#""key_base64":"Yf8=","#).unwrap(), b"a\xff");
         for (members, problem) in [
