@@ -83,6 +83,10 @@ pub const APPLY_INLINE_WORK_MAX: usize = vaylix_engine::op::WORK_MAX / 25;
 /// entry, which is a single command, waits until it is on disk here and a separate task can encode it.
 pub const PARALLEL_APPEND_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
+/// Bytes of an append that may be in flight with another. The slowest supported link delivers two of them
+/// within [`APPEND_TIME_MAX`].
+pub const PIPELINED_APPEND_BYTES_MAX: usize = LOG_READ_BYTES_MAX + PARALLEL_APPEND_BYTES_MAX;
+
 /// Log entries in one message to a peer; [`LOG_READ_BYTES_MAX`] usually comes first.
 pub const REPLICATED_ENTRIES_MAX: u64 = 300;
 

@@ -37,7 +37,7 @@ use super::storage_error;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
 use crate::leadership::{LeaderId, LeadershipState};
-use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
+use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX, PIPELINED_APPEND_BYTES_MAX};
 use crate::raft::cluster::replication::PeerReplicators;
 
 /// The pause before a vote that could not be written is written again.
@@ -255,13 +255,29 @@ impl LogStore {
             Some(entries) => entries,
             None => self.read_entries(from, to).await?,
         };
-        let next = entries.last().map_or(to, |last| last.log_id.index + 1);
-        if next < to {
+        if let Some(last) = entries.last().map(|last| last.log_id).filter(|last| last.index + 1 < to) {
             let store = self.clone();
-            // After a failure the entries are read again when they are due, and that read reports it.
-            self.read_ahead.start(vote, next, move || store.entries(next, to).unwrap_or_default());
+            self.read_ahead.start(vote, last.index + 1, move || store.read_and_send(vote, last, to));
         }
         Ok(entries)
+    }
+
+    /// Reads the entries after `previous`. A leader sends them to the peers that are still storing the ones
+    /// before, unless it has voted since `vote`: they may then be another leader's. Blocks.
+    fn read_and_send(&self, vote: Option<LeaderId>, previous: LogId<u64>, to: u64) -> Vec<Entry> {
+        // After a failure the entries are read again when they are due, and that read reports it.
+        let entries = self.entries(previous.index + 1, to).unwrap_or_default();
+        let state = &self.shared.leadership_state;
+        if let (Some(replicators), Some(leadership)) = (self.shared.replicators.get(), vote)
+            && state.may_write() == vote
+            && state.last_vote() == vote
+            // A purge may have removed the first ones.
+            && entries.first().is_some_and(|first| first.log_id.index == previous.index + 1)
+            && entries.iter().map(codec::body_len).sum::<usize>() <= PIPELINED_APPEND_BYTES_MAX
+        {
+            replicators.append_in_parallel(leadership, previous, entries.clone());
+        }
+        entries
     }
 
     pub(crate) fn wal(&self) -> &Wal {

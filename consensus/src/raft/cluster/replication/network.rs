@@ -37,7 +37,9 @@ use super::snapshot_transfer::send_snapshot;
 use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
-use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
+use crate::limits::{
+    APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, PIPELINED_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX,
+};
 use crate::raft::applied_state::AppliedState;
 use crate::raft::cluster::peers::{PeerTable, RaftResponse, VoteRpc, encode};
 use crate::raft::{Member, TypeConfig, codec};
@@ -129,7 +131,7 @@ impl PeerReplicators {
 
     /// Sends entries that this leader has just handed to its own log after `previous`, to every peer that has
     /// or is getting everything before them: in parallel with the write to its own disk (Raft thesis
-    /// §10.2.1).
+    /// §10.2.1). Also sends the entries that were read ahead for a peer that catches up.
     ///
     /// openraft sends an entry only when it is on the disk of the leader, so that a write takes the time of two disks.
     /// Raft does not require that order: an entry counts for a node when it is on the disk of that node, and openraft
@@ -147,9 +149,9 @@ impl PeerReplicators {
         // A leader that may write has applied an entry of its own term. The state is locked while it is
         // applied.
         let committed = self.applied_state.applied_record_index();
-        // Unless the worker proposes ahead, a peer that is behind gets the next entries together, for one
-        // sync.
-        let is_ahead = committed < codec::record_id(&previous).index;
+        // Unless the entries were proposed or read ahead, a peer that is behind gets the next ones together,
+        // for one sync.
+        let is_ahead = committed != codec::record_id(&previous).index;
         let is_ready = |replicator: &&Arc<PeerReplicator>| {
             let takes_window = |node: NodeId| is_ahead && self.table.takes_window(node.get());
             let window = if replicator.peer.node.is_some_and(takes_window) { WINDOW_ENTRIES_MAX } else { 1 };
@@ -253,11 +255,11 @@ impl PeerReplicator {
         self.commit_index.mark_sent(codec::record_index(request.leader_commit));
         let (key, count) = (AppendKey::of(&request), request.entries.len());
         let len = request.entries.iter().map(codec::body_len).sum::<usize>();
-        let is_large = len > PARALLEL_APPEND_BYTES_MAX;
+        let is_large = len > PIPELINED_APPEND_BYTES_MAX;
         let time_max = time_max + Duration::from_secs((len / LINK_BYTES_PER_SECOND_MIN) as u64);
         let sender = Arc::clone(self);
         let answer = tokio::spawn(async move {
-            let body = if is_large {
+            let body = if len > PARALLEL_APPEND_BYTES_MAX {
                 // Encoding takes a while and must not block the threads that serve connections.
                 let encoded = host::blocking(move || encode(&request)).await;
                 encoded.map_err(|error| NetworkError::new(&error))?

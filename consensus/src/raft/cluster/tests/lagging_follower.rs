@@ -28,14 +28,18 @@ async fn wait_for_last(trio: &Trio, node: usize) {
     .await;
 }
 
-/// openraft applies the whole backlog in one call, so the content of the entries is read in chunks.
+/// The leader sends the chunks that it reads ahead. After a restart, openraft applies the whole backlog in one
+/// call, so the content of the entries is read in chunks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_follower_applies_a_long_log() {
+async fn a_follower_receives_a_long_log_and_applies_it_after_a_restart() {
     let mut trio = Trio::start([CALM; 3]).await;
     let leader = trio.leader().await;
     let follower = (leader + 1) % 3;
     let count = 3 * LOG_READ_BYTES_MAX / VALUE_BYTES;
+    trio.await_applied(leader).await;
+    trio.crash(follower);
     write(&trio, leader, count).await;
+    trio.start_node(follower).await;
     trio.await_applied(leader).await;
     trio.restart(follower).await;
     wait_for_last(&trio, follower).await;

@@ -39,8 +39,7 @@ impl AppendKey {
 /// An AppendEntries request that is being sent. Dropping this value does not cancel its task.
 pub(super) struct InFlightAppend {
     pub(super) key: AppendKey,
-    /// Whether the message is encoded on another thread. If so, nothing may be sent after it yet: a later
-    /// message could overtake it.
+    /// Whether a later message could time out behind this one. If so, none may be sent yet.
     pub(super) is_large: bool,
     pub(super) answer: JoinHandle<AppendAnswer>,
 }
