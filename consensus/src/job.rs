@@ -163,6 +163,10 @@ impl Job {
         }
     }
 
+    pub(crate) fn is_restore_part(&self) -> bool {
+        matches!(&self.content, Content::Change(change) if matches!(**change, Change::RestorePart { .. }))
+    }
+
     /// See [`Change::work`].
     pub(crate) fn work(&self, state: &Reader) -> usize {
         match &self.content {

@@ -1,13 +1,13 @@
 //! Writes the entries of a restore to the log in parts, and then commits them in one step.
 //!
-//! Between distant nodes several parts are in flight. The state takes a part only directly after the one before it,
+//! In a cluster, several parts are in flight. The state takes a part only directly after the one before it,
 //! and a commit only after all parts, so a lost part cannot go unnoticed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use tracing::Span;
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::op::import::ImportedLeases;
@@ -18,6 +18,9 @@ use crate::error::ProposeError;
 use crate::proposal::{Author, Change};
 use crate::queue::{NODE_ITSELF, Queue};
 use crate::send_window::SendWindow;
+
+/// Faster commits count as this long. A few parts then queue, and processors work while disks sync.
+const PART_TIME_MIN: Duration = Duration::from_millis(30);
 
 /// A restore that is being prepared. No key changes before it is committed, and no other restore can be prepared
 /// meanwhile. Dropping it discards it.
@@ -95,7 +98,7 @@ impl RestoreSession {
             return Ok(());
         };
         match answer.await {
-            Ok(_) => self.window.record(sent_at.elapsed()),
+            Ok(_) => self.window.record(sent_at.elapsed().max(PART_TIME_MIN)),
             // Access rules changed in the same log entry. A part changes no key, so it needs no new authorization.
             // The state refuses the parts that follow it, so they are sent again too.
             Err(ProposeError::Stale) => {

@@ -325,7 +325,10 @@ impl Worker {
                 && jobs.iter().all(|job| job.may_be_followed())
         };
         let round_trip = self.member.as_ref().and_then(|cluster| cluster.replication.quorum_round_trip());
-        let interval = round_trip.and_then(|round_trip| pace.interval(round_trip)).filter(may_be_followed);
+        // The parts of a restore are full entries, so waiting would save no sync.
+        let nearby = jobs.iter().any(Job::is_restore_part).then_some(INTERVAL_MIN);
+        let interval =
+            round_trip.and_then(|round_trip| pace.interval(round_trip).or(nearby)).filter(may_be_followed);
         let work = interval.map_or(0, |_| jobs.iter().map(|job| job.work(&self.node.reader)).sum());
         self.node.batches.lock().count(commands(&jobs) as u64, len as u64);
         let traced = self.node.leadership_state.entry_traces.begin(&body.bytes, &batch_span(&jobs));
