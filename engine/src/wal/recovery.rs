@@ -190,17 +190,21 @@ pub(super) struct RecoveryPlan {
 pub struct VerifiedLog {
     plan: RecoveryPlan,
     outline: Outline,
+    damage: Option<term_index::Damage>,
 }
 
 impl VerifiedLog {
     /// Closed segments wholly at or below `covered` are not read.
     pub(super) fn read(dir: &DataDir, keyring: &Keyring, covered: u64) -> Result<Self> {
         let mut outline = Outline::default();
-        let plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |record| {
+        let mut plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |record| {
             outline.push(record);
             Ok(())
         })?;
-        Ok(Self { plan, outline })
+        let (unread, damage) = TermIndex::find(plan.recovery.purged, &plan.classified.live);
+        plan.recovery.unread = unread;
+        plan.recovery.unknown_up_to = damage.as_ref().map(|damage| damage.up_to);
+        Ok(Self { plan, outline, damage })
     }
 
     /// Reads the log after the record `covered` on a second thread, while this one runs `work`.
@@ -221,7 +225,7 @@ impl VerifiedLog {
         })
     }
 
-    /// Where the log begins and ends. The terms of unread segments are not known yet.
+    /// Where the log begins and ends.
     #[must_use]
     pub fn found(&self) -> &Recovery {
         &self.plan.recovery
@@ -230,12 +234,9 @@ impl VerifiedLog {
 
 /// Repairs what a crash has left.
 pub(super) fn open(dir: &DataDir, config: &Config, keyring: &Keyring, log: VerifiedLog) -> Result<Opened> {
-    let VerifiedLog { plan, mut outline } = log;
-    let RecoveryPlan { is_new, classified, mut recovery, leftovers, marker_number, next_number, .. } = plan;
+    let VerifiedLog { plan, mut outline, damage } = log;
+    let RecoveryPlan { is_new, classified, recovery, leftovers, marker_number, next_number, .. } = plan;
     let ClassifiedSegments { live, obsolete, .. } = classified;
-    let (unread, damage) = TermIndex::find(recovery.purged, &live);
-    recovery.unread = unread;
-    recovery.unknown_up_to = damage.as_ref().map(|damage| damage.up_to);
     if let Some(term_index::Damage { up_to, error }) = damage {
         let condition = if error.is_io() { "cannot be read" } else { "is damaged" };
         tracing::error!(

@@ -91,7 +91,9 @@ fn starts_in(segment: &LiveSegment, before: Option<RecordId>, last: RecordId) ->
             starts.push(high);
             continue;
         }
-        let middle = id_at(segment, low.index + (high.index - low.index) / 2)?;
+        // Term 0 has only the record of the bootstrap, and each probe decrypts a whole frame.
+        let step = if low.term == 0 { 1 } else { (high.index - low.index) / 2 };
+        let middle = id_at(segment, low.index + step)?;
         spans.extend([(middle, high), (low, middle)]);
     }
     Ok(starts)
