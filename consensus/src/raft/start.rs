@@ -35,8 +35,7 @@ use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::raft::cluster::reads::learn_time;
 use crate::raft::cluster::recovery::set_files_aside;
-use crate::raft::cluster::replication::check_marker;
-use crate::raft::cluster::replication::{Network, PeerReplicators};
+use crate::raft::cluster::replication::{PeerReplicators, check_marker};
 use crate::status::Recovery;
 use crate::transport::PeerTransport;
 
@@ -84,7 +83,7 @@ pub(crate) async fn start(
     if config.cluster.is_some() {
         log_store.set_replicators(peers.clone());
     }
-    let network = Network(peers.clone());
+    let network = peers.clone();
     let raft =
         Raft::new(node, raft_config, network, log_store.clone(), state_machine).await.map_err(consensus)?;
     log_store.return_full_entries();
@@ -486,7 +485,7 @@ mod tests {
         let log_store = LogStore::new(dir, keyring, wal, hard_state, leadership_state.clone(), &recovery.wal);
         let state_machine = StateMachine::new(applied_state.clone(), log_store.clone());
         let raft_config = openraft::Config { enable_elect: false, ..raft_config(config.timing) };
-        let network = Network(Arc::new(PeerReplicators::new(Arc::new(NoPeers), applied_state.clone())));
+        let network = Arc::new(PeerReplicators::new(Arc::new(NoPeers), applied_state.clone()));
         let raft = Raft::new(node, Arc::new(raft_config), network, log_store, state_machine).await.unwrap();
         let refusal = raft.ensure_linearizable().await.unwrap_err();
         assert_eq!(refusal.forward_to_leader::<Member>().map(|to| to.leader_id), Some(None));

@@ -2,7 +2,7 @@
 //!
 //! openraft sends the commit index to every follower at once, in a separate message per entry. Under steady
 //! writes the next entry carries the index anyway, and on small machines the extra messages add to the cost
-//! of a write. So [`RaftPeer`](super::network::RaftPeer) holds them back. If no entry carries the
+//! of a write. So [`network`](super::network) holds them back. If no entry carries the
 //! index to a follower soon, [`heartbeat`](super::heartbeat) sends it in a heartbeat.
 
 use std::collections::BTreeMap;

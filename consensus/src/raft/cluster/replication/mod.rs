@@ -18,7 +18,7 @@ use vaylix_engine::error::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
 use self::heartbeat::Heartbeats;
-pub(crate) use self::network::{Network, PeerReplicators};
+pub(crate) use self::network::PeerReplicators;
 pub(crate) use self::old_copy::{can_share_log, check_marker};
 use self::snapshot_transfer::SnapshotReceiver;
 pub(crate) use self::snapshot_transfer::send_snapshot;

@@ -53,9 +53,6 @@ const BACKOFF_MAX: Duration = Duration::from_millis(320);
 /// speed.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1 << 20;
 
-/// Makes the [`RaftPeer`]s.
-pub(crate) struct Network(pub(crate) Arc<PeerReplicators>);
-
 /// Counters of AppendEntries requests since the start.
 #[derive(Debug, Default)]
 pub(crate) struct AppendCounts {
@@ -90,16 +87,13 @@ pub(crate) struct PeerReplicator {
     delivery_lock: tokio::sync::Mutex<()>,
 }
 
-/// openraft's connection to one peer.
-pub(crate) struct RaftPeer(Arc<PeerReplicator>);
-
 type CallError = RPCError<u64, Member, RaftError<u64>>;
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = RaftPeer;
+impl RaftNetworkFactory<TypeConfig> for Arc<PeerReplicators> {
+    type Network = Arc<PeerReplicator>;
 
-    async fn new_client(&mut self, target: u64, node: &Member) -> RaftPeer {
-        RaftPeer(self.0.replicator_for(target, node))
+    async fn new_client(&mut self, target: u64, node: &Member) -> Arc<PeerReplicator> {
+        self.replicator_for(target, node)
     }
 }
 
@@ -138,7 +132,7 @@ impl PeerReplicators {
     /// still waits for the leader's own disk. If this node crashes before its write, the peers have an entry that it
     /// has lost. It never gives another entry the same log id, because it leads again only in a later term.
     ///
-    /// openraft is about to send the same entries. When it does, it gets the response to this message (see [`RaftPeer`]).
+    /// openraft is about to send the same entries. When it does, it gets the response to this message.
     pub(crate) fn append_in_parallel(
         &self,
         leadership: LeaderId,
@@ -330,7 +324,7 @@ fn unreachable(why: &str) -> Unreachable {
     Unreachable::new(&io::Error::other(why))
 }
 
-impl RaftNetwork<TypeConfig> for RaftPeer {
+impl RaftNetwork<TypeConfig> for Arc<PeerReplicator> {
     async fn append_entries(
         &mut self,
         request: AppendRequest,
@@ -340,11 +334,11 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             return Err(unreachable("the entries for this peer are damaged on this node").into());
         }
         let (vote, previous) = (request.vote, request.prev_log_id);
-        let answer = self.0.deliver(request, option.hard_ttl()).await;
+        let answer = self.deliver(request, option.hard_ttl()).await;
         let is_conflict = matches!(answer, Ok(AppendEntriesResponse::Conflict));
-        if is_conflict && self.0.append_state.lock().has_log_regressed(vote, previous) {
+        if is_conflict && self.append_state.lock().has_log_regressed(vote, previous) {
             let lost = io::Error::other("the peer has lost entries: its data directory is an old copy");
-            tracing::error!(peer = %self.0.peer.address, code = %Code::InvalidArguments, "{lost}");
+            tracing::error!(peer = %self.peer.address, code = %Code::InvalidArguments, "{lost}");
             return Err(Unreachable::new(&lost).into());
         }
         answer
@@ -355,13 +349,13 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         request: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, CallError> {
-        let node = self.0.peer.node.map_or(0, NodeId::get);
-        if let Some(answer) = self.0.votes.take(node, &request) {
+        let node = self.peer.node.map_or(0, NodeId::get);
+        if let Some(answer) = self.votes.take(node, &request) {
             return Ok(answer);
         }
         let answer =
-            self.0.call(PeerCall::Vote, encode(&VoteRpc::Vote(request.clone())), option.hard_ttl()).await;
-        if self.0.votes.is_outdated(&request) {
+            self.call(PeerCall::Vote, encode(&VoteRpc::Vote(request.clone())), option.hard_ttl()).await;
+        if self.votes.is_outdated(&request) {
             return Err(unreachable("this node has since started an election in a later term").into());
         }
         answer
@@ -374,7 +368,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let PeerReplicator { transport, peer, applied_state, append_state, .. } = &*self.0;
+        let PeerReplicator { transport, peer, applied_state, append_state, .. } = &**self;
         let refuse = || Err(unreachable("this node is quarantined: its snapshot is not sent").into());
         if applied_state.quarantine.is_imposed() {
             return refuse();

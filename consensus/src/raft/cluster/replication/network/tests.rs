@@ -127,7 +127,7 @@ async fn a_diverged_state_is_sent_to_no_node() {
         snapshot: Box::new(Image(Some(State::new().root()))),
     };
     let send = async || {
-        let mut raft_peer = RaftPeer(fixture.replicator.clone());
+        let mut raft_peer = fixture.replicator.clone();
         let never = std::future::pending();
         timeout(PATIENCE, raft_peer.full_snapshot(vote(), snapshot(), never, RPCOption::new(PATIENCE))).await
     };
