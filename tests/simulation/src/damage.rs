@@ -190,7 +190,7 @@ impl Damage {
         // A segment may end with zeros that were never written.
         let written = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         // The header of a segment is small, and has a repair of its own.
-        let end = pick(&mut self.rng, [SECTOR_BYTES, written, written]).next_multiple_of(SECTOR_BYTES);
+        let end = pick(&mut self.rng, [SECTOR_BYTES, written, content.len()]).next_multiple_of(SECTOR_BYTES);
         let at = self.rng.usize(..end.min(content.len()));
         content[at] ^= 1 << self.rng.u8(..8);
         files.insert(name.into(), content.into());

@@ -1,5 +1,6 @@
 //! What a seed decides before a run begins: the shape of the cluster, and its faults.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -139,6 +140,9 @@ const FULL_DISK_KIND: usize = 20;
 /// A burst of load lasts until a leader without a quorum has stepped down.
 const LOAD_TIME: Duration = millis(1_500);
 
+/// The time of a scripted sequence: after the bootstrap, and before the random faults.
+const OPENING: Range<Duration> = millis(3_500)..seconds(8);
+
 impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
@@ -189,11 +193,14 @@ impl Plan {
         if shape.nodes == 5 && rng.u8(..3) == 0 {
             incidents.extend(closed_zone(millis(rng.u64(5_000..90_000))));
         }
-        if rng.bool() {
-            incidents.extend(interrupted_installation(rng, incidents.len()));
-        }
-        if rng.bool() {
-            incidents.extend(interrupted_removal(rng, shape));
+        // These sequences rarely complete among other faults, so they come first.
+        if shape.file_faults != FileFaults::Damage && rng.u8(..3) > 0 {
+            incidents.iter_mut().for_each(|incident| incident.at += OPENING.end);
+            if shape.file_faults == FileFaults::None {
+                incidents.extend(interrupted_installation(incidents.len()));
+            } else {
+                incidents.extend(interrupted_removal(rng.usize(..shape.nodes)));
+            }
         }
         Self { seed, shape, incidents, ends_with_old_copies }
     }
@@ -231,9 +238,9 @@ pub(crate) fn closed_zone(at: Duration) -> [Incident; 2] {
 
 /// An isolated leader fills its window, while its successor purges a shorter log. It then gets a snapshot, and
 /// crashes before it has truncated its own log. `first` is the number of the first of these incidents.
-fn interrupted_installation(rng: &mut Rng, first: usize) -> [Incident; 5] {
-    let at = millis(rng.u64(5_000..110_000));
-    let lasts = millis(6_000);
+fn interrupted_installation(first: usize) -> [Incident; 5] {
+    let at = OPENING.start;
+    let lasts = millis(3_000);
     let snapshot = |after| Incident {
         at: at + after,
         victim: Victim::All,
@@ -252,15 +259,15 @@ fn interrupted_installation(rng: &mut Rng, first: usize) -> [Incident; 5] {
 }
 
 /// A leader crashes while it removes a member. Slow links prolong the joint configuration.
-fn interrupted_removal(rng: &mut Rng, shape: Shape) -> [Incident; 3] {
-    // The operator acts once a second, so the crash meets any step of the removal.
-    let at = millis(rng.u64(5_000..110_000));
+fn interrupted_removal(member: usize) -> [Incident; 3] {
+    let at = OPENING.start;
     let lasts = millis(3_000);
     let crash = Fault::Crash(CrashMode::Killed, CrashPoint::Now);
     [
         Incident { at, victim: Victim::Leader, fault: Fault::Delayed(millis(250)), lasts },
-        Incident { at, victim: Victim::Node(rng.usize(..shape.nodes)), fault: Fault::Leaves, lasts },
-        Incident { at: at + millis(1_700), victim: Victim::Leader, fault: crash, lasts },
+        Incident { at, victim: Victim::Node(member), fault: Fault::Leaves, lasts },
+        // The operator begins at the next full second, and first commits a test entry.
+        Incident { at: at + millis(1_450), victim: Victim::Leader, fault: crash, lasts },
     ]
 }
 
