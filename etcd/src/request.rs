@@ -78,14 +78,13 @@ impl Origin {
     }
 
     /// Refuses a call that needs a leader while the node has none. It waits for an election with its body
-    /// unread, so only a few calls may do that without a login.
+    /// unread, so only a few calls may do that without a login. The others are answered without waiting.
     pub(crate) async fn check_leader(&self, headers: &HeaderMap) -> Result<()> {
         if self.needs_leader {
             let permit = self.connection.anonymous_waits.try_acquire();
-            if permit.is_err() && self.identify(headers).await.is_err() {
-                return Err(Status::NO_LEADER);
+            if permit.is_ok() || self.identify(headers).await.is_ok() {
+                self.shared.etcd.require_leader().await?;
             }
-            self.shared.etcd.require_leader().await?;
         }
         Ok(())
     }
