@@ -47,6 +47,10 @@ fn upgrade(cluster: &mut Cluster) {
         cluster.start_node(node).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
     }
+    // A node can catch up from its own log before the leader has reconnected to it.
+    wait::until("the leader reaches all nodes", || {
+        (!run(leader(cluster), "upgrade status").ok().contains("does not respond")).then_some(())
+    });
 }
 
 fn leader(cluster: &Cluster) -> &Server {
