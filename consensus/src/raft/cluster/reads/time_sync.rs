@@ -22,18 +22,35 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 /// A larger difference between the time and the last stamp is logged.
 const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
 
+/// The maximum age of the response that a node learns the time from. The node's time lags by that age.
+struct AgeLimit {
+    current: Duration,
+    relaxed: Duration,
+}
+
+impl AgeLimit {
+    /// A partition or a frozen process delays one response, so the first slow one is discarded. If the next
+    /// one is slow too, the link is slow, and no better one will come.
+    fn admit(&mut self, age: Duration) -> bool {
+        age <= std::mem::replace(&mut self.current, self.relaxed)
+    }
+}
+
 impl Reads {
     /// Runs until the node stops.
     pub(crate) async fn sync_time(self: Arc<Self>) {
         let log_time = &self.local.state.log_time;
+        let mut age_limit =
+            AgeLimit { current: self.local.timing.election_min, relaxed: self.local.quorum_timeout() };
         while !log_time.is_known() {
             let asked = Instant::now();
             let leads = self.local.state.is_elected();
             let time_ms = if leads { self.time_of_members().await } else { self.time_of_leader().await };
-            // A process that was frozen may find an old response.
-            match time_ms.filter(|_| asked.elapsed() <= self.local.quorum_timeout()) {
-                Some(time_ms) => learn_time(&self.local.applied_state, time_ms),
-                None => sleep(self.local.timing.heartbeat / 2).await,
+            match time_ms {
+                Some(time_ms) if age_limit.admit(asked.elapsed()) => {
+                    learn_time(&self.local.applied_state, time_ms);
+                }
+                _ => sleep(self.local.timing.heartbeat / 2).await,
             }
         }
         loop {
@@ -92,4 +109,22 @@ pub(crate) fn learn_time(applied_state: &AppliedState, time_ms: u64) {
         tracing::info!(hours, expired_keys, "time has passed since the last write");
     }
     applied_state.leadership_state().log_time.learn(time_ms, last_stamp_ms);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delayed_response_is_discarded_unless_the_link_stays_slow() {
+        let ms = Duration::from_millis;
+        let admitted = |ages_ms: &[u64]| {
+            let mut limit = AgeLimit { current: ms(500), relaxed: ms(1_500) };
+            ages_ms.iter().copied().find(|age_ms| limit.admit(ms(*age_ms)))
+        };
+        assert_eq!(admitted(&[280, 1]), Some(280));
+        assert_eq!(admitted(&[1_144, 1]), Some(1));
+        assert_eq!(admitted(&[900, 800, 1]), Some(800));
+        assert_eq!(admitted(&[9_000, 2_000, 1]), Some(1));
+    }
 }
