@@ -22,6 +22,9 @@ const WINDOW_WORK_MAX: usize = WORK_MAX / 10;
 /// before they time out.
 const WINDOW_BYTES_MAX: u64 = 8 << 20;
 
+/// This many parts of a restore keep the disks busy. More would only time out if a disk became slow.
+const QUEUED_PARTS_MAX: usize = 4;
+
 /// An entry that has been proposed.
 pub(crate) struct InFlight {
     /// Empty once the callers have been told that the outcome is unknown.
@@ -73,6 +76,13 @@ impl Window {
     /// Whether the oldest entry has taken so long that its callers no longer wait.
     pub(crate) fn is_stuck(&self) -> bool {
         self.0.front().is_some_and(|oldest| oldest.jobs.is_empty())
+    }
+
+    /// Whether only a few parts of a restore are in flight. No client waits for their responses, so the next
+    /// entry may queue at the disk.
+    pub(crate) fn may_queue(&self) -> bool {
+        self.0.len() < QUEUED_PARTS_MAX
+            && self.0.iter().flat_map(|entry| &entry.jobs).all(Job::is_restore_part)
     }
 
     /// The log space that the entries in flight need. Some may be written already.

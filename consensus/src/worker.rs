@@ -166,12 +166,15 @@ impl Worker {
     }
 
     /// When the next entry may be proposed ahead. Also `None` if proposing would have to wait, because the
-    /// worker could answer no entry meanwhile.
+    /// worker could answer no client meanwhile.
     fn next_turn(&self, window: &Window) -> Option<Instant> {
         let (turn, leadership) = window.next_turn()?;
         let Parts { leadership_state, wal, .. } = &*self.node;
         let may_write =
             leadership_state.may_write() == Some(leadership) && !leadership_state.are_writes_paused();
+        if window.may_queue() {
+            return may_write.then_some(turn);
+        }
         let bytes = window.record_bytes() + single_record_bytes(BATCH_BYTES_MAX);
         // openraft syncs each entry by itself, so entries must not pile up at a disk that has become slow.
         let turn = if wal.is_busy() { turn.max(Instant::now() + INTERVAL_MIN) } else { turn };
