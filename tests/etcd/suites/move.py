@@ -200,7 +200,7 @@ def move_kubernetes(source: EtcdStore, target: Store) -> None:
     before, version = objects(), server.get(apiserver.maps("shop"))
     server.program.stop()
 
-    target.grant((OWNER, "unused-password-1"), ["/registry/", "compact_rev_key"], may_write=True)
+    target.cluster.add_user((OWNER, "unused-password-1"), ["/registry/", "compact_rev_key"])
     save(source, "etcd.db")
     source.nodes[0].end()
     report = json.loads(output(*importing("--snapshot=etcd.db", target, f"--lease-owner={OWNER}")))

@@ -99,6 +99,14 @@ def skip_revision(etcd: Client) -> None:
     etcd.call("Txn", pb.TxnRequest(success=steps))
 
 
+def is_serializable(request: Message) -> bool:
+    """As in etcd, a transaction is serializable if it consists of serializable ranges."""
+    if isinstance(request, pb.TxnRequest):
+        steps = [*request.success, *request.failure]
+        return bool(steps) and all(step.request_range.serializable for step in steps)
+    return getattr(request, "serializable", False)
+
+
 def keys_only_entries(request: Message, response: Message) -> Iterator[Any]:
     """The entries of a response to which LEASE_WITH_KEYS_ONLY applies."""
     if isinstance(request, pb.RangeRequest) and request.keys_only and request.sort_target != request.VALUE:
@@ -139,7 +147,7 @@ class Pair:
         client, as_json = client or self.random.choice(self.clients), as_json and self.has_gateway
         self.recent.append(f"at {self.now}: {method}{' as JSON' if as_json else ''} {short(request)[:600]}")
         # These calls may show an older state, so the node catches up first.
-        if method not in KEY_METHODS or getattr(request, "serializable", False):
+        if method not in KEY_METHODS or is_serializable(request):
             self.observe(client)
         translated = self.translate(request)
         expected = self.ask_reference(method, request, as_json=as_json)
