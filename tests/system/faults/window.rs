@@ -163,9 +163,10 @@ fn revoke_and_grant(trial: &mut Trial, tally: &Tally) {
     await_full_window(trial);
     call(&trial.cluster, &Command::RevokeRole { role: USER.into(), user: USER.into() });
     let (value, denied) = (counter(&trial.cluster), tally.denied.load(Ordering::Relaxed));
-    wait::until("a burst is denied", || {
-        (tally.denied.load(Ordering::Relaxed) > denied + BURST).then_some(())
-    });
+    // The leader confirms each denial with a round of heartbeats, so a whole burst can outlast one wait.
+    for count in denied..=denied + BURST {
+        wait::until("a write is denied", || (tally.denied.load(Ordering::Relaxed) > count).then_some(()));
+    }
     assert_eq!(counter(&trial.cluster), value, "a user has written without the right to");
     call(&trial.cluster, &Command::GrantRole { role: USER.into(), user: USER.into() });
 }
