@@ -34,7 +34,7 @@
 //! - **No entry is proposed that the log has no space for.** An entry that the log has accepted cannot be
 //!   taken back. So the worker first asks for space: for the new entry and for all in flight, written or not.
 //!   If there is none, it rejects the commands that do not free any. On a disk that is nearly full it does
-//!   not propose ahead.
+//!   not propose ahead, except after the parts of a restore.
 //! - **No entry is proposed during a leadership transfer,** and those in flight are answered meanwhile: the
 //!   worker waits for the end of the transfer with an empty window.
 
