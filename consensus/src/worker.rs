@@ -297,12 +297,23 @@ impl Worker {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), bytes_max: ENTRY_BYTES_MAX });
         }
         let needed = |bytes: &Bytes| promised_bytes + single_record_bytes(bytes.len());
-        if let Err(error) = self.reserve_log_space(needed(&bytes), Purpose::Write).await {
+        let reserve = async {
+            let Err(error) = self.reserve_log_space(needed(&bytes), Purpose::Write).await else {
+                return Ok(());
+            };
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
             self.refuse(jobs, |job| (!job.frees_space()).then(|| error.clone()))?;
             bytes = encode(jobs, activated, time_ms, revision);
-            self.reserve_log_space_for_deletes(needed(&bytes)).await?;
+            self.reserve_log_space_for_deletes(needed(&bytes)).await
+        };
+        tokio::select! {
+            biased;
+            reserved = reserve => reserved?,
+            // A leader whose disk hangs steps down, and the next leader can take these commands.
+            () = leadership_state.wait_until_lost(leadership), if self.member.is_some() => {
+                return Err(self.not_leader());
+            }
         }
         // Commands that come during a leadership transfer are for the new leader.
         let allowed = leadership_state.wait_until_writable().await;
