@@ -111,12 +111,6 @@ impl Node {
     async fn open(config: Config, transport: Arc<dyn PeerTransport>) -> Result<Self, StartError> {
         let (queue, jobs) = queue::channel();
         let node = Arc::new(start(&config, transport, queue).await?);
-        let (cluster, tasks) = config
-            .cluster
-            .clone()
-            .map(|own| Cluster::start(&node, own, config.timing, config.origin.clone()))
-            .unzip();
-        let mut background = tasks.unwrap_or_default();
         let snapshots = Arc::new(Snapshots {
             node: node.clone(),
             retained_segments: config.retained_segments,
@@ -124,6 +118,12 @@ impl Node {
             interval: config.snapshot_interval,
             lock: tokio::sync::Mutex::default(),
         });
+        let (cluster, tasks) = config
+            .cluster
+            .clone()
+            .map(|own| Cluster::start(&node, snapshots.clone(), own, config.timing, config.origin.clone()))
+            .unzip();
+        let mut background = tasks.unwrap_or_default();
         let worker = Worker {
             node: node.clone(),
             member: cluster.clone(),

@@ -193,8 +193,38 @@ impl Snapshots {
         self.usable_bytes().await.is_some_and(|usable| usable < self.needed_bytes())
     }
 
-    /// Returns when there is enough log to justify a snapshot, and the disk still has room for one but soon
-    /// may not.
+    /// Whether there is enough log to justify a snapshot, and the disk still has room for one but soon may
+    /// not.
+    fn is_space_running_short(&self, usable: u64) -> bool {
+        let applied_state = &self.node.applied_state;
+        let stored = applied_state.stored_bytes();
+        let is_worthwhile =
+            applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_SIZE_DIVISOR);
+        is_worthwhile && (stored..self.needed_bytes()).contains(&usable)
+    }
+
+    /// If disk space is short, waits until the log is applied, and then for the snapshot that is in progress or
+    /// about to begin.
+    pub(crate) async fn wait_if_space_is_short(&self) {
+        // A snapshot frees only segments that are applied, and the whole log may still be waiting for that.
+        let needed = self.needed_bytes() + self.node.wal.stats().size_bytes;
+        if self.usable_bytes().await.is_none_or(|usable| usable >= needed) {
+            return;
+        }
+        let committed = codec::record_index(self.node.log_store.committed());
+        self.node.leadership_state.wait_until_applied(committed).await;
+        if !self.is_space_short().await {
+            return;
+        }
+        // A snapshot that began earlier may not cover those entries, so another one may follow.
+        self.wait_until_idle().await;
+        if self.usable_bytes().await.is_some_and(|usable| self.is_space_running_short(usable)) {
+            // The background task begins the snapshot after its next check.
+            tokio::time::sleep(2 * SPACE_CHECK_INTERVAL_MIN).await;
+        }
+        self.wait_until_idle().await;
+    }
+
     async fn wait_until_space_runs_short(&self) {
         let mut pause = SPACE_CHECK_INTERVAL_MIN;
         loop {
@@ -203,11 +233,7 @@ impl Snapshots {
                 pause = SPACE_CHECK_INTERVAL_MAX;
                 continue;
             };
-            let applied_state = &self.node.applied_state;
-            let stored = applied_state.stored_bytes();
-            let is_worthwhile =
-                applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_SIZE_DIVISOR);
-            if is_worthwhile && (stored..self.needed_bytes()).contains(&usable) {
+            if self.is_space_running_short(usable) {
                 return;
             }
             // Each byte of log takes one from the free space and adds one to the needed space.

@@ -80,6 +80,25 @@ impl Stall {
         Self::attach(id, &["-P", file, "-e", "trace=read,pread64", "-e", "inject=read,pread64:error=EIO"])
     }
 
+    /// Delays each opening of one file by this time instead. The file need not exist yet.
+    ///
+    /// # Errors
+    /// As [`Stall::begin`].
+    pub fn begin_slow_opens(id: u32, file: &Path, each: Duration) -> Result<Self> {
+        let file = file.to_str().context("the path is not UTF-8")?;
+        let fault = format!("inject=openat:delay_enter={}", each.as_micros());
+        Self::attach(id, &["-P", file, "-e", "trace=openat", "-e", &fault])
+    }
+
+    /// Stops the allocation of disk space instead of the syncs.
+    ///
+    /// # Errors
+    /// As [`Stall::begin`].
+    pub fn begin_hanging_allocations(id: u32) -> Result<Self> {
+        let fault = format!("inject=fallocate:delay_enter={HELD_FOR_MICROS}");
+        Self::attach(id, &["-e", "trace=fallocate", "-e", &fault])
+    }
+
     fn inject(id: u32, fault: &str) -> Result<Self> {
         Self::attach(id, &["-e", "trace=fdatasync,fsync", "-e", &format!("inject=fdatasync,fsync:{fault}")])
     }

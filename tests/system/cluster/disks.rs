@@ -2,6 +2,7 @@
 //! hangs or is full, and a data directory that is lost while its node runs.
 
 use std::path::Path;
+use std::time::Duration;
 
 use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
@@ -387,6 +388,64 @@ fn a_follower_takes_its_snapshot_as_soon_as_space_is_freed() {
     cluster.set("k", b"w");
     mount.free();
     cluster.nodes[small].expect("k", b"w");
+}
+
+/// The backlog is larger than the follower's disk, and arrives faster than a snapshot is written.
+#[test]
+fn a_follower_that_catches_up_leaves_space_for_a_slow_snapshot() {
+    let Some(mount) = Mount::new(32) else { return };
+    if !Stall::is_allowed() {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let (leader, followers) = cluster.roles();
+    let small = followers[0];
+    stop_and_move(&mut cluster.nodes[small], &mount);
+    cluster.nodes[small].start();
+    cluster.set("k", b"v");
+    let follower = &cluster.nodes[small];
+    follower.expect("k", b"v");
+    follower.signal("STOP");
+    let mut client = cluster.nodes[leader].login();
+    for number in 0..400 {
+        let write = set_command(&format!("k{}", number % 30), noise(100_000, number));
+        until("a write", || client.call(&write).unwrap().ok());
+    }
+    until("the last write", || client.call(&set_command("k", "w")).unwrap().ok());
+
+    let process = follower.server.as_ref().unwrap().id();
+    let snapshot = follower.dir().join("snapshot.bin.tmp");
+    let stall = Stall::begin_slow_opens(process, &snapshot, Duration::from_secs(2)).unwrap();
+    follower.signal("CONT");
+    follower.expect("k", b"w");
+    stall.end().unwrap();
+}
+
+#[test]
+fn a_write_that_waits_for_log_space_is_refused_when_the_leader_steps_down() {
+    if !Stall::is_allowed() {
+        return;
+    }
+    let flags = [
+        ["--replication-ack-timeout-ms", "20000"],
+        ["--wal-segment-size-bytes", "1048576"],
+        ["--max-request-payload-bytes", "5000000"],
+        ["--max-value-bytes", "4194304"],
+    ];
+    let mut cluster = Cluster::start(3, flags.as_flattened());
+    cluster.set("k", b"v");
+    cluster.expect_everywhere("k", b"v");
+    // The value is larger than the space that the log allocates ahead.
+    let write = set_command("large", noise(4 << 20, 0));
+    let (leader, followers) = cluster.roles();
+    let mut client = cluster.nodes[leader].login();
+    let process = cluster.nodes[leader].server.as_ref().unwrap().id();
+    let stall = Stall::begin_hanging_allocations(process).unwrap();
+    followers.iter().for_each(|node| cluster.kill(*node));
+
+    let refusal = client.call(&write).unwrap().unwrap_err();
+    assert_eq!(refusal.code, "SRV-037", "{refusal}");
+    stall.end().unwrap();
 }
 
 /// Checks that a node reports the loss of its data directory, and fails at its stop.

@@ -13,7 +13,26 @@ use crate::limits::FREEING_BATCH_BYTES_MAX;
 use crate::raft::codec;
 use crate::snapshots::LOG_BYTES_MIN;
 
+/// Smaller requests fill the log no faster than clients do, so they are not worth a check of the free space.
+const CATCH_UP_BYTES_MIN: usize = 64 << 10;
+
 impl Replication {
+    /// Delays a follower that is catching up while its snapshot needs the free space. The log would otherwise
+    /// fill the disk first, and it cannot be purged without a snapshot. The quorum that is ahead of this node
+    /// continues to commit writes.
+    pub(super) async fn yield_to_snapshot(&self, request: &AppendRequest) {
+        let last = || self.local.log_store.wal().last_id().map_or(0, |last| last.index);
+        let bytes: usize = request.entries.iter().map(codec::body_len).sum();
+        if bytes >= CATCH_UP_BYTES_MIN && codec::record_index(request.leader_commit) > last() {
+            tokio::select! {
+                biased;
+                // A paused follower applies nothing, but must still store entries.
+                () = self.local.applied_state.apply_pause.wait_until_active() => {}
+                () = self.snapshots.wait_if_space_is_short() => {}
+            }
+        }
+    }
+
     /// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
     /// removed any.
     pub(super) async fn trim_to_space(&self, request: &mut AppendRequest) -> Option<StorageError> {
