@@ -353,6 +353,12 @@ impl Wal {
         self.0.shared.progress.last_progress()
     }
 
+    /// Whether the log is writing records or allocating their space. Never waits for the disk.
+    #[must_use]
+    pub fn is_writing(&self) -> bool {
+        self.0.shared.progress.is_writing()
+    }
+
     /// How long the last appends took to be written, their sync included.
     #[must_use]
     pub fn last_write_time(&self) -> Duration {

@@ -114,7 +114,7 @@ impl Progress {
         (self.clock)()
     }
 
-    /// Notes that the writing of records begins.
+    /// Notes that the writing of records, or the allocation of their space, begins.
     pub(super) fn begin(&self) {
         *self.step.lock() = Step { at: self.now(), is_writing: true, is_failing: false };
     }

@@ -150,7 +150,10 @@ impl Writer {
                 reply_unless_fatal(&reply, self.rotate(may_lose_reserve))
             }
             Next::ReserveSpace(bytes, purpose, done) => {
-                done(self.reserve_space(bytes, purpose));
+                self.shared.progress.begin();
+                let reserved = self.reserve_space(bytes, purpose);
+                self.shared.progress.end();
+                done(reserved);
                 Ok(())
             }
             Next::Deadline => self.on_deadline(),

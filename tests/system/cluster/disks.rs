@@ -422,7 +422,7 @@ fn a_follower_that_catches_up_leaves_space_for_a_slow_snapshot() {
 }
 
 #[test]
-fn a_write_that_waits_for_log_space_is_refused_when_the_leader_steps_down() {
+fn a_leader_whose_allocation_hangs_steps_down_and_refuses_the_waiting_write() {
     if !Stall::is_allowed() {
         return;
     }
@@ -432,20 +432,23 @@ fn a_write_that_waits_for_log_space_is_refused_when_the_leader_steps_down() {
         ["--max-request-payload-bytes", "5000000"],
         ["--max-value-bytes", "4194304"],
     ];
-    let mut cluster = Cluster::start(3, flags.as_flattened());
+    let cluster = Cluster::start(3, flags.as_flattened());
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     // The value is larger than the space that the log allocates ahead.
     let write = set_command("large", noise(4 << 20, 0));
-    let (leader, followers) = cluster.roles();
+    let leader = cluster.leader();
     let mut client = cluster.nodes[leader].login();
     let process = cluster.nodes[leader].server.as_ref().unwrap().id();
     let stall = Stall::begin_hanging_allocations(process).unwrap();
-    followers.iter().for_each(|node| cluster.kill(*node));
 
     let refusal = client.call(&write).unwrap().unwrap_err();
     assert_eq!(refusal.code, "SRV-037", "{refusal}");
+    until("another leader", || cluster.find_leader().filter(|next| *next != leader));
     stall.end().unwrap();
+    cluster.set("k", b"w");
+    cluster.expect_everywhere("k", b"w");
+    assert_eq!(until("a read", || cluster.nodes[leader].get("large")), Reply::NotFound);
 }
 
 /// Checks that a node reports the loss of its data directory, and fails at its stop.

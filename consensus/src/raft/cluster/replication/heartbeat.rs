@@ -247,7 +247,10 @@ impl Replication {
         self.local.raft.external_request(move |state| {
             let vote = state.vote_ref();
             if leads(state.server_state, vote) && vote.leader_id.term == leadership.term {
-                this.heartbeats.record_disk_liveness(leadership, Instant::now());
+                // openraft also responds while the allocation of space for the next entry hangs.
+                let wal = this.local.log_store.wal();
+                let at = if wal.is_writing() { wal.last_progress().into() } else { Instant::now() };
+                this.heartbeats.record_disk_liveness(leadership, at);
             }
         });
     }

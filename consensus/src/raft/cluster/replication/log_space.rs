@@ -9,21 +9,22 @@ use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
 
 use super::{AppendRequest, Replication};
-use crate::limits::FREEING_BATCH_BYTES_MAX;
+use crate::limits::{FREEING_BATCH_BYTES_MAX, REPLICATED_ENTRIES_MAX};
 use crate::raft::codec;
 use crate::snapshots::LOG_BYTES_MIN;
 
-/// Smaller requests fill the log no faster than clients do, so they are not worth a check of the free space.
+/// A smaller request with few entries is not part of a backlog, so it is not worth a check of the free space.
 const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
     /// Delays a follower that is catching up while its snapshot needs the free space. The log would otherwise
-    /// fill the disk first, and it cannot be purged without a snapshot. The quorum that is ahead of this node
-    /// continues to commit writes.
+    /// fill the disk first, and it cannot be purged without a snapshot. A quorum is ahead of this node, so
+    /// writes wait for it only if another voter fails.
     pub(super) async fn yield_to_snapshot(&self, request: &AppendRequest) {
         let last = || self.local.log_store.wal().last_id().map_or(0, |last| last.index);
         let bytes: usize = request.entries.iter().map(codec::body_len).sum();
-        if bytes >= CATCH_UP_BYTES_MIN && codec::record_index(request.leader_commit) > last() {
+        let is_large = bytes >= CATCH_UP_BYTES_MIN || request.entries.len() as u64 >= REPLICATED_ENTRIES_MAX;
+        if is_large && codec::record_index(request.leader_commit) > last() {
             tokio::select! {
                 biased;
                 // A paused follower applies nothing, but must still store entries.
