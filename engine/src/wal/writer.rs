@@ -508,6 +508,7 @@ impl Writer {
     fn allocate_ahead(&mut self, bytes: u64, needed: u64, purpose: Purpose) -> Result<()> {
         if purpose == Purpose::Write && self.reserve.is_missing() {
             self.reserve.create()?;
+            self.shared.progress.advance();
         }
         let least = self.active.end + needed;
         let most = self.step_bytes_max();
@@ -524,6 +525,8 @@ impl Writer {
             } else {
                 self.active.file.allocate(from, len)
             };
+            // A full disk that refuses an allocation does not hang.
+            self.shared.progress.advance();
             match result {
                 Ok(()) => {
                     self.active.allocated = target;
