@@ -2,7 +2,7 @@
 //!
 //! A thread that serves a batch of requests frees hundreds of blocks of each size, and soon needs them again.
 //! glibc caches only seven of each size, and merges and splits the others. Allocators that replace it keep
-//! memory without a bound, which breaks the memory limit of a node.
+//! more freed memory: mimalloc takes a node past its memory limit, and jemalloc is no faster than this cache.
 //!
 //! Invariants:
 //! - Every thread allocates and frees a block of a [`Class`] with the layout of that class. So any thread can
