@@ -42,7 +42,7 @@ jobs:
       matrix:
         group: ${{ fromJSON(needs.groups.outputs.names) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     container:
       image: rust:1.95.0-bookworm
       # The tests make network namespaces and boot systems. They also need a process that reaps orphans.
@@ -51,7 +51,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # The chart's upgrade test takes an earlier chart from the history.
+          # The upgrade tests take the previous release and earlier charts from the history.
           fetch-depth: 0
       # .ci/install gets Go, Helm, MinIO and Kubernetes from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
@@ -143,6 +143,9 @@ jobs:
       packages: write
       id-token: write
       attestations: write
+    env:
+      # Other repositories have attestations only with GitHub Enterprise Cloud, so they opt in with a variable.
+      ATTEST: ${{ github.event.repository.visibility == 'public' || vars.ATTEST == 'true' }}
     steps:
       - uses: actions/download-artifact@v7
         with:
@@ -158,6 +161,7 @@ jobs:
         run: |
           source=https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
           echo "[What changed]($source/CHANGELOG.md), and [how to install it]($source/docs/install.md)" > notes.md
+          [ "$ATTEST" = true ] || printf '\nThis release has no attestations.\n' >> notes.md
           skipped=$(sort --unique downloaded/skipped-*/skipped | sed 's/^/- /')
           [ -z "$skipped" ] || printf '\nThese checks were skipped for this release:\n\n%s\n' "$skipped" >> notes.md
       # Neither a pre-release nor a patch of an older line becomes the latest.
@@ -184,26 +188,31 @@ jobs:
           tags=(--tag "$image:$version")
           [ "$LATEST" = false ] || tags+=(--tag "$image:latest")
           docker buildx imagetools create "${tags[@]}" "$image:$version-amd64" "$image:$version-arm64"
-          digest=$(docker buildx imagetools inspect "$image:$version" --format '{{.Manifest.Digest}}')
+          # Without `json`, buildx can ignore the template and print a table.
+          digest=$(docker buildx imagetools inspect "$image:$version" --format '{{json .Manifest}}' | jq --exit-status --raw-output .digest)
           printf 'name=%s\ndigest=%s\n' "$image" "$digest" >> "$GITHUB_OUTPUT"
         env:
           LATEST: ${{ steps.kind.outputs.latest }}
           TOKEN: ${{ github.token }}
       - uses: actions/attest-build-provenance@v3
+        if: env.ATTEST == 'true'
         with:
           subject-path: release/*
       - uses: actions/attest-build-provenance@v3
+        if: env.ATTEST == 'true'
         with:
           subject-name: ${{ steps.image.outputs.name }}
           subject-digest: ${{ steps.image.outputs.digest }}
           push-to-registry: true
       - uses: actions/attest-sbom@v3
+        if: env.ATTEST == 'true'
         with:
           subject-path: |
             release/vaylix_amd64.deb
             release/vaylix-linux-amd64.tar.gz
           sbom-path: release/vaylix-linux-amd64.cdx.json
       - uses: actions/attest-sbom@v3
+        if: env.ATTEST == 'true'
         with:
           subject-path: |
             release/vaylix_arm64.deb

@@ -63,6 +63,7 @@ def the_list_of_dependencies_is_valid_and_complete(text: str) -> None:
     problem = JsonStrictValidator(SchemaVersion.V1_5).validate_str(text)
     require(problem is None, f"the list of dependencies: {problem}")
     listed: dict[str, Any] = json.loads(text)
+    require("serialNumber" in listed, "actions/attest-sbom rejects a list without a serial number")
     names = {one["name"] for one in listed["components"]}
     missing = {"vaylix", "vaylix-cli", "vaylix-ctl", "vaylix-bench", "openraft", "rustls", "rustyline", "hdrhistogram"} - names
     require(not missing, f"the list of dependencies does not have {missing}")

@@ -1,13 +1,17 @@
-# Runs the quick tier of tests/slow for each pull request.
-name: pull request
+# Runs the quick tier of tests/slow for each push to a branch, for each pull request, and on demand.
+name: quick
 
-on: pull_request
+on:
+  push:
+    branches: ["**"]
+  pull_request:
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: pull-request-${{ github.event.number }}
+  group: quick-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
