@@ -8,7 +8,7 @@ from commands import shell, try_shell
 from node import images
 from places import ROOT
 
-COMMITS = {"0.13": "521b7e6d", "0.14": "5b9d2c2e", "0.15": "d68d1313"}
+COMMITS = {"0.13": "521b7e6d", "0.14": "5b9d2c2e", "0.15": "d68d1313", "0.16": "10a9bd93"}
 
 
 def chart(version: str) -> str:
