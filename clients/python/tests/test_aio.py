@@ -226,6 +226,30 @@ def test_mirror(server: Cluster) -> None:
     with_client(server, work)
 
 
+def test_a_mirror_warns_of_reads_until_it_is_awaited(server: Cluster) -> None:
+    async def work(db: Client) -> None:
+        await db.set("unawaited/workers", 7)
+        mirror = db.mirror("unawaited/")
+        reads: list[Callable[[], object]] = [lambda: mirror.get("unawaited/workers"), mirror.snapshot, mirror.__len__]
+        for read in reads:
+            with pytest.warns(RuntimeWarning, match="unawaited/.* never awaited"):
+                assert not read()
+
+        async with mirror:
+            assert mirror["unawaited/workers"] == b"7"
+
+    with_client(server, work)
+
+
+def test_a_lease_that_was_never_awaited_stores_no_key(server: Cluster) -> None:
+    async def work(db: Client) -> None:
+        with pytest.raises(vaylix.Error, match="lease"):
+            await db.set("unleased", 1, lease=db.lease(10))
+        assert await db.get("unleased") is None
+
+    with_client(server, work)
+
+
 def test_errors(server: Cluster) -> None:
     async def work(db: Client) -> None:
         await db.set("aio-errors", "x")
