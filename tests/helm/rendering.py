@@ -55,6 +55,16 @@ def an_empty_list_of_peers_admits_no_client() -> None:
     assert policy.count("- from:") == policy.count("- podSelector:") == 1 and "9176" not in policy, policy
 
 
+def a_value_without_entries_counts_as_empty() -> None:
+    """YAML reads a key whose entries are all commented out as null."""
+    names = re.findall(r"^(\w+): (?:\{\}|\[\])", (CHART / "values.yaml").read_text(), re.MULTILINE)
+    assert {"podLabels", "settings"} <= set(names), names
+
+    values: Object = dict.fromkeys(names)
+    values["tls"] = {"names": None, "issuerRef": None}
+    assert helm("template db", values).succeeded() == helm("template db", {}).succeeded()
+
+
 def a_users_bind_address_wins() -> None:
     """An option overrides a variable, and a later variable overrides an earlier one."""
     for option in "bind", "admin-bind", "metrics-bind", "etcd-bind", "flags-bind":
@@ -191,6 +201,7 @@ if __name__ == "__main__":
         the_chart_is_valid_and_current,
         wrong_values_are_refused,
         an_empty_list_of_peers_admits_no_client,
+        a_value_without_entries_counts_as_empty,
         a_users_bind_address_wins,
         a_render_has_no_hook,
         a_render_is_deterministic,
