@@ -196,7 +196,7 @@ class Caller(FakeServer):
 
     def call(self, command: Command[Any], patience: float = float("inf")) -> Call:
         """Begins a call."""
-        call = Call(command, self.now, self.lane.settings.timeout, self.members.era)
+        call = Call(command, self.now, self.lane.settings.timeout, self.members.era_of_numbers)
         call.patience = patience
         self.lane.submit(call)
         return call

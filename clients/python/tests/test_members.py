@@ -208,6 +208,41 @@ def test_only_the_last_hello_makes_another_cluster_the_own(hellos: list[tuple[fl
     assert old.is_over
 
 
+def test_a_new_client_leaves_an_outdated_first_server_and_keeps_the_revisions_of_its_call() -> None:
+    client = Caller(servers=3)
+    _, ping = client.sent(commands.ping(), role="follower")
+    client.answer(ping, bytes32(b"PONG"))
+    command = commands.set("k", 1, if_revision=5)
+    client.call(command)
+    (registration,) = client.requests()
+    client.refuse(registration, "SRV-037")
+
+    assert client.connecting() == "db:2"
+    client.greet(cluster=THEIRS)
+    client.members.admit(Endpoint("db", 1), OURS, client.now)
+    assert client.accept(cluster=THEIRS) == "db:3"
+
+    client.register()
+    (request,) = client.requests()
+    assert request.arguments == command.arguments
+
+
+@pytest.mark.parametrize(
+    ("command", "fields"),
+    [(commands.get("k"), {"role": "follower"}), (commands.ping(), {"role": "leader"})],
+)
+def test_a_client_with_data_or_a_leader_does_not_follow_most_seeds_at_once(
+    command: commands.Command[Any], fields: dict[str, str]
+) -> None:
+    client = Caller(servers=3)
+    _, request = client.sent(command, **fields)
+    client.answer(request, bytes32(b"v"))
+
+    for port in 2, 3:
+        with pytest.raises(UnavailableError, match="SRV-107"):
+            client.members.admit(Endpoint("db", port), THEIRS, client.now)
+
+
 def test_a_client_stays_with_a_follower_when_the_address_of_the_leader_leads_elsewhere() -> None:
     fields = {"role": "follower", "leader": "db:1", "members": "db:1,db:2"}
     client = reading(servers=1, members="db:1,db:2")
