@@ -1,5 +1,6 @@
 """The README's chart: Vaylix's speed as a multiple of etcd's, as SVG."""
 
+import os
 from collections.abc import Sequence
 from html import escape
 
@@ -7,12 +8,15 @@ from .tables import OPERATIONS, Row, rounded
 
 # The choice does not depend on the results, so a row that Vaylix loses stays in the chart.
 LABELS = {
+    "get-64-2ms": "Reads, one client, 2 ms apart",
+    "put-64-2ms": "Writes, one client, 2 ms apart",
     "cluster-set": "Writes over VTP2",
     "tls-put": "Writes, etcd API, Rust client",
     "tls-get": "Reads, etcd API, Rust client",
     "go-put-1000": "Writes, etcd's Go client",
     "go-get-1000": "Reads, etcd's Go client",
-    "go-watch-one": "Watches, etcd's Go client",
+    "go-watch-one": "Watches of one key",
+    "go-watch-many": "Watches of many keys",
     "backup": "Save a backup",
     "kill-follower": "Restart a killed follower",
     "replace": "Replace a follower",
@@ -20,7 +24,7 @@ LABELS = {
 }
 # In pixels.
 WIDTH = 800
-HEADER = 76
+HEADER = 92
 ROW_HEIGHT = 28
 BAR_START = 230
 BAR_LENGTH_MAX = 340
@@ -65,11 +69,13 @@ def chart(measured: Sequence[Row]) -> str:
     etcd_x = round(BAR_START + etcd_length)
     height = HEADER + len(rows) * ROW_HEIGHT + 10
     title = f"Speed as a multiple of {rows[0].peer}, on three nodes. Longer is faster."
+    machine = f"Servers and clients share one machine with {len(os.sched_getaffinity(0))} cores."
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {height}" role="img">',
         f"<title>{escape(title)}</title><style>{STYLE}</style>",
         f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="6" class="page"/>',
         text(20, 30, "bold", title),
+        text(20, 50, "note", machine),
         text(etcd_x - 14, HEADER - 14, "note", "etcd"),
         text(OURS_END, HEADER - 14, "end bold", "Vaylix"),
         text(THEIRS_END, HEADER - 14, "end note", "etcd"),

@@ -24,11 +24,11 @@ class Figures(NamedTuple):
     p99_ms: float
 
 
-def measure(options: Options, think_ms: int, cluster: Group) -> Figures:
+def measure(options: Options, cluster: Group) -> Figures:
     """One run, checked against the versions of the keys."""
     leader = cluster.leader()
     system, address = ("etcd", leader.http) if isinstance(cluster, Etcd) else ("vaylix", leader.address)
-    flags = to_flags(system=system, leader=address, clients=options.clients, think=think_ms)
+    flags = to_flags(system=system, leader=address, clients=options.clients)
     before = {name: key.writes for name, key in stored(cluster).items()}
     report = json.loads(run([options.load, "write", *flags, *to_flags(seconds=options.seconds)]))
     after = stored(cluster)

@@ -17,6 +17,10 @@ ETCD_API = {
     "tls-get": "Rust client, TLS: Range, 2 kB",
 }
 VTP2_CLUSTER = {"cluster-set": "VTP2, three nodes: writes"}
+SHARED_CLIENT = {
+    "get-64-2ms": "One shared client, 2 ms: reads",
+    "put-64-2ms": "One shared client, 2 ms: writes",
+}
 REDIS = {
     "set-64-1": "VTP2, one node: writes",
     "set-64-16": "VTP2, one node: writes in pipelines of 16",
@@ -34,7 +38,7 @@ OPERATIONS = {
     "stop-leader": "stop and start the leader",
     "restore": "restore into three new nodes",
 }
-TITLES = ETCD_API | VTP2_CLUSTER | REDIS | OPERATIONS
+TITLES = ETCD_API | VTP2_CLUSTER | SHARED_CLIENT | REDIS | OPERATIONS
 
 
 class Row(NamedTuple):

@@ -1,11 +1,12 @@
-//! `vaylix-bench-distance`: puts a distance between the nodes of a cluster, and measures the writes of
-//! clients that think for random times. `bench/distance` runs both.
+//! `vaylix-bench-distance`: puts a distance between the nodes of a cluster, and generates the loads of
+//! `bench/distance` and `bench/compare-etcd`.
 
 #[path = "../etcd_client.rs"]
 mod etcd_client;
 #[path = "../random.rs"]
 mod random;
 mod relay;
+mod shared;
 mod writers;
 
 use std::io::Write;
@@ -19,6 +20,8 @@ use clap::Parser;
 enum Options {
     /// Passes connections on, with a delay in both directions
     Relay(relay::Options),
+    /// Runs tasks on one shared client, and prints the rate and the latency as one JSON object
+    Share(shared::Options),
     /// Writes, and prints the rate and the latencies as one JSON object
     Write(writers::Options),
 }
@@ -26,6 +29,7 @@ enum Options {
 fn main() -> ExitCode {
     let result = match Options::parse() {
         Options::Relay(options) => relay::run(&options),
+        Options::Share(options) => shared::run(&options),
         Options::Write(options) => writers::run(&options),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };

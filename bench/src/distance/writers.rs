@@ -1,7 +1,4 @@
-//! Clients that each write, wait for the answer, and think for a random time.
-//!
-//! Clients that do not think would all write in step with the commits, and never wait for the entry of
-//! another.
+//! Clients that each have their own connection, and one write at a time.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -35,9 +32,6 @@ pub(crate) struct Options {
     /// Number of clients, each with a connection of its own
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     clients: u64,
-    /// Mean milliseconds between an answer and the next write; the times are uniform from 0 to twice that
-    #[arg(long)]
-    think: u32,
     /// Seconds to measure
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
@@ -106,16 +100,12 @@ async fn measure(options: &Options) -> Result<Measurement> {
     }
     let begin = Instant::now() + WARMUP;
     let end = begin + Duration::from_secs(options.seconds.into());
-    let think_micros_max = u64::from(options.think) * 2_000;
     let mut tasks = JoinSet::new();
     for (mut client, number) in clients.into_iter().zip(0..) {
         tasks.spawn(async move {
             let (mut random, mut times) = (Random::new(1, number), Vec::new());
             let mut writes = 0;
             while Instant::now() < end {
-                if think_micros_max > 0 {
-                    tokio::time::sleep(Duration::from_micros(random.below(think_micros_max))).await;
-                }
                 let sent = Instant::now();
                 client.write(format!("key:{}", random.below(KEYS))).await?;
                 writes += 1;

@@ -1,11 +1,13 @@
 // Command load drives any server of etcd's API with etcd's Go client in its default configuration, for
-// bench/compare-etcd-api and bench/scale. It is in this module to share the compiled client with the checker.
+// the scripts in bench/. It is in this module to share the compiled client with the checker.
 //
 // Each client sends its next call when the previous one has completed. A measurement prints one JSON object.
 // An error or a wrong response fails the run.
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -31,7 +33,7 @@ const (
 )
 
 var (
-	workload    = flag.String("workload", "put", "put, get, renew, watch, fill, verify or steady")
+	workload    = flag.String("workload", "put", "put, get, update, lock, renew, watch, fill, verify or steady")
 	clients     = flag.Int("clients", 1, "clients, each with one call at a time")
 	connections = flag.Int("connections", 1, "instances of etcd's client that they share; each dials every node")
 	keys        = flag.Int("keys", 1000, "number of keys; they are written before the measurement")
@@ -42,6 +44,9 @@ var (
 	warmupMs    = flag.Int("warmup-ms", 0, "milliseconds of load before the measurement")
 	duration    = flag.Int("duration", 5, "seconds to measure")
 	rate        = flag.Int("rate", 200, "writes per second of all clients, for the workload steady")
+	caCert      = flag.String("ca-cert", "", "use TLS, and trust the certificates in this file")
+	user        = flag.String("user", "", "the user to log in as")
+	password    = flag.String("password", "", "the password of that user")
 
 	nodes, processes list
 )
@@ -125,7 +130,16 @@ func inParallel(count int, work func(number int)) {
 }
 
 func connectTo(endpoints []string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+	config := clientv3.Config{Endpoints: endpoints, Username: *user, Password: *password, Logger: zap.NewNop()}
+	if *caCert != "" {
+		certificates, err := os.ReadFile(*caCert)
+		check(err)
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		if !config.TLS.RootCAs.AppendCertsFromPEM(certificates) {
+			log.Fatalf("%s has no certificate", *caCert)
+		}
+	}
+	client, err := clientv3.New(config)
 	check(err)
 	return client
 }

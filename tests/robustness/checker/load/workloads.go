@@ -7,9 +7,11 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log"
+	"sync"
 	"sync/atomic"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
 const (
@@ -53,6 +55,12 @@ func prepare() load {
 			values[key] = valueOf(key)
 		}
 		newCall = func(client *clientv3.Client, number int) call { return reader(client, number, values) }
+	case "update":
+		newCall = updater
+	case "lock":
+		var revocations sync.WaitGroup
+		newCall = func(client *clientv3.Client, number int) call { return locker(client, number, &revocations) }
+		result.finish = func(int) { revocations.Wait() }
 	case "renew":
 		newCall = renewer
 	case "watch":
@@ -121,6 +129,41 @@ func reader(client *clientv3.Client, number int, values [][]byte) call {
 		if len(response.Kvs) != 1 || !bytes.Equal(response.Kvs[0].Value, values[key]) {
 			log.Fatalf("a Range of %q lacks the value that was written", keyName(key))
 		}
+	}
+}
+
+// updater reads a key, and writes it on the condition that it is unchanged. Clients must not share keys.
+func updater(client *clientv3.Client, number int) call {
+	nextKey := keysOf(number)
+	value := newValue(number)
+	return func() {
+		key := keyName(nextKey())
+		read, err := client.Get(ctx, key)
+		check(err)
+		if len(read.Kvs) != 1 {
+			log.Fatalf("%q is missing", key)
+		}
+
+		isUnchanged := clientv3.Compare(clientv3.ModRevision(key), "=", read.Kvs[0].ModRevision)
+		written, err := client.Txn(ctx).If(isUnchanged).Then(clientv3.OpPut(key, value)).Commit()
+		check(err)
+		if !written.Succeeded {
+			log.Fatalf("the read of %q was stale", key)
+		}
+	}
+}
+
+// locker takes and releases a lock. As in Vaylix's client, each lock has a lease, which ends in the background.
+func locker(client *clientv3.Client, number int, revocations *sync.WaitGroup) call {
+	// etcd scans the deleted keys under a lock's name until they are compacted, so each run has new names.
+	name := keyName(number) + "/" + rand.Text()
+	return func() {
+		session, err := concurrency.NewSession(client)
+		check(err)
+		mutex := concurrency.NewMutex(session, name)
+		check(mutex.Lock(ctx))
+		check(mutex.Unlock(ctx))
+		revocations.Go(func() { check(session.Close()) })
 	}
 }
 
