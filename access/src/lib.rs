@@ -104,8 +104,8 @@ pub use users::backup::{AccessChanges, NameChanges};
 pub use users::credentials::{NewToken, TokenRequest, TokenView};
 pub use users::views::{RightView, RightsView, RoleView, UserView, WhoAmI};
 pub use vaylix_consensus::{
-    BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberReport, MemberStatus, Role,
-    Status,
+    Arrival, BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberReport,
+    MemberStatus, Role, Status,
 };
 pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;

@@ -9,6 +9,7 @@ mod input;
 mod oneshot;
 mod options;
 mod output;
+mod pipeline;
 mod reads;
 mod render;
 mod repl;
@@ -211,9 +212,14 @@ fn reconnect(session: &mut Session, prompt: &mut Prompt) -> Result<bool, Error> 
 }
 
 /// Executes lines from a pipe or a file.
-fn read_script(session: &mut Session, mut input: Input, exit_on_error: bool) -> Result<ExitCode, Error> {
+fn read_script(session: &mut Session, input: Input, exit_on_error: bool) -> Result<ExitCode, Error> {
+    // This buffer shows the lines that can be read without waiting.
+    let mut input = io::BufReader::new(input);
     let mut joiner = Joiner::default();
     loop {
+        if !joiner.is_open() {
+            session.send_reads_ahead(input.buffer());
+        }
         let event = input::next_line(&mut input)?;
         let commands = match &event {
             Event::Line(line) => joiner.push(line),

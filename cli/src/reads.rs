@@ -13,7 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the nodes have to confirm a read after the previous one has timed out.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Response = Result<Result<Reply, ErrorReply>, CallError>;
+pub(crate) type Response = Result<Result<Reply, ErrorReply>, CallError>;
 
 /// The default reads of one session.
 #[derive(Default)]

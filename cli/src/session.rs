@@ -17,6 +17,7 @@ use vaylix_settings::Secret;
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::output::{Log, print, print_error, warn};
+use crate::pipeline::{Pipeline, is_plain_read};
 use crate::reads::{DefaultReads, is_under_lock};
 use crate::render::Renderer;
 use crate::settings::{Settings, library_options};
@@ -40,6 +41,7 @@ pub(crate) struct Session {
     cluster: Cluster,
     /// None if the user has chosen a consistency.
     default_reads: Option<DefaultReads>,
+    pipeline: Pipeline,
     /// See [`Settings::forwards`].
     forwards: bool,
     /// Whether the password was given by the user.
@@ -112,6 +114,7 @@ impl Session {
             log,
             cluster,
             default_reads,
+            pipeline: Pipeline::default(),
             forwards,
             has_password,
             password_file,
@@ -182,6 +185,13 @@ impl Session {
             self.skipped_transaction = Some("it has expired");
         }
         Ok(outcome)
+    }
+
+    /// Sends the reads at the start of the `upcoming` lines of a script, unless they belong to a transaction.
+    pub(crate) fn send_reads_ahead(&mut self, upcoming: &[u8]) {
+        if self.draft.is_none() && self.skipped_transaction.is_none() && !self.in_transaction() {
+            self.runtime.block_on(self.pipeline.fill(&mut self.cluster, upcoming));
+        }
     }
 
     /// Executes one line; blank lines do nothing.
@@ -429,6 +439,9 @@ impl Session {
         let in_transaction = self.in_transaction();
         let before = self.cluster.at().clone();
         let call = async {
+            if let Some(response) = self.pipeline.take(command) {
+                return (response, None);
+            }
             match &mut self.default_reads {
                 Some(reads) => Box::pin(reads.call(&mut self.cluster, &self.config, command)).await,
                 None => (self.cluster.call(command).await, None),
@@ -446,6 +459,8 @@ impl Session {
         } else {
             self.runtime.block_on(call)
         };
+        self.pipeline.follows_read =
+            is_plain_read(command) && stale_node.is_none() && matches!(answer, Ok(Ok(_)));
         if let Some(node) = stale_node {
             let message =
                 format!("no leader has confirmed this read, so the data of {node} may be out of date");

@@ -14,6 +14,8 @@ pub enum Fault {
     VoteNotStored,
     /// A node that believes that it leads answers reads without a ReadIndex confirmation.
     ReadsUnconfirmed,
+    /// A read uses the last confirmation that began before the read arrived.
+    EarlierConfirmationUsed,
     /// The leader uses its applied index as the read index, instead of its commit index.
     ReadIndexApplied,
     /// The leader keeps its leadership although it is not ready.

@@ -75,6 +75,7 @@ pub use leadership::Consistency;
 pub use node::Node;
 pub use proposal::{Author, Payload, Proposal};
 pub use queue::NODE_ITSELF;
+pub use raft::cluster::reads::Arrival;
 pub use raft::cluster::{AppendQueue, RpcHandler};
 pub use raft::offline::RaftContent;
 pub use readiness::Obstacle;

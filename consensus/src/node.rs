@@ -36,7 +36,7 @@ use crate::proposal::{Change, Proposal};
 use crate::queue;
 use crate::raft::cluster::error::ClusterError;
 use crate::raft::cluster::membership::Membership;
-use crate::raft::cluster::reads::Reads;
+use crate::raft::cluster::reads::{Arrival, Reads};
 use crate::raft::cluster::{Cluster, RpcHandler};
 use crate::raft::start::start;
 use crate::raft::{self, Raft};
@@ -272,20 +272,34 @@ impl Node {
     /// # Errors
     /// [`ReadError`]; never a view that lacks what `consistency` promises.
     pub fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<View, ReadError>> {
+        self.read_since(consistency, None)
+    }
+
+    /// A view for a read that began at `arrival`, or else begins now.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub fn read_since(
+        &self,
+        consistency: Consistency,
+        arrival: Option<Arrival>,
+    ) -> BoxFuture<'_, Result<View, ReadError>> {
         Box::pin(async move {
             let leadership_state = &self.0.node.leadership_state;
+            let mut arrival = arrival.unwrap_or_else(|| self.arrival());
             // The result of `may_read` can change while this node waits, so ask again after a wait.
             for _ in 0..READ_ATTEMPTS_MAX {
                 let cluster = self.0.cluster.as_ref().ok_or(ReadError::Closed);
                 match leadership_state.may_read(consistency) {
                     MayRead::Now => return Ok(self.local()),
-                    MayRead::AfterQuorum => match cluster?.reads.catch_up_as_leader().await {
+                    MayRead::AfterQuorum => match cluster?.reads.confirm(arrival).await {
                         Ok(()) => return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time)),
-                        Err(ReadError::NotLeader { .. }) => {}
+                        // The other rounds of the lost leadership fail too, and must not use up the attempts.
+                        Err(ReadError::NotLeader { .. }) => arrival = self.arrival(),
                         Err(error) => return Err(error),
                     },
                     MayRead::AfterLeader => {
-                        cluster?.reads.catch_up_with_leader().await?;
+                        cluster?.reads.confirm(arrival).await?;
                         return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time));
                     }
                     MayRead::AfterStepDown => cluster?.reads.wait_until_caught_up_after_step_down().await,
@@ -296,16 +310,56 @@ impl Node {
         })
     }
 
+    /// The arrival of the requests that have been received completely by now.
+    #[must_use]
+    pub fn arrival(&self) -> Arrival {
+        self.0.cluster.as_ref().map_or(Arrival { rounds_begun: 0 }, |cluster| cluster.reads.arrival())
+    }
+
+    /// Whether [`read_since`](Self::read_since) would wait for a round of messages.
+    #[must_use]
+    pub fn lacks_confirmation(&self, consistency: Consistency, arrival: Option<Arrival>) -> bool {
+        let Some(cluster) = &self.0.cluster else { return false };
+        if arrival.is_some_and(|arrival| cluster.reads.is_confirmed(arrival)) {
+            return false;
+        }
+        let may_read = self.0.node.leadership_state.may_read(consistency);
+        matches!(may_read, MayRead::AfterQuorum | MayRead::AfterLeader)
+    }
+
+    /// Begins the confirmation of the linearizable reads that have arrived, without waiting for it.
+    pub fn begin_confirmation(&self) {
+        if let Some(cluster) = &self.0.cluster
+            && self.lacks_confirmation(Consistency::Linearizable, None)
+        {
+            cluster.reads.begin_confirmation();
+        }
+    }
+
+    /// Makes all further linearizable reads wait for a new confirmation, whenever they arrived.
+    pub fn discard_confirmations(&self) {
+        if let Some(cluster) = &self.0.cluster {
+            cluster.reads.discard_confirmations();
+        }
+    }
+
     /// Gives a lease its full TTL from the call on. Only the leader can. `false`: the lease has ended.
+    ///
+    /// The renewal is confirmed like a [read](Self::read_since) with this `arrival`. Every later leader is
+    /// therefore elected after the renewal was sent, and counts the full TTL from then on.
     ///
     /// # Errors
     /// [`ReadError`]: whether the lease was renewed is not known.
-    pub fn renew_lease(&self, lease: u64) -> BoxFuture<'_, Result<bool, ReadError>> {
+    pub fn renew_lease(
+        &self,
+        lease: u64,
+        arrival: Option<Arrival>,
+    ) -> BoxFuture<'_, Result<bool, ReadError>> {
         Box::pin(async move {
             let not_leader = || ReadError::NotLeader { leader: self.leader() };
-            let arrival = self.0.leases.arrival().ok_or_else(not_leader)?;
-            drop(self.read(Consistency::Linearizable).await?);
-            self.0.leases.renew(lease, arrival).ok_or_else(not_leader)
+            let asked = self.0.leases.arrival().ok_or_else(not_leader)?;
+            drop(self.read_since(Consistency::Linearizable, arrival).await?);
+            self.0.leases.renew(lease, asked).ok_or_else(not_leader)
         })
     }
 
@@ -816,6 +870,7 @@ impl Node {
             obstacle: readiness::obstacle(&wal, &inner.node.applied_state),
             term: status.term,
             leader: local.map_or(status.leader, |local| local.leader().and_then(NodeId::new)),
+            read_confirmations: self.arrival().rounds_begun,
             leader_changes: inner.node.leadership_state.leader_changes(),
             voters: status.voters,
             membership_index: status.membership_index,

@@ -41,6 +41,8 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// How many leaders have taken over since this node caught up after its start.
     pub leader_changes: u64,
+    /// The rounds of messages that this node has begun to confirm reads and lease renewals.
+    pub read_confirmations: u64,
     /// The node that got the last vote; `None` before the first one, and for a vote for no node.
     pub voted_for: Option<NodeId>,
     /// Nodes with a vote.

@@ -132,6 +132,11 @@ fn node(page: &mut Page, report: &MetricsReport) {
     ] {
         page.gauge(name, help, value);
     }
+    page.counter(
+        "vaylix_raft_read_rounds_total",
+        "Rounds of messages that this node has begun to confirm linearizable reads and lease renewals.",
+        status.read_confirmations,
+    );
     let offset = Duration::from_millis(status.clock_offset_ms.unsigned_abs());
     let sign = if status.clock_offset_ms < 0 { "-" } else { "" };
     page.gauge(

@@ -1,5 +1,7 @@
 //! The service Lease.
 
+use futures_util::FutureExt as _;
+use futures_util::future::{join, join_all};
 use vaylix_access::etcd::{self, Answer, Change, Refusal};
 use vaylix_etcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -11,7 +13,7 @@ use crate::incoming::Incoming;
 use crate::kv::{change, unexpected};
 use crate::limits::TTL_SECONDS_MAX;
 use crate::outgoing::Outgoing;
-use crate::request::Request;
+use crate::request::{Origin, Request};
 use crate::status::{Result, Status};
 
 pub(crate) async fn grant(request: &mut Request, message: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
@@ -42,6 +44,7 @@ pub(crate) async fn revoke(
     Ok(LeaseRevokeResponse { header: request.header(revision) })
 }
 
+/// The renewals that have arrived wait for the quorum together, and are answered in order.
 pub(crate) async fn keep_alive(
     mut request: Request,
     mut incoming: Incoming,
@@ -49,30 +52,62 @@ pub(crate) async fn keep_alive(
 ) -> Result<()> {
     request.caller.begin_stream();
     request.note_lease();
+    let origin = request.origin.clone();
     loop {
         let message = tokio::select! {
-            message = incoming.next() => message?,
+            message = next_renewal(&origin, &mut incoming) => message?,
             ended = request.caller.login_ended() => return Err(ended.into()),
             lost = request.origin.leader_lost() => return Err(lost),
             () = request.origin.shared.stopping() => return Err(Status::STOPPED),
         };
-        let Some(LeaseKeepAliveRequest { id }) = message else { return Ok(()) };
-        request.origin.check_rate()?;
-        request.caller.check_login()?;
-        let (header, ttl) = match request
-            .origin
-            .shared
-            .etcd
-            .call(&mut request.caller, &etcd::LeaderCall::Renew(id.cast_unsigned()))
-            .await
+        let Some(id) = message else { return Ok(()) };
+
+        let mut further = Vec::new();
+        let mut end = None;
+        while end.is_none()
+            && let Some(permit) = origin.try_overlap_renewal()
+            && let Some(message) = next_renewal(&origin, &mut incoming).now_or_never()
         {
-            Ok((Answer::Lease { ttl_ms, .. }, revision)) => (request.header(revision), seconds(ttl_ms)),
-            Ok(_) => return Err(unexpected()),
-            Err(etcd::Error::Refused(Refusal::LeaseNotFound)) => (request.present_header(), 0),
-            Err(error) => return Err(error.into()),
-        };
-        outgoing.send(&LeaseKeepAliveResponse { header, id, ttl }).await?;
+            match message {
+                Ok(Some(id)) => {
+                    let mut sibling = request.sibling();
+                    further.push(async move {
+                        let _permit = permit;
+                        renew(&mut sibling, id).await
+                    });
+                }
+                ended => end = Some(ended.map(drop)),
+            }
+        }
+        request.caller.check_login()?;
+
+        // All renewals end before a response is sent, so that a client that does not read holds no audit slot.
+        let (first, further) = join(renew(&mut request, id), join_all(further)).await;
+        for response in std::iter::once(first).chain(further) {
+            outgoing.send(&response?).await?;
+        }
+        if let Some(end) = end {
+            return end;
+        }
     }
+}
+
+/// The lease of the next message; none when the client has closed its half. Dropping the future loses nothing.
+async fn next_renewal(origin: &Origin, incoming: &mut Incoming) -> Result<Option<i64>> {
+    let Some(LeaseKeepAliveRequest { id }) = incoming.next().await? else { return Ok(None) };
+    origin.check_rate()?;
+    Ok(Some(id))
+}
+
+async fn renew(request: &mut Request, id: i64) -> Result<LeaseKeepAliveResponse> {
+    let call = etcd::LeaderCall::Renew(id.cast_unsigned());
+    let (header, ttl) = match request.origin.shared.etcd.call(&mut request.caller, &call).await {
+        Ok((Answer::Lease { ttl_ms, .. }, revision)) => (request.header(revision), seconds(ttl_ms)),
+        Ok(_) => return Err(unexpected()),
+        Err(etcd::Error::Refused(Refusal::LeaseNotFound)) => (request.present_header(), 0),
+        Err(error) => return Err(error.into()),
+    };
+    Ok(LeaseKeepAliveResponse { header, id, ttl })
 }
 
 pub(crate) async fn time_to_live(

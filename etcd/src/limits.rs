@@ -82,6 +82,9 @@ pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 96 * STREAM_WINDOW_BYTES;
 /// Calls of one connection that wait for a leader before their login is checked. Each can fill its window.
 pub(crate) const ANONYMOUS_WAITS_MAX: usize = 24;
 
+/// The lease renewals of one connection that wait for the quorum beside the first of each stream.
+pub(crate) const OVERLAPPING_RENEWALS_MAX: usize = 128;
+
 /// How long calls in progress may take when the server stops.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 

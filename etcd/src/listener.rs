@@ -22,8 +22,9 @@ use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
     ANONYMOUS_BODIES_MAX, ANONYMOUS_WAITS_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX,
-    CONNECTION_WINDOW_BYTES, EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE,
-    STREAM_WINDOW_BYTES, TERM_AGE_MAX, VALUE_BYTES_DEFAULT, WAITING_PROBES_MAX,
+    CONNECTION_WINDOW_BYTES, EXPIRED_WATCHES_MAX, HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES,
+    OVERLAPPING_RENEWALS_MAX, STOP_GRACE, STREAM_WINDOW_BYTES, TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
+    WAITING_PROBES_MAX,
 };
 use crate::metrics::Metrics;
 use crate::room::{ConnectionRooms, UserRooms};
@@ -160,6 +161,7 @@ pub(crate) struct Connection {
     pub(crate) place: Place,
     pub(crate) rooms: ConnectionRooms,
     pub(crate) anonymous_waits: Semaphore,
+    pub(crate) overlapping_renewals: Semaphore,
     pub(crate) last_token: LastToken,
     /// The id of its next request: a UUID, counted up.
     request_id: Mutex<u128>,
@@ -196,6 +198,7 @@ impl Service for Listener {
             place: client.place,
             rooms: rooms.for_connection(),
             anonymous_waits: Semaphore::new(ANONYMOUS_WAITS_MAX),
+            overlapping_renewals: Semaphore::new(OVERLAPPING_RENEWALS_MAX),
             last_token: LastToken::default(),
             request_id: Mutex::new(Uuid::now_v7().as_u128()),
         })

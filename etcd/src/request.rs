@@ -7,6 +7,7 @@ use axum::body::Body;
 use http::header::{AUTHORIZATION, HOST};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue};
+use tokio::sync::SemaphorePermit;
 use tracing::Span;
 use vaylix_access::etcd::{Answer, Listing, Range, Txn};
 use vaylix_access::{Caller, ClientContext, Gateway};
@@ -105,6 +106,11 @@ impl Origin {
     /// The sender of a request without a login.
     pub(crate) fn stranger(&self) -> User {
         User::at(self.client.peer.ip())
+    }
+
+    /// A permit for a further renewal on a keep-alive stream, if the connection has one left.
+    pub(crate) fn try_overlap_renewal(&self) -> Option<SemaphorePermit<'_>> {
+        self.connection.overlapping_renewals.try_acquire().ok()
     }
 
     /// Counts a message towards the rate limit of its connection.

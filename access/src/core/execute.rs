@@ -5,7 +5,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tracing::Span;
-use vaylix_consensus::{BoxFuture, Committed, Consistency, Payload, Proposal, ProposeError, ReadError, View};
+use vaylix_consensus::{
+    Arrival, BoxFuture, Committed, Consistency, Payload, Proposal, ProposeError, ReadError, View,
+};
 use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
 use vaylix_proto::permission::Permission;
@@ -111,7 +113,7 @@ impl Gateway {
     /// # Errors
     /// `SRV-036` or `SRV-037` when this node cannot guarantee the consistency of the read, `SRV-005` while it stops.
     pub(crate) async fn view(&self, linearizable: bool) -> Result<View, ErrorReply> {
-        self.node.read(self.consistency(linearizable)).await.map_err(read_error)
+        self.view_since(None, linearizable).await
     }
 
     /// The view for a read of this client, if it is available without waiting.
@@ -137,7 +139,7 @@ impl Gateway {
         }
     }
 
-    fn consistency(&self, linearizable: bool) -> Consistency {
+    pub(super) fn consistency(&self, linearizable: bool) -> Consistency {
         match (linearizable, self.server_info.local_reads) {
             (true, _) => Consistency::Linearizable,
             (false, true) => Consistency::Local,
@@ -312,15 +314,16 @@ impl Gateway {
             if let Err(refusal) = context.reserve_for_reads().await {
                 return context.refuse(refusal);
             }
+            let arrival = context.arrival();
             match authorized.kind {
-                ExecutionKind::Read => context.answer(self.read(*authorized).await),
+                ExecutionKind::Read => context.answer(self.read(*authorized, arrival).await),
                 ExecutionKind::Write => {
                     match self.submit(AuthorizedRequest { authorized, context }, None).await {
                         ControlFlow::Continue(mut pending) => self.finish(&mut pending).await,
                         ControlFlow::Break(answer) => answer,
                     }
                 }
-                ExecutionKind::Other => context.answer(self.execute_other(*authorized).await),
+                ExecutionKind::Other => context.answer(self.execute_other(*authorized, arrival).await),
             }
         })
     }
@@ -364,7 +367,8 @@ impl Gateway {
                 self.reauthorize(authorized).map_err(|refusal| errors::in_transaction(position, refusal))?;
             }
             let revision = self.revision();
-            return Ok(Committed::unchanged(self.read_snapshot(queue, answer_bytes_max).await?, revision));
+            let reply = self.read_snapshot(queue, answer_bytes_max, context.arrival()).await?;
+            return Ok(Committed::unchanged(reply, revision));
         }
         let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
         let payload = Payload::Transaction { commands, answer_bytes_max };
@@ -377,12 +381,16 @@ impl Gateway {
         written.map_err(|error| self.write_error(error, &queue))
     }
 
-    async fn read(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+    async fn read(
+        &self,
+        mut authorized: AuthorizedCommand,
+        arrival: Option<Arrival>,
+    ) -> Result<Reply, ErrorReply> {
         let is_range = is_range_read(&authorized.command);
         if !is_range && let Some(answer) = self.try_query(&authorized) {
             return answer;
         }
-        let view = self.view(authorized.linearizable).await?;
+        let view = self.view_since(arrival, authorized.linearizable).await?;
         if is_point_read(&authorized.command) {
             self.recorder.counters.increment(Metric::SlowReads);
         }
@@ -406,8 +414,9 @@ impl Gateway {
         &self,
         mut queue: Vec<AuthorizedCommand>,
         bytes_max: usize,
+        arrival: Option<Arrival>,
     ) -> Result<Reply, ErrorReply> {
-        let view = self.view(queue.iter().any(|authorized| authorized.linearizable)).await?;
+        let view = self.view_since(arrival, queue.iter().any(|authorized| authorized.linearizable)).await?;
         let budget = ReadBudget::bytes(bytes_max);
         let mut answer = match view.reader.try_root() {
             Some(root) => {
@@ -439,22 +448,26 @@ impl Gateway {
     }
 
     /// Executes the commands that neither read nor change single keys.
-    async fn execute_other(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+    async fn execute_other(
+        &self,
+        mut authorized: AuthorizedCommand,
+        arrival: Option<Arrival>,
+    ) -> Result<Reply, ErrorReply> {
         if authorized.linearizable && shows_replicated_state(&authorized.command) {
-            self.view(true).await?;
+            self.view_since(arrival, true).await?;
             self.reauthorize(&mut authorized)?;
         }
         let identity = authorized.identity.clone().ok_or_else(errors::login_required)?;
         match &authorized.command {
             Command::ShowKey { key } => {
-                let view = self.view(authorized.linearizable).await?;
+                let view = self.view_since(arrival, authorized.linearizable).await?;
                 let shown = show_key(&view, key);
                 // The state that the read waited for may have revoked its permission.
                 self.reauthorize(&mut authorized)?;
                 Ok(shown)
             }
             Command::Range { pattern, output, after, limit } => {
-                let view = self.view(authorized.linearizable).await?;
+                let view = self.view_since(arrival, authorized.linearizable).await?;
                 let (pattern, output, after, limit) = (pattern.clone(), *output, after.clone(), *limit);
                 let bytes_max = authorized.answer_bytes_max;
                 let read = move || {
@@ -466,7 +479,7 @@ impl Gateway {
                 self.reauthorize(&mut authorized)?;
                 read_response(answer.map(Some), bytes_max)
             }
-            Command::RenewLease { lease } => leases::renew(self, *lease, &identity).await,
+            Command::RenewLease { lease } => leases::renew(self, *lease, &identity, arrival).await,
             Command::RegisterWriter { .. } => Ok(self.write_command(authorized, None).await?.reply),
             _ => self.hooks()?.execute(authorized).await,
         }
@@ -510,7 +523,7 @@ impl Gateway {
 
 /// Whether the command lists what all nodes share besides keys. Unless the client asks for linearizable reads, any
 /// node answers from its own state: an operator needs these lists also without a majority.
-fn shows_replicated_state(command: &Command) -> bool {
+pub(super) fn shows_replicated_state(command: &Command) -> bool {
     matches!(
         command,
         Command::ShowLeases

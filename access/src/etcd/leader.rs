@@ -130,7 +130,7 @@ async fn renew(caller: &Caller, id: u64) -> Outcome {
     if reader.is_inherited(id) {
         return Err(Refusal::LeaseNotFound.into());
     }
-    let is_renewed = node.renew_lease(id).await.map_err(read_error)?;
+    let is_renewed = node.renew_lease(id, None).await.map_err(read_error)?;
     // The lease may have been granted meanwhile.
     let Lease { ttl_ms, .. } = own().filter(|_| is_renewed).ok_or(Refusal::LeaseNotFound)??;
     Ok((Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() }, reader.revision()))

@@ -9,8 +9,10 @@
 //!   waits until the connection's earlier writes have ended: a client sees its own program order.
 //! - A follower collects the writes that have arrived for the leader, and sends them before it does anything
 //!   else.
-//! - Memory is bounded: requests are not handled while [`Replies::is_full`], and bytes are not read while
-//!   there are requests to handle. Large requests and answers wait for the [room](super::room) of their user.
+//! - While a request waits for the quorum, the connection [reads ahead](super::read_ahead), and begins the
+//!   confirmation for what arrives. The waits overlap, but the requests are still executed one at a time.
+//! - Memory is bounded: requests are not handled while [`Replies::is_full`], and only the read-ahead is filled
+//!   while there are requests to handle. Large requests and answers wait for the [room](super::room) of their user.
 //! - Requests that arrived completely are answered before the connection ends, unless the client does not read the
 //!   answers or the server's grace period is over.
 
@@ -29,8 +31,8 @@ use tokio::time::{Sleep, timeout};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::{
-    AuditedResponse, AuthorizedRequest, ForwardedRequests, Identity, Login, MemoryLevel, Metric,
-    PREFETCH_KEYS_MAX, RequestContext, Watches, errors,
+    AuditedResponse, AuthorizedRequest, BoxFuture, ForwardedRequests, Gateway, Identity, Login, MemoryLevel,
+    Metric, PREFETCH_KEYS_MAX, RequestContext, Watches, errors,
 };
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
@@ -45,6 +47,7 @@ use super::limits::{
     FULL_MEMORY_STALL_MAX, HOUSEKEEPING_EVERY, LARGE_MESSAGE_BYTES, READ_BYTES_MAX, READ_BYTES_MIN,
     REQUESTS_PER_YIELD, WRITE_STALL_MAX,
 };
+use super::read_ahead::ReadAhead;
 use super::registry::{ConnectionSlot, Full};
 use super::replies::{FrameTooSmall, Outbox, Replies};
 use super::reply_len::{body_len, value_body_len};
@@ -83,6 +86,7 @@ pub(crate) enum End {
 pub(crate) struct Connection<'a, S> {
     stream: &'a mut S,
     input: BytesMut,
+    ahead: ReadAhead,
     /// The room of the large request that is arriving.
     request_room: Taken,
     decoder: FrameDecoder,
@@ -118,11 +122,24 @@ struct Clock {
     is_armed: bool,
 }
 
+/// What a request waits for, which decides what happens to the requests that arrive meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    /// This node. Later requests stay in the socket.
+    Local,
+    /// The response to forwarded requests. Later requests are collected, so that they are forwarded together.
+    Leader,
+    /// A confirmation. Later requests are collected, and their confirmation begins at once.
+    Quorum,
+}
+
 /// What ended a wait.
 enum Event {
     Answered(AuditedResponse),
     Sent,
     Received(usize),
+    /// Bytes that were read ahead wait to be handled.
+    Buffered,
     CloseRequested,
     Tick,
     /// Watches may have something to send.
@@ -156,9 +173,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if capabilities.contains(Capabilities::EXPLAINED_DENIALS) {
             session.client().set_explained_denials();
         }
+        session.client().set_arrival(server.gateway.arrival());
         Self {
             stream,
             input,
+            ahead: ReadAhead::default(),
             request_room: Taken::default(),
             decoder: FrameDecoder::new(max_frame_len),
             max_frame_len,
@@ -204,7 +223,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if reads && self.input.len() > LARGE_MESSAGE_BYTES && self.request_room.is_empty() {
             Box::pin(self.wait_for_request_room()).await?;
         }
-        if !self.replies.has_writes() {
+        if !self.replies.has_writes() && self.ahead.is_empty() {
             self.slot.mark_idle(self.clock.received_at);
         }
         match self.wait(reads).await? {
@@ -217,13 +236,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Event::Received(_) => {
                 self.clock.received_at = Instant::now();
                 self.clock.is_quiet = false;
+                self.session.client().set_arrival(self.server.gateway.arrival());
                 self.resize_read_buffer();
             }
             // A connection that is closed in favour of another does not wait until its client has read everything.
             Event::CloseRequested if !self.slot.is_closing() => return Err(End::ClosedByServer),
             Event::CloseRequested => self.ending = Some(End::ClosedByServer),
             Event::Tick => self.housekeeping()?,
-            Event::Sent => {}
+            Event::Sent | Event::Buffered => {}
             Event::Changed => {
                 self.reads_first = true;
                 self.push().await?;
@@ -236,6 +256,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// sent first.
     async fn handle(&mut self) -> Result<bool, End> {
         let mut handled = 0;
+        // Later parts are left to the next call, so that steady reads delay neither watches nor a shutdown.
+        let mut parts_left = self.ahead.part_count();
         loop {
             if self.replies.is_full() {
                 return Ok(false);
@@ -248,7 +270,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     self.request(body).await?;
                     self.request_room.release();
                 }
-                Ok(None) => return Ok(true),
+                Ok(None) if parts_left == 0 => return Ok(true),
+                Ok(None) => {
+                    parts_left -= 1;
+                    self.take_read_ahead();
+                    continue;
+                }
                 Err(error) => {
                     self.fail_decoding(error);
                     return Ok(true);
@@ -259,6 +286,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 handled = 0;
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// Appends the oldest part of the read-ahead to the input, which must have no complete request.
+    fn take_read_ahead(&mut self) {
+        if let Some(part) = self.ahead.move_part(&mut self.input) {
+            self.clock.received_at = self.clock.received_at.max(part.received_at);
+            self.clock.is_quiet = false;
+            self.session.client().set_arrival(part.arrival);
         }
     }
 
@@ -309,8 +345,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Nothing that comes after this error can be decoded.
     fn fail_decoding(&mut self, error: WireError) {
+        self.discard_input(End::Malformed(error));
+    }
+
+    /// Ends the connection without handling any further request.
+    fn discard_input(&mut self, end: End) {
         self.input = BytesMut::new();
-        self.ending = Some(End::Malformed(error));
+        self.ahead = ReadAhead::default();
+        self.ending = Some(end);
     }
 
     async fn request(&mut self, body: Bytes) -> Result<(), End> {
@@ -453,6 +495,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     ) -> Result<Option<AuditedResponse>, End> {
         let may_follow_writes = matches!(&action, Action::Write(admitted) if admitted.may_follow_writes());
         if !may_follow_writes && self.replies.has_writes() {
+            if matches!(&action, Action::Serial(admitted) if self.server.gateway.lacks_confirmation(admitted))
+            {
+                self.server.gateway.begin_confirmation();
+            }
             self.drain_writes().await?;
             let now = Instant::now();
             if let Err(late) = check_deadline(deadline(request, self.clock.received_at), now) {
@@ -467,7 +513,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             };
         }
         if let Action::AfterCatchUp(mut deferred) = action {
-            if let Err(refusal) = self.server.gateway.catch_up(&mut deferred.context).await {
+            let catch_up = self.server.gateway.catch_up(&mut deferred.context);
+            if let Err(refusal) = flush_while(self.stream, self.replies.outbox(), catch_up).await {
                 return Ok(Some(deferred.context.refuse(refusal)));
             }
             let admitted = self.session.admit(deferred, request, Instant::now(), false);
@@ -502,8 +549,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         // along.
         Box::pin(self.drain_writes()).await?;
         let requests = std::mem::take(&mut self.forwarded);
-        let answers = self.server.gateway.forward_requests(self.session.client(), requests);
-        for answer in flush_while(self.stream, self.replies.outbox(), answers).await {
+        let awaited = if self.ending.is_none() { Awaited::Leader } else { Awaited::Local };
+        let Self { stream, ahead, replies, server, session, .. } = self;
+        let answers = server.gateway.forward_requests(session.client(), requests);
+        for answer in read_while(*stream, replies.outbox(), ahead, &server.gateway, awaited, answers).await {
             self.replies.answer(answer)?;
         }
         Ok(())
@@ -552,14 +601,27 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     async fn execute_serial(&mut self, admitted: AuthorizedRequest) -> AuditedResponse {
-        let execution = self.server.gateway.execute(admitted);
-        flush_while(self.stream, self.replies.outbox(), execution).await
+        let awaited = self.awaited_by(&admitted);
+        let Self { stream, ahead, replies, server, .. } = self;
+        let execution = server.gateway.execute(admitted);
+        read_while(*stream, replies.outbox(), ahead, &server.gateway, awaited, execution).await
     }
 
     async fn watch(&mut self, admitted: AuthorizedRequest) -> AuditedResponse {
-        let client = self.session.client();
-        let watches = self.watches.get_or_insert_with(|| Box::new(self.server.gateway.watches(client)));
-        flush_while(self.stream, self.replies.outbox(), watches.execute(admitted)).await
+        let awaited = self.awaited_by(&admitted);
+        let Self { stream, ahead, replies, server, session, watches, .. } = self;
+        let watches = watches.get_or_insert_with(|| Box::new(server.gateway.watches(session.client())));
+        let execution = watches.execute(admitted);
+        read_while(*stream, replies.outbox(), ahead, &server.gateway, awaited, execution).await
+    }
+
+    /// A connection that is ending reads nothing ahead.
+    fn awaited_by(&self, admitted: &AuthorizedRequest) -> Awaited {
+        if self.ending.is_none() && self.server.gateway.lacks_confirmation(admitted) {
+            Awaited::Quorum
+        } else {
+            Awaited::Local
+        }
     }
 
     /// Whether the client has a reason to send nothing.
@@ -596,8 +658,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             answer.replace(errors::busy(format_args!(
                 "max_connections is {sessions_max}, and this user has reached the per-user share"
             )));
-            self.input = BytesMut::new();
-            self.ending = Some(End::ClosedByServer);
+            self.discard_input(End::ClosedByServer);
         }
         answer
     }
@@ -645,7 +706,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.arm();
         let is_open = self.ending.is_none();
         let reads_first = std::mem::take(&mut self.reads_first);
-        let Self { stream, input, read_bytes, replies, slot, server, clock, watches, .. } = self;
+        let Self { stream, input, ahead, read_bytes, replies, slot, server, clock, watches, .. } = self;
         let (write, outbox) = replies.parts();
         let write = write.filter(|_| !outbox.has_backlog());
         let mut finish = pin!(async {
@@ -674,6 +735,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Poll::Ready(Ok(Event::Changed));
             }
             if reads {
+                if !ahead.is_empty() {
+                    return Poll::Ready(Ok(Event::Buffered));
+                }
+                if ahead.take_end().transpose()?.is_some() {
+                    return Poll::Ready(Ok(Event::Received(0)));
+                }
                 reserve_for_read(input, *read_bytes);
                 let mut read = pin!(stream.read_buf(input));
                 if let Poll::Ready(count) = read.as_mut().poll(context)? {
@@ -745,6 +812,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.clock.is_quiet = true;
             self.read_bytes = READ_BYTES_MIN;
             self.replies.shrink();
+            self.ahead.shrink();
             if self.input.is_empty() {
                 self.input = BytesMut::new();
                 self.decoder = FrameDecoder::new(self.max_frame_len);
@@ -752,6 +820,31 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         Ok(())
     }
+}
+
+/// Like [`flush_while`], and receives later requests meanwhile if `work` waits for other nodes.
+async fn read_while<S, T>(
+    stream: &mut S,
+    outbox: &mut Outbox,
+    ahead: &mut ReadAhead,
+    gateway: &Gateway,
+    awaited: Awaited,
+    mut work: BoxFuture<'_, T>,
+) -> T
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    poll_fn(|context| {
+        let output = pin!(flush_while(stream, outbox, &mut work)).poll(context);
+        if output.is_pending() && awaited != Awaited::Local {
+            let has_received = ahead.receive(stream, gateway, context);
+            if has_received && awaited == Awaited::Quorum {
+                gateway.begin_confirmation();
+            }
+        }
+        output
+    })
+    .await
 }
 
 /// Waits for `work` and sends earlier answers meanwhile.

@@ -8,6 +8,12 @@ pub(crate) const READ_BYTES_MIN: usize = 1024;
 /// Most bytes asked of the socket at once, unless a larger frame is already half here.
 pub(crate) const READ_BYTES_MAX: usize = 64 * 1024;
 
+/// Bytes that a connection receives while one of its requests waits for other nodes: about 1,000 reads.
+pub(crate) const READ_AHEAD_BYTES_MAX: usize = 64 * 1024;
+
+/// The number of separate arrivals among those bytes. Each can begin a round of messages between the nodes.
+pub(crate) const READ_AHEAD_PARTS_MAX: usize = 32;
+
 /// Longest body of a client hello: two texts of 65 535 bytes and 20 bytes beside them.
 pub(crate) const HELLO_LEN_MAX: u32 = 2 * 65_535 + 20;
 

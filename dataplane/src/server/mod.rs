@@ -17,6 +17,7 @@ mod connection;
 mod handshake;
 mod limits;
 mod listener;
+mod read_ahead;
 mod registry;
 mod replies;
 mod reply_len;

@@ -54,10 +54,11 @@ use self::world::seconds;
 const FIXED_SEEDS: Range<u64> = 0..8;
 
 /// The faults in the code that the simulator has to find, each with the words of its finding.
-const KNOWN_FAULTS: [(InjectedFault, &[&str]); 19] = [
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 20] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
     (InjectedFault::ReadIndexApplied, STALE_READ),
     (InjectedFault::ReadsUnconfirmed, STALE_READ),
+    (InjectedFault::EarlierConfirmationUsed, STALE_READ),
     (InjectedFault::ExpiryByOwnClock { ahead_ms: 0 }, &["differs at entry", "another history"]),
     // A client may reach the empty cluster before the judge looks.
     (InjectedFault::FoundingFileIgnored, &["a second cluster", "back in time", " early"]),
@@ -200,7 +201,7 @@ fn fixed_seeds_keep_all_promises() {
 /// The others take too long without optimisation.
 #[test]
 fn the_first_known_faults_are_found() {
-    for known in &KNOWN_FAULTS[..5] {
+    for known in &KNOWN_FAULTS[..6] {
         expect_finding(0, *known);
     }
 }

@@ -22,6 +22,7 @@ mod membership;
 mod programming;
 mod readiness;
 mod setup;
+mod shared_connection;
 mod shutdown;
 mod support;
 mod theft;

@@ -105,15 +105,22 @@ fn the_leader_is_frozen() {
         let leader = trial.leader();
         // If it learns of its successor before it sees the read, it answers as a follower.
         let mut reader = trial.cluster.nodes[leader].login_with(Capabilities::LINEARIZABLE_FOLLOWER_READS);
+        // The later reads must not use the confirmation of this one.
+        wait::until("a confirmed read", || reader.call(&read).unwrap().ok());
         replace_the_leader(&mut trial, leader, |cluster| cluster.freeze(leader).unwrap());
         call(&trial.cluster, &set_command("frozen", "new"));
-        // The request is there before the leader continues, so it is among the first that are answered.
-        reader.send(&read).unwrap();
+        // The requests are there before the leader continues, so they are among the first that are answered.
+        let pipeline = [&read; 3];
+        for read in pipeline {
+            reader.send(read).unwrap();
+        }
         reader.flush().unwrap();
         trial.cluster.thaw(leader).unwrap();
-        match reader.receive(&read).unwrap() {
-            Ok(reply) => assert_eq!(reply, Reply::Value("new".into())),
-            Err(refusal) => assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}"),
+        for read in pipeline {
+            match reader.receive(read).unwrap() {
+                Ok(reply) => assert_eq!(reply, Reply::Value("new".into())),
+                Err(refusal) => assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}"),
+            }
         }
         trial.cluster.nodes[leader].expect("frozen", b"new");
         trial.wait_until_recovered();

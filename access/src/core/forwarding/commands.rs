@@ -248,6 +248,7 @@ async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, Erro
     let request: WireRequest = Format::Commands.decode(request)?;
     let commands: Vec<_> = request.commands.into_iter().map(WireCommand::read).collect::<Result<_, _>>()?;
     let mut client = gateway.client_from_forwarded(&request.login)?;
+    client.set_arrival(gateway.arrival());
     client.linearizable_reads = request.linearizable;
     client.explained_denials = request.explained_denials;
     let mut caller = Caller::new(gateway.clone(), client, RequestId::default());

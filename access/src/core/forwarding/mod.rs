@@ -125,6 +125,8 @@ impl Gateway {
         };
         // A node that cannot catch up serves stale reads, as any follower may.
         if timeout(CATCH_UP_TIME_MAX, applied).await != Ok(true) {
+            // A linearizable read that is pipelined behind this request must still see its result.
+            node.discard_confirmations();
             tracing::debug!("responding to a forwarded request before it is applied on this node");
         }
         Ok(Some(answer))

@@ -4,7 +4,7 @@ pub(crate) mod lost_grants;
 
 use std::time::Duration;
 
-use vaylix_consensus::ProposeError;
+use vaylix_consensus::{Arrival, ProposeError};
 use vaylix_engine::Key;
 use vaylix_engine::state::StateView;
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
@@ -142,8 +142,13 @@ pub(crate) async fn audited_keys_of(
     if has_many { gateway.long_reads.run(list).await } else { Ok(list()) }
 }
 
-pub(crate) async fn renew(gateway: &Gateway, lease: u64, identity: &Identity) -> Result<Reply, ErrorReply> {
-    match gateway.node.renew_lease(lease).await.map_err(read_error)? {
+pub(crate) async fn renew(
+    gateway: &Gateway,
+    lease: u64,
+    identity: &Identity,
+    arrival: Option<Arrival>,
+) -> Result<Reply, ErrorReply> {
+    match gateway.node.renew_lease(lease, arrival).await.map_err(read_error)? {
         // The lease may have been granted after the request was authorized.
         true => check_owner(gateway, lease, identity).map(|()| Reply::Ok),
         false => Err(errors::lease_not_found(lease)),

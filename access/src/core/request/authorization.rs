@@ -196,7 +196,9 @@ impl Gateway {
     /// # Errors
     /// As a linearizable read.
     pub fn catch_up<'a>(&'a self, context: &'a mut RequestContext) -> BoxFuture<'a, Result<(), ErrorReply>> {
-        Box::pin(async move { self.view(true).await.map(|_| context.set_caught_up()) })
+        Box::pin(
+            async move { self.view_since(context.arrival(), true).await.map(|_| context.set_caught_up()) },
+        )
     }
 
     /// The number of commands in an open transaction that has not expired.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tracing::Span;
-use vaylix_consensus::BoxFuture;
+use vaylix_consensus::{Arrival, BoxFuture};
 use vaylix_engine::Key;
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
@@ -51,6 +51,8 @@ pub struct ClientContext {
     pub(crate) linearizable_reads: bool,
     /// Set once the request may read the applied state without further checks: the log time of its reads.
     pub(crate) read_time_ms: Option<u64>,
+    /// See [`set_arrival`](Self::set_arrival).
+    arrival: Option<Arrival>,
     /// Whether `SRV-017` names the missing permission.
     pub(crate) explained_denials: bool,
     /// The client's reason for its changes, which the key history records.
@@ -155,6 +157,7 @@ impl ClientContext {
             identity: None,
             linearizable_reads: false,
             read_time_ms: None,
+            arrival: None,
             explained_denials: false,
             message: None,
         };
@@ -171,6 +174,13 @@ impl ClientContext {
     /// Makes all later reads linearizable, whichever node leads the cluster.
     pub fn set_linearizable_reads(&mut self) {
         self.linearizable_reads = true;
+    }
+
+    /// Records that the next requests had been received completely at `arrival`, so that they can share a
+    /// confirmation. Once it is set, it must be set again for each request that arrives later: that request could
+    /// otherwise read stale data.
+    pub fn set_arrival(&mut self, arrival: Arrival) {
+        self.arrival = Some(arrival);
     }
 
     /// Makes the message of `SRV-017` name the permission that is missing, and the key.
@@ -283,6 +293,7 @@ impl ClientContext {
             id,
             operation,
             begun,
+            arrival: self.arrival,
             has_caught_up: false,
             span: None,
             reservation: None,
@@ -343,6 +354,7 @@ struct Entry {
     id: RequestId,
     operation: AuditOperation,
     begun: Instant,
+    arrival: Option<Arrival>,
     /// Whether the node has caught up with its cluster since the request arrived.
     has_caught_up: bool,
     span: Option<Box<Span>>,
@@ -598,6 +610,11 @@ impl RequestContext {
             None => entry.reservation = Some(more),
         }
         true
+    }
+
+    /// When the request arrived, if its listener records that.
+    pub(crate) fn arrival(&self) -> Option<Arrival> {
+        self.0.as_ref()?.arrival
     }
 
     pub(crate) fn has_caught_up(&self) -> bool {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use vaylix_consensus::BoxFuture;
+use vaylix_consensus::{Arrival, BoxFuture};
 use vaylix_engine::etcd::Span;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::end_of;
@@ -131,7 +131,11 @@ fn token_prefix(gateway: &Gateway) -> Text {
 }
 
 /// The revision after which a watch resumes. Waits until this node has reached it.
-async fn resume_at(gateway: &Gateway, token: &str) -> Result<Result<u64, ResyncReason>, ErrorReply> {
+async fn resume_at(
+    gateway: &Gateway,
+    token: &str,
+    arrival: Option<Arrival>,
+) -> Result<Result<u64, ResyncReason>, ErrorReply> {
     let parts = token.split_once('-').and_then(|(cluster, revision)| {
         let is_cluster = cluster.len() == 16 && cluster.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_cluster.then_some((cluster, revision.parse::<u64>().ok()?))
@@ -144,7 +148,7 @@ async fn resume_at(gateway: &Gateway, token: &str) -> Result<Result<u64, ResyncR
     let is_ahead = || revision > gateway.reader.history().end().revision;
     if is_ahead() {
         // The token may come from a node that is ahead of this node.
-        gateway.view(true).await?;
+        gateway.view_since(arrival, true).await?;
     }
     Ok(if is_ahead() { Err(ResyncReason::HistoryLost) } else { Ok(revision) })
 }
@@ -203,7 +207,8 @@ impl Watches {
             }
             let result = match &authorized.command {
                 Command::Watch { .. } => {
-                    self.begin(context.request_id(), context.stream_audit(), *authorized).await
+                    self.begin(context.request_id(), context.stream_audit(), *authorized, context.arrival())
+                        .await
                 }
                 Command::Unwatch { watch } => Ok(Reply::Bool(self.end(watch))),
                 _ => Err(errors::unavailable()),
@@ -217,6 +222,7 @@ impl Watches {
         id: RequestId,
         mut audit: StreamAudit,
         mut authorized: AuthorizedCommand,
+        arrival: Option<Arrival>,
     ) -> Result<Reply, ErrorReply> {
         let Command::Watch { pattern, after, options } = &authorized.command else {
             return Err(errors::unavailable());
@@ -241,9 +247,9 @@ impl Watches {
         let terminations = self.info.terminations();
         check_revisions(&self.gateway).await?;
         // As consistent as any other read.
-        drop(self.gateway.view(authorized.linearizable).await?);
+        drop(self.gateway.view_since(arrival, authorized.linearizable).await?);
         let after = match after {
-            Some(token) => Some(resume_at(&self.gateway, token).await?),
+            Some(token) => Some(resume_at(&self.gateway, token, arrival).await?),
             None => None,
         };
         authorized.command = Command::Watch { pattern: pattern.clone(), after: None, options };

@@ -262,6 +262,33 @@ impl Cluster {
         self.attempt(connection, command, None, deadline).await
     }
 
+    /// Sends commands together on the present connection and no other, and returns their answers in order. Nothing
+    /// is repeated, so use it for reads.
+    ///
+    /// The result ends before a command that cannot be sent, or with the error that has ended the connection.
+    pub async fn pipeline_here(&mut self, commands: &[Command]) -> Vec<Result<Answer, CallError>> {
+        let Some(mut connection) = self.connection.take() else { return Vec::new() };
+        let sent_count = commands.iter().take_while(|command| connection.send(command).is_ok()).count();
+
+        let mut answers = Vec::new();
+        for _ in 0..sent_count {
+            let answer = if self.has_choice() {
+                let deadline = self.attempt_deadline(Instant::now() + self.config.deadline);
+                timeout_at(deadline, connection.receive()).await.unwrap_or_else(|_| Err(late().into()))
+            } else {
+                connection.receive().await
+            };
+            let is_lost = answer.is_err();
+            answers.push(answer.map_err(CallError::Unanswered));
+            if is_lost {
+                return answers;
+            }
+        }
+
+        self.connection = Some(connection);
+        answers
+    }
+
     /// Repeats only a login with a JWT, while the cluster fetches the key that has signed it.
     async fn call_only_seed(&mut self, command: &Command) -> Result<Answer, CallError> {
         if !matches!(command, Command::Auth { password, .. } if vaylix_proto::jwt::is_jwt(password)) {

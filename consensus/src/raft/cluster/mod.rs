@@ -111,7 +111,7 @@ impl Cluster {
         timing: Timing,
         origin: Option<Origin>,
     ) -> (Arc<Self>, Vec<AbortHandle>) {
-        let (acked, acked_receiver) = tokio::sync::mpsc::channel(1);
+        let (acked, acked_receiver) = tokio::sync::mpsc::channel(replication::HEARTBEATS_IN_FLIGHT_MAX);
         let local = Local::new(node, config, timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
         let health = Health::new(local.clone(), peers.clone());

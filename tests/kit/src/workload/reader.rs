@@ -1,18 +1,26 @@
 //! A client that stays at one node, whether or not it is the leader: reads at a follower must be linearizable too.
+//!
+//! It pipelines its reads, with pauses between them, so that some arrive while an earlier one is being confirmed.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use vaylix_checker::{Input, Operation, Outcome, Output};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use vaylix_checker::{Input, Operation, Outcome};
 use vaylix_client::protocol::{Config, Connection};
+use vaylix_proto::Reply;
 
 use super::client::{Dice, command, key, output};
 use super::{ATTEMPT_TIMEOUT, OPERATIONS_PER_GENERATION, Record, SLOTS, Shared, Workload};
 
 /// How much longer than the others it pauses: each of its reads costs the leader a round trip to the followers.
 const PAUSE_FACTOR: u32 = 5;
+
+/// The reads that may be unanswered at a time.
+const PIPELINE_DEPTH: usize = 4;
 
 pub(super) struct Reader {
     number: u32,
@@ -21,7 +29,6 @@ pub(super) struct Reader {
     pause: Duration,
     shared: Arc<Shared>,
     dice: Dice,
-    connection: Option<Connection>,
     record: Record,
 }
 
@@ -35,7 +42,6 @@ impl Reader {
             pause: workload.pause * PAUSE_FACTOR,
             shared,
             dice: Dice::new(workload.seed, number),
-            connection: None,
             record: Record::default(),
         }
     }
@@ -43,32 +49,51 @@ impl Reader {
     /// Reads until the workload ends.
     pub(super) async fn run(mut self) -> Record {
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let generation = self.shared.begun.load(Ordering::Relaxed) / OPERATIONS_PER_GENERATION;
-            let kind = if self.dice.roll(2) == 0 { "counter" } else { "register" };
-            let key = key(kind, generation, self.dice.roll(SLOTS));
-            let invoked = self.shared.now();
-            // A read without an answer has changed nothing, so it is not recorded.
-            if let Some(output) = self.read(&key).await {
-                let outcome = Outcome::Acknowledged { returned: self.shared.now(), output };
-                let read = Operation { client: self.number, invoked, input: Input::Read, outcome };
-                self.record.history.record(&key, read);
-                *self.record.reads.entry(self.address).or_default() += 1;
+            if let Some(connection) = self.open().await {
+                self.read_on(connection).await;
             }
-            tokio::time::sleep(self.pause).await;
+            sleep(self.pause).await;
         }
         self.record
     }
 
-    async fn read(&mut self, key: &str) -> Option<Output> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => self.open().await?,
-        };
-        let get = command(key, Input::Read);
-        let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, connection.call(&get)).await.ok()?.ok()?;
-        self.connection = Some(connection);
-        let reply = answer.ok()?;
-        Some(output(Input::Read, &reply).unwrap_or_else(|error| panic!("{get:?}: {error:#}")))
+    /// Reads until the workload ends. Returns `None` if the connection fails first.
+    async fn read_on(&mut self, mut connection: Connection) -> Option<()> {
+        let mut unanswered = VecDeque::new();
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            let generation = self.shared.begun.load(Ordering::Relaxed) / OPERATIONS_PER_GENERATION;
+            let kind = if self.dice.roll(2) == 0 { "counter" } else { "register" };
+            let key = key(kind, generation, self.dice.roll(SLOTS));
+            connection.send(&command(&key, Input::Read)).ok()?;
+            unanswered.push_back((key, self.shared.now()));
+
+            let pause = if self.dice.roll(2) == 0 { Duration::ZERO } else { 2 * self.pause };
+            let next_read = Instant::now() + pause;
+            while !unanswered.is_empty() {
+                let answer = if unanswered.len() == PIPELINE_DEPTH {
+                    timeout(ATTEMPT_TIMEOUT, connection.receive()).await.ok()?
+                } else if let Ok(answer) = timeout_at(next_read, connection.receive()).await {
+                    answer
+                } else {
+                    break;
+                };
+                let (key, invoked) = unanswered.pop_front()?;
+                // A read without a result has changed nothing, so it is not recorded.
+                if let Ok(reply) = answer.ok()? {
+                    self.record_read(&key, invoked, &reply);
+                }
+            }
+            sleep_until(next_read).await;
+        }
+        Some(())
+    }
+
+    fn record_read(&mut self, key: &str, invoked: u64, reply: &Reply) {
+        let output = output(Input::Read, reply).unwrap_or_else(|error| panic!("get {key}: {error:#}"));
+        let outcome = Outcome::Acknowledged { returned: self.shared.now(), output };
+        let read = Operation { client: self.number, invoked, input: Input::Read, outcome };
+        self.record.history.record(key, read);
+        *self.record.reads.entry(self.address).or_default() += 1;
     }
 
     async fn open(&self) -> Option<Connection> {
@@ -77,6 +102,6 @@ impl Reader {
             connection.log_in(&self.config).await.ok()?.ok()?;
             Some(connection)
         };
-        tokio::time::timeout(ATTEMPT_TIMEOUT, open).await.ok()?
+        timeout(ATTEMPT_TIMEOUT, open).await.ok()?
     }
 }

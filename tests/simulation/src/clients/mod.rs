@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use vaylix_access::{Access, Caller, Execution, Listener};
+use vaylix_access::{Access, Caller, ClientContext, Execution, Listener};
 use vaylix_consensus::{BoxFuture, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
 
@@ -136,11 +136,31 @@ async fn on_node<T: Send + 'static>(
 }
 
 /// A client whose reads are linearizable.
-fn caller(access: &Access, listener: Listener) -> Caller {
+fn client(access: &Access, listener: Listener) -> ClientContext {
     let mut client =
         access.gateway.new_client(listener.connection(1, SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000))));
     client.set_linearizable_reads();
-    Caller::new(access.gateway.clone(), client, [1; 16])
+    client
+}
+
+fn caller(access: &Access, listener: Listener) -> Caller {
+    Caller::new(access.gateway.clone(), client(access, listener), [1; 16])
+}
+
+/// Executes a read as a connection does in a pipeline: its confirmation begins when it arrives, and its turn comes
+/// later, when the node may have another role.
+async fn read_in_pipeline(world: &World, node: usize, command: Command) -> Result<Reply, Failure> {
+    let time_in_queue = world.random_time(0..400);
+    on_node(world, node, move |_, access| {
+        Box::pin(async move {
+            let mut client = client(&access, Listener::DataPlane);
+            client.set_arrival(access.gateway.arrival());
+            access.gateway.begin_confirmation();
+            sleep(time_in_queue).await;
+            Ok(Caller::new(access.gateway.clone(), client, [1; 16]).run(command).await?)
+        })
+    })
+    .await
 }
 
 /// Has a node execute a command. A follower forwards what only the leader executes. Also returns the revision after

@@ -13,7 +13,7 @@ use vaylix_checker::{History, Input, Operation, Outcome, Output};
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::{Command, Reply};
 
-use super::{Failure, caller, execute, is_over, on_node, set};
+use super::{Failure, caller, execute, is_over, on_node, read_in_pipeline, set};
 use crate::plan::pick;
 use crate::world::{World, seconds};
 
@@ -152,7 +152,12 @@ async fn call(world: &World, node: usize, key: &str, input: Input) -> Result<(Ou
         Input::Take => Command::GetDel { key: key.into() },
         other => unreachable!("no client draws {other:?}"),
     };
-    let (reply, revision) = execute(world, node, command, Execution::default()).await?;
+    let is_pipelined = input.is_read() && world.rng().u8(..4) == 0;
+    let (reply, revision) = if is_pipelined {
+        (read_in_pipeline(world, node, command).await?, None)
+    } else {
+        execute(world, node, command, Execution::default()).await?
+    };
     let output = match reply {
         Reply::Ok => Output::Done,
         Reply::NotFound => Output::Value(None),

@@ -21,6 +21,7 @@ use serde::Deserialize as _;
 use tokio::time::{sleep, timeout};
 
 use self::forwarding::Forwarding;
+pub use self::read_round::Arrival;
 use self::read_round::ReadRounds;
 pub(crate) use self::time_sync::learn_time;
 use super::health::Health;
@@ -37,9 +38,7 @@ pub(crate) struct Reads {
     peers: Arc<Peers>,
     health: Arc<Health>,
     replication: Arc<Replication>,
-    /// The read rounds of this node as leader. `catch_ups` has its rounds as follower.
-    confirmations: ReadRounds,
-    catch_ups: ReadRounds,
+    rounds: Arc<ReadRounds>,
     forwarding: Forwarding,
 }
 
@@ -50,17 +49,47 @@ impl Reads {
         health: Arc<Health>,
         replication: Arc<Replication>,
     ) -> Arc<Self> {
-        let (confirmations, catch_ups, forwarding) = Default::default();
-        Arc::new(Self { local, peers, health, replication, confirmations, catch_ups, forwarding })
+        let rounds = Arc::default();
+        let forwarding = Forwarding::default();
+        Arc::new(Self { local, peers, health, replication, rounds, forwarding })
+    }
+
+    /// The arrival of a request that is complete now.
+    pub(crate) fn arrival(&self) -> Arrival {
+        let mut arrival = self.rounds.arrival();
+        if has_fault!(self.local.state, EarlierConfirmationUsed) {
+            arrival.rounds_begun = arrival.rounds_begun.saturating_sub(1);
+        }
+        arrival
+    }
+
+    /// Whether [`confirm`](Self::confirm) would succeed without waiting.
+    pub(crate) fn is_confirmed(&self, arrival: Arrival) -> bool {
+        // While a snapshot is being loaded, a read would block its thread.
+        self.rounds.is_confirmed(arrival) && self.local.state.is_caught_up()
+    }
+
+    /// Returns when this node has applied everything that any node had applied at `arrival`.
+    pub(crate) async fn confirm(self: &Arc<Self>, arrival: Arrival) -> Result<(), ReadError> {
+        if self.is_confirmed(arrival) {
+            return Ok(());
+        }
+        let result = self.rounds.join(arrival, || self.clone().catch_up());
+        result.await.unwrap_or(Err(ReadError::Closed))
+    }
+
+    /// Begins a round for the requests that have arrived. If it fails, they begin another one in their turn.
+    pub(crate) fn begin_confirmation(self: &Arc<Self>) {
+        drop(self.rounds.join(self.arrival(), || self.clone().catch_up()));
+    }
+
+    pub(crate) fn discard_confirmations(&self) {
+        self.rounds.discard();
     }
 
     /// The read index of this leader, for a read that begins now.
-    pub(crate) async fn own_read_index(self: &Arc<Self>) -> Result<u64, ReadError> {
-        let round = || {
-            let this = self.clone();
-            async move { this.replication.confirm_by_heartbeats().await }
-        };
-        self.confirmations.join(round).await
+    pub(crate) async fn own_read_index(&self) -> Result<u64, ReadError> {
+        self.replication.confirm_by_heartbeats().await
     }
 
     /// The read index of this leader, if the `request` of the node `caller` confirms the leadership by itself.
@@ -100,7 +129,7 @@ impl Reads {
     }
 
     /// Returns when this leader has applied everything that any node had applied before the call.
-    pub(crate) async fn catch_up_as_leader(self: &Arc<Self>) -> Result<(), ReadError> {
+    async fn catch_up_as_leader(&self) -> Result<(), ReadError> {
         let index = self.own_read_index().await?;
         let state = &self.local.state;
         if state.applied_index() < index {
@@ -120,16 +149,15 @@ impl Reads {
         self.check_quarantine()
     }
 
-    /// Returns when this follower has applied everything that any node had applied before the call.
-    pub(crate) async fn catch_up_with_leader(self: &Arc<Self>) -> Result<(), ReadError> {
-        let round = || {
-            let this = self.clone();
-            async move {
-                let index = this.ask_read_index().await?;
-                this.wait_until_applied(index).await.map(|()| index)
-            }
-        };
-        self.catch_ups.join(round).await.map(drop)
+    /// One round: returns when this node has applied everything that any node had applied before it began.
+    async fn catch_up(self: Arc<Self>) -> Result<(), ReadError> {
+        let state = &self.local.state;
+        if state.holds_leadership() || state.is_taking_over() {
+            return self.catch_up_as_leader().await;
+        }
+
+        let index = self.ask_read_index().await?;
+        self.wait_until_applied(index).await
     }
 
     /// Returns when the entry with this index is applied here. It waits for a limited time.

@@ -1,9 +1,14 @@
-//! Linearizable reads that arrive together share one round of messages.
+//! Linearizable reads share rounds of messages.
 //!
-//! A round is closed before it sends anything, so its messages are sent after each of its reads has arrived. A
-//! read never waits for an earlier round: between distant nodes that would double its time.
+//! Rounds are numbered in the order in which they begin. A round succeeds when this node has applied everything
+//! that any node had applied before the round began. It therefore confirms every request that had arrived by then,
+//! however much later that request is executed. No clock is involved.
+//!
+//! A read never waits for a round that began before it arrived: between distant nodes that would double its time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -11,76 +16,152 @@ use vaylix_fairness::after_ready_tasks;
 
 use crate::error::ReadError;
 
-type Waiter = oneshot::Sender<Result<u64, ReadError>>;
+/// When a request had arrived completely, relative to the confirmation rounds of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Arrival {
+    pub(crate) rounds_begun: u64,
+}
 
-/// The reads of the round that is still open.
+type Waiter = oneshot::Sender<Result<(), ReadError>>;
+
+/// The confirmation rounds of a node, as leader and as follower. Their numbers start at 1.
 #[derive(Default)]
-pub(super) struct ReadRounds(Arc<Mutex<Vec<Waiter>>>);
+pub(super) struct ReadRounds {
+    /// The last round that has begun. It changes only under the lock of `unfinished`.
+    begun: AtomicU64,
+    /// The last round that has succeeded.
+    confirmed: AtomicU64,
+    /// No further read may use this round or an earlier one.
+    discarded: AtomicU64,
+    /// The reads that wait, by round. The last of these rounds may not have begun yet.
+    unfinished: Mutex<BTreeMap<u64, Vec<Waiter>>>,
+}
 
 impl ReadRounds {
-    /// Returns the read index from a round that begins after this call. Only the first read of a round calls
-    /// `round`.
-    pub(super) async fn join<F>(&self, round: impl FnOnce() -> F) -> Result<u64, ReadError>
+    /// The arrival of a request that is complete now.
+    pub(super) fn arrival(&self) -> Arrival {
+        Arrival { rounds_begun: self.begun.load(Ordering::SeqCst) }
+    }
+
+    /// Whether a round that began after `arrival` has succeeded.
+    pub(super) fn is_confirmed(&self, arrival: Arrival) -> bool {
+        self.confirmed.load(Ordering::SeqCst) >= self.first_usable(arrival)
+    }
+
+    /// Makes all further reads wait for a round that begins after this call.
+    pub(super) fn discard(&self) {
+        self.discarded.fetch_max(self.arrival().rounds_begun, Ordering::SeqCst);
+    }
+
+    /// The result of the earliest unfinished round that begins after `arrival`. If there is none, `round` makes
+    /// one, which runs even if the receiver is dropped.
+    pub(super) fn join<F>(
+        self: &Arc<Self>,
+        arrival: Arrival,
+        round: impl FnOnce() -> F,
+    ) -> oneshot::Receiver<Result<(), ReadError>>
     where
-        F: Future<Output = Result<u64, ReadError>> + Send + 'static,
+        F: Future<Output = Result<(), ReadError>> + Send + 'static,
     {
         let (waiter, result) = oneshot::channel();
-        let is_first = {
-            let mut waiters = self.0.lock();
+        let mut unfinished = self.unfinished.lock();
+        if let Some((_, waiters)) = unfinished.range_mut(self.first_usable(arrival)..).next() {
             waiters.push(waiter);
-            waiters.len() == 1
-        };
-        if is_first {
-            let open = Arc::clone(&self.0);
-            let round = round();
-            // A task of its own: the first read may be dropped, or its user may have to wait for a turn.
-            tokio::spawn(async move {
-                after_ready_tasks().await;
-                let waiters = std::mem::take(&mut *open.lock());
-                let result = round.await;
-                for waiter in waiters {
-                    // The read may have been dropped.
-                    drop(waiter.send(result.clone()));
-                }
-            });
+            return result;
         }
-        result.await.unwrap_or(Err(ReadError::Closed))
+
+        let number = self.begun.load(Ordering::SeqCst) + 1;
+        unfinished.insert(number, vec![waiter]);
+        drop(unfinished);
+
+        // A task of its own: the first read may be dropped, or its user may have to wait for a turn.
+        tokio::spawn(Arc::clone(self).run(number, round()));
+        result
+    }
+
+    fn first_usable(&self, arrival: Arrival) -> u64 {
+        arrival.rounds_begun.max(self.discarded.load(Ordering::SeqCst)) + 1
+    }
+
+    async fn run(self: Arc<Self>, number: u64, round: impl Future<Output = Result<(), ReadError>>) {
+        after_ready_tasks().await;
+        {
+            let _unfinished = self.unfinished.lock();
+            self.begun.store(number, Ordering::SeqCst);
+        }
+
+        let result = round.await;
+        if result.is_ok() {
+            self.confirmed.fetch_max(number, Ordering::SeqCst);
+        }
+
+        let waiters = self.unfinished.lock().remove(&number);
+        for waiter in waiters.into_iter().flatten() {
+            // The read may have been dropped.
+            drop(waiter.send(result.clone()));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures_util::FutureExt as _;
     use futures_util::future::join_all;
 
     use super::*;
 
-    #[tokio::test]
-    async fn reads_that_arrive_together_share_a_round_that_outlasts_the_first() {
-        static ROUNDS: AtomicUsize = AtomicUsize::new(0);
-        let rounds = ReadRounds::default();
-        let round = || async {
-            ROUNDS.fetch_add(1, Ordering::Relaxed);
-            Err(ReadError::Unconfirmed)
-        };
-        assert_eq!(rounds.join(round).now_or_never(), None);
-        let results = join_all((0..10).map(|_| rounds.join(round))).await;
-        assert_eq!(results, vec![Err(ReadError::Unconfirmed); 10]);
-        assert_eq!(ROUNDS.load(Ordering::Relaxed), 1);
+    /// Begins a round that succeeds when the result is dropped.
+    async fn begin(rounds: &Arc<ReadRounds>) -> oneshot::Sender<()> {
+        let (begin, has_begun) = oneshot::channel();
+        let (finish, is_finished) = oneshot::channel();
+        drop(rounds.join(rounds.arrival(), || async {
+            begin.send(()).unwrap();
+            is_finished.await.unwrap_err();
+            Ok(())
+        }));
+        has_begun.await.unwrap();
+        finish
+    }
+
+    async fn failing() -> Result<(), ReadError> {
+        Err(ReadError::Unconfirmed)
     }
 
     #[tokio::test]
-    async fn a_read_neither_joins_a_round_that_has_begun_nor_waits_for_it() {
-        let rounds = ReadRounds::default();
-        let (begin, has_begun) = oneshot::channel();
-        let endless = || async {
-            begin.send(()).unwrap();
-            std::future::pending().await
-        };
-        assert_eq!(rounds.join(endless).now_or_never(), None);
-        has_begun.await.unwrap();
-        assert_eq!(rounds.join(|| async { Ok(7) }).await, Ok(7));
+    async fn reads_that_arrive_together_share_a_round_that_outlasts_the_first() {
+        let rounds = Arc::new(ReadRounds::default());
+        let arrival = rounds.arrival();
+        drop(rounds.join(arrival, failing));
+        let results = join_all((0..10).map(|_| rounds.join(rounds.arrival(), failing))).await;
+        assert_eq!(results, vec![Ok(Err(ReadError::Unconfirmed)); 10]);
+        assert_eq!(rounds.arrival().rounds_begun, 1);
+        assert!(!rounds.is_confirmed(arrival));
+    }
+
+    #[tokio::test]
+    async fn a_round_confirms_only_the_reads_that_arrived_before_it_began() {
+        let rounds = Arc::new(ReadRounds::default());
+        let before = rounds.arrival();
+        let finish = begin(&rounds).await;
+        let after = rounds.arrival();
+        assert_eq!(rounds.join(after, failing).await, Ok(Err(ReadError::Unconfirmed)));
+        assert!(!rounds.is_confirmed(before));
+
+        let joined = rounds.join(before, failing);
+        drop(finish);
+        assert_eq!(joined.await, Ok(Ok(())));
+        assert!(rounds.is_confirmed(before));
+        assert!(!rounds.is_confirmed(after));
+    }
+
+    #[tokio::test]
+    async fn a_discarded_round_confirms_no_further_read() {
+        let rounds = Arc::new(ReadRounds::default());
+        let arrival = rounds.arrival();
+        assert_eq!(rounds.join(arrival, || async { Ok(()) }).await, Ok(Ok(())));
+        let _unfinished = begin(&rounds).await;
+
+        rounds.discard();
+        assert!(!rounds.is_confirmed(arrival));
+        assert_eq!(rounds.join(arrival, failing).await, Ok(Err(ReadError::Unconfirmed)));
     }
 }

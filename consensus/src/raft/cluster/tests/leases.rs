@@ -36,7 +36,7 @@ async fn leases_age_while_the_end_of_another_one_waits_for_its_commit() {
     })
     .await;
     assert!(exists(leader, short), "no majority has its end");
-    assert_eq!(leader.renew_lease(short).await, Ok(false));
+    assert_eq!(leader.renew_lease(short, None).await, Ok(false));
     trio.heal();
     until("the short lease has ended", || (!exists(leader, short)).then_some(())).await;
     assert!(exists(leader, long));
