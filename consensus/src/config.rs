@@ -57,6 +57,9 @@ pub struct Config {
     /// The source of the initial state if this node forms a new cluster. With `None`, the cluster begins
     /// empty.
     pub origin: Option<Origin>,
+    /// How long an empty cluster node without a [founding file](ClusterConfig::founding_file) listens for an
+    /// existing cluster before it bootstraps one. Counts from [`Node::begin_listening`](crate::Node::begin_listening).
+    pub bootstrap_delay: Duration,
 }
 
 /// How a new cluster begins.
@@ -177,6 +180,7 @@ impl Config {
             cluster: None,
             progress: ProgressTracker::default(),
             origin: None,
+            bootstrap_delay: Duration::ZERO,
         }
     }
 }

@@ -118,11 +118,8 @@ impl Node {
             interval: config.snapshot_interval,
             lock: tokio::sync::Mutex::default(),
         });
-        let (cluster, tasks) = config
-            .cluster
-            .clone()
-            .map(|own| Cluster::start(&node, snapshots.clone(), own, config.timing, config.origin.clone()))
-            .unzip();
+        let (cluster, tasks) =
+            config.cluster.clone().map(|own| Cluster::start(&node, snapshots.clone(), own, &config)).unzip();
         let mut background = tasks.unwrap_or_default();
         let worker = Worker {
             node: node.clone(),
@@ -669,6 +666,22 @@ impl Node {
     #[must_use]
     pub fn is_newcomer(&self) -> bool {
         self.0.cluster.as_ref().is_some_and(|cluster| cluster.membership.is_newcomer())
+    }
+
+    /// Starts the [bootstrap delay](Config::bootstrap_delay). Call it when other nodes can connect.
+    pub fn begin_listening(&self) {
+        if let Some(cluster) = &self.0.cluster {
+            cluster.membership.bootstrap_delay().begin();
+        }
+    }
+
+    /// Whether a [delayed](Config::bootstrap_delay) bootstrap is about to happen, or has just happened.
+    #[must_use]
+    pub fn is_bootstrap_expected(&self) -> bool {
+        self.0
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.membership.bootstrap_delay().is_bootstrap_expected())
     }
 
     /// The handler for requests of other nodes; `None` for a standalone node.

@@ -195,6 +195,12 @@ impl Middleware {
         request.extensions_mut().insert(auth);
         let routed = self.router.clone().oneshot(request);
         let answer = async {
+            if audience == Audience::Users
+                && route.path != "/metrics"
+                && let Some(gateway) = self.lifecycle.gateway()
+            {
+                gateway.wait_for_bootstrap().await;
+            }
             match audience {
                 Audience::Probes => Ok(routed.await),
                 Audience::Public | Audience::Users => {

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{error, warn};
-use vaylix_access::BoxFuture;
+use vaylix_access::{BoxFuture, Gateway};
 use vaylix_http::{Network, Socket};
 
 use crate::options::Options;
@@ -16,6 +16,8 @@ pub(crate) struct Listeners {
     stop: watch::Sender<bool>,
     tasks: Vec<(&'static str, JoinHandle<()>)>,
     trusted_proxies: Vec<Network>,
+    /// See [`Listeners::start_after_bootstrap`].
+    gateway: Option<Gateway>,
 }
 
 impl Listeners {
@@ -24,7 +26,14 @@ impl Listeners {
             stop: watch::Sender::new(false),
             tasks: Vec::new(),
             trusted_proxies: options.trusted_proxy.clone(),
+            gateway: None,
         }
+    }
+
+    /// Listeners that start from now on leave connections in the socket's backlog during a delayed bootstrap.
+    /// They would close the gRPC connections of a node that is not ready.
+    pub(crate) fn start_after_bootstrap(&mut self, gateway: &Gateway) {
+        self.gateway = Some(gateway.clone());
     }
 
     /// Serves `socket` on `runtime` from now on. `serve` gets the future that tells it to stop.
@@ -44,7 +53,15 @@ impl Listeners {
         // An error means that the sender is gone, which is a reason to stop too.
         let shutdown = async move { drop(stopping.wait_for(|stop| *stop).await) };
         let served = serve(socket.behind(&self.trusted_proxies), Box::pin(shutdown));
+        let gateway = self.gateway.clone();
+        let mut stopping = self.stop.subscribe();
         let task = runtime.spawn(async move {
+            if let Some(gateway) = gateway {
+                tokio::select! {
+                    () = gateway.wait_for_bootstrap() => {}
+                    _ = stopping.changed() => {}
+                }
+            }
             if let Err(error) = served.await {
                 error!(%error, "{name} failed");
             }

@@ -424,6 +424,11 @@ pub(crate) struct Options {
     #[arg(long, help_heading = CLUSTER, value_parser = path())]
     pub(crate) cluster_founding_file: Option<PathBuf>,
 
+    /// Milliseconds for which an empty node listens for an existing cluster before it bootstraps a new one.
+    /// Does not apply with --cluster-bootstrap-file.
+    #[arg(long, default_value_t = 2_000, help_heading = CLUSTER, value_parser = any::<u64>(Milliseconds))]
+    pub(crate) cluster_bootstrap_delay_ms: u64,
+
     /// If this member cannot start because its files are damaged or outdated, move them to `damaged/` in the
     /// data directory and resync from the leader. The other members must have a quorum.
     #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
@@ -681,7 +686,8 @@ pub(crate) enum PitrCommand {
         Output:\n  \
           restored_sequence, restored_at_ms   log entry and time of the last restored change\n  \
           base_snapshot_sequence              snapshot that the restore started from, or `none`\n  \
-          replayed_entries                    number of log entries replayed\n\n\
+          replayed_entries                    number of log entries replayed\n  \
+          restored_at                         restored_at_ms as a date and time\n\n\
         Examples:\n  \
           # Restore the state as of 15 minutes ago\n  \
           vaylix pitr restore --source-dir /var/lib/vaylix --target-dir restored --to-time 15m")]

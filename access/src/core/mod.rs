@@ -3,6 +3,7 @@
 
 pub mod audit;
 pub(crate) mod auth;
+mod bootstrap;
 mod confirmation;
 pub mod convert;
 pub(crate) mod counters;

@@ -377,6 +377,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return self.answer(None, answer);
             }
         };
+        if self.server.gateway.needs_bootstrap(request.opcode) {
+            flush_while(self.stream, self.replies.outbox(), self.server.gateway.wait_for_bootstrap()).await;
+        }
         if self.server.settings.log_requests {
             let opcode = request.opcode.name();
             tracing::info!(target: "server.connection", parent: &self.span, opcode, "request");

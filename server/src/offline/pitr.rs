@@ -62,10 +62,12 @@ pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
         StartError::Storage(error) => ServerError::Storage(error),
         error => ServerError::Start(error),
     })?;
+    let time_ms = Some(restored.time_ms).filter(|time| *time > 0);
     let mut out = String::new();
     line(&mut out, "restored_sequence", restored.sequence);
-    line(&mut out, "restored_at_ms", or_none(Some(restored.time_ms).filter(|time| *time > 0)));
+    line(&mut out, "restored_at_ms", or_none(time_ms));
     line(&mut out, "base_snapshot_sequence", or_none(Some(restored.base_sequence).filter(|base| *base > 0)));
     line(&mut out, "replayed_entries", restored.replayed_entries);
+    line(&mut out, "restored_at", or_none(time_ms.and_then(rfc3339)));
     Ok(out)
 }

@@ -153,6 +153,7 @@ impl Config {
         };
         config.timing = cluster::timing(options);
         config.cluster = cluster;
+        config.bootstrap_delay = Duration::from_millis(options.cluster_bootstrap_delay_ms);
         config.sweep_interval = Duration::from_secs(options.expiration_sweep_interval_seconds);
         config
     }

@@ -238,6 +238,8 @@ impl Bound {
         vaylix_controlplane::accept_forwarded(&lifecycle, &access);
         lifecycle.serve(Arc::clone(&access));
         let mut etcd_listener = Listeners::new(&config.options);
+        etcd_listener.start_after_bootstrap(gateway);
+        listeners.start_after_bootstrap(gateway);
         self.etcd.serve(
             &mut etcd_listener,
             &config.options,
@@ -289,6 +291,7 @@ impl Bound {
             // Before the connections between the nodes end: a follower needs them to answer its calls.
             etcd_listener.stop().await;
         };
+        node.begin_listening();
         let drained =
             self.socket.listen(gateway.clone(), settings).beside(self.other_connections).serve(stop).await;
         if drained.aborted > 0 {

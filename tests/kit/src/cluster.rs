@@ -108,6 +108,8 @@ impl Cluster {
         flags.extend(["--node-id", name].map(str::to_owned));
         flags.push(serving_threads(self.len()).to_owned());
         if let Some(peers) = peers {
+            // A variable, because earlier releases reject the option. The flags of a test override it.
+            flags.insert(0, "VAYLIX_CLUSTER_BOOTSTRAP_DELAY_MS=0".to_owned());
             let secret = self.dir.path().join("secret").display().to_string();
             flags.extend(["--cluster-peers", peers, "--cluster-secret-file", &secret].map(str::to_owned));
         }

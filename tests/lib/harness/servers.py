@@ -272,11 +272,12 @@ class Vaylix(Group):
             self.tune_for_tests()
 
     def tune_for_tests(self) -> None:
-        """Gives two nodes in three several serving threads, and asks debug builds for cheap hashes."""
+        """Sets several serving threads on two nodes in three, cheap hashes and no bootstrap delay."""
         for number, node in enumerate(self.nodes):
             # A variable, because earlier releases reject the option.
             node.variables["VAYLIX_SERVING_THREADS"] = ("4", "4", "1")[number % 3]
             node.variables["VAYLIX_TEST_HASHES"] = "cheap"
+            node.variables["VAYLIX_CLUSTER_BOOTSTRAP_DELAY_MS"] = "0"
 
     def url(self, user: str = USER, password: str = PASSWORD, parameters: str = "") -> str:
         return f"vaylix://{user}:{password}@{','.join(node.address for node in self.nodes)}{parameters}"

@@ -98,6 +98,10 @@ pub(crate) enum ClusterError {
     NotElected(String),
 
     // Bootstrap and discovery.
+    #[error("listening for members of an existing cluster before bootstrapping a new one")]
+    Listening,
+    #[error("there is no leader, because the upstream has no cluster either")]
+    EmptyUpstream,
     #[error("waiting for {name} at {address}: {error}")]
     SeedAbsent { name: String, address: String, error: RpcError },
     #[error("{name} was started with a different --cluster-peers ({theirs} instead of {own})")]
@@ -113,11 +117,13 @@ pub(crate) enum ClusterError {
     )]
     NoFoundingFile(String),
     #[error(
-        "{0} still has the data of an earlier cluster of these nodes: follow the quorum loss procedure to \
-         restore from {0}, then add this node. To bootstrap an empty cluster instead, stop {0} and restart \
-         the other nodes. If {0} has a directory damaged/, the data is there: restore from that, or remove it"
+        "{survivor} still has the data of an earlier cluster of these nodes. If that cluster has a leader, run \
+         `vaylixctl member add {name} {address}` there. Otherwise follow the quorum loss procedure to restore \
+         from {survivor}, then add this node. To bootstrap an empty cluster instead, stop {survivor} and \
+         restart the other nodes. If {survivor} has a directory damaged/, the data is there: restore from \
+         that, or remove it"
     )]
-    Survivor(String),
+    Survivor { survivor: String, name: String, address: String },
     #[error(
         "{0} was started with --restore-from: start this node with the same option, because this node \
          performs the restore"

@@ -76,7 +76,7 @@ use self::recovery::Recovery;
 use self::replication::Replication;
 pub use self::rpc_handler::RpcHandler;
 use self::thresholds::CATCHING_UP_LAG;
-use crate::config::{ClusterConfig, Origin, Timing};
+use crate::config::{ClusterConfig, Config};
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
 use crate::log_time::LogTime;
@@ -108,19 +108,24 @@ impl Cluster {
         node: &Parts,
         snapshots: Arc<Snapshots>,
         config: ClusterConfig,
-        timing: Timing,
-        origin: Option<Origin>,
+        settings: &Config,
     ) -> (Arc<Self>, Vec<AbortHandle>) {
         let (acked, acked_receiver) = tokio::sync::mpsc::channel(replication::HEARTBEATS_IN_FLIGHT_MAX);
-        let local = Local::new(node, config, timing);
+        let local = Local::new(node, config, settings.timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
         let health = Health::new(local.clone(), peers.clone());
         let replication =
             Replication::new(local.clone(), peers.clone(), health.clone(), node, snapshots, acked);
         let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let election = Election::new(local.clone(), peers.clone(), health.clone(), replication.clone());
-        let membership =
-            Membership::new(local.clone(), peers.clone(), health.clone(), election.clone(), origin);
+        let membership = Membership::new(
+            local.clone(),
+            peers.clone(),
+            health.clone(),
+            election.clone(),
+            settings.origin.clone(),
+            settings.bootstrap_delay,
+        );
         let recovery = Recovery::new(local.clone(), peers.clone(), replication.clone(), membership.clone());
         let (fill, archive) = Default::default();
         let cluster =

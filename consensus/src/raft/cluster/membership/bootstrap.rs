@@ -13,8 +13,9 @@
 //! Empty disks do not prove that no cluster exists: volumes may be missing, and nodes that joined later are
 //! not seeds. The [founding file](crate::ClusterConfig::founding_file) is that proof, and is deleted once the
 //! cluster exists. Without a configured founding file, a weaker guard remains: a call from a *survivor*, a
-//! member of the earlier cluster that is not a seed. A seed that has set its files aside is proof that
-//! a cluster exists, with or without a founding file.
+//! member of the earlier cluster that is not a seed. The node [listens](super::delay) for such a call before
+//! it bootstraps. A seed that has set its files aside is proof that a cluster exists,
+//! with or without a founding file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,6 +54,9 @@ impl Membership {
         let mut logged = None;
         while !self.local.is_initialized() {
             let outcome = self.discover().await;
+            if let Err(obstacle) = &outcome {
+                self.delay.record(obstacle, logged.as_ref() != Some(obstacle));
+            }
             // The leader accepts a replacement as soon as the earlier id has been silent for long enough.
             let is_soon =
                 rounds < LOG_EVERY_ROUNDS && matches!(outcome, Err(ClusterError::NotRejoined { .. }));
@@ -169,9 +173,10 @@ impl Membership {
             let survivor = &caller.name;
             refuse_data(&format!(
                 "SRV-030 {survivor} still has the data of an earlier cluster of these nodes, while the \
-                 current cluster has no keys. Mount the original volume, or empty this data directory and \
-                 follow the quorum loss procedure to recover from {survivor}. To keep the empty cluster, \
-                 stop {survivor}"
+                 current cluster has no keys. Mount the original volume, or empty this data directory. Then, if \
+                 the cluster of {survivor} has a leader, start this node with its members in --cluster-peers. \
+                 Otherwise follow the quorum loss procedure to recover from {survivor}. To keep the empty \
+                 cluster, stop {survivor}"
             ));
         }
     }
@@ -286,6 +291,8 @@ impl Membership {
 
     /// One round of the discovery. Fails with the reason why this node has no cluster yet.
     async fn discover(&self) -> ClusterResult {
+        // Read first, so that the seeds report the calls of the whole delay.
+        let has_listened = self.delay.has_passed();
         let has_founding_file = self.look_for_founding_file().await?;
         let seeds = &self.local.config.seeds;
         let mut responses = self.query_seeds();
@@ -317,7 +324,15 @@ impl Membership {
         let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
         let survivor = called_by.chain(self.survivor.get().cloned()).min();
         if let Some(survivor) = survivor.filter(|_| !self.restores()) {
-            return Err(ClusterError::Survivor(survivor));
+            let Member { name, addr: address, .. } = self.local.as_member();
+            return Err(ClusterError::Survivor { survivor, name, address });
+        }
+        let is_wanted = has_founding_file
+            || self.restores()
+            || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
+            || has_fault!(self.local.state, FoundingFileIgnored);
+        if !is_wanted && !has_listened && self.is_seed() {
+            return Err(ClusterError::Listening);
         }
         // The responses arrive in any order. Picking the first name keeps the logged reason for waiting stable.
         if let Some((seed, error)) = absent.into_iter().min_by_key(|(seed, _)| seed.name.clone()) {
@@ -328,15 +343,11 @@ impl Membership {
             return Err(ClusterError::NoSeeds { name, address });
         }
         if !self.is_seed() {
-            return Err(ClusterError::NoLeader);
+            return Err(ClusterError::EmptyUpstream);
         }
         for (seed, info) in &present {
             self.check_seed(seed, info)?;
         }
-        let is_wanted = has_founding_file
-            || self.restores()
-            || present.iter().any(|(_, info)| info.has_founding_file || info.restores)
-            || has_fault!(self.local.state, FoundingFileIgnored);
         if !is_wanted && let Some(file) = &self.local.config.founding_file {
             return Err(ClusterError::NoFoundingFile(file.display().to_string()));
         }

@@ -15,6 +15,7 @@
 //!   during a replacement, and releases up to 0.14 left them after a repeated one.
 
 mod bootstrap;
+mod delay;
 mod departure;
 mod upgrade;
 
@@ -27,6 +28,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::delay::BootstrapDelay;
 use super::election::{CatchUp, Election};
 use super::error::{ClusterError, ClusterResult};
 use super::health::Health;
@@ -56,6 +58,7 @@ pub(crate) struct Membership {
     /// A member of an earlier cluster that has called this node while it was empty.
     survivor: OnceLock<String>,
     has_founding_file: AtomicBool,
+    delay: BootstrapDelay,
 }
 
 impl Membership {
@@ -65,9 +68,29 @@ impl Membership {
         health: Arc<Health>,
         election: Arc<Election>,
         origin: Option<Origin>,
+        bootstrap_delay: Duration,
     ) -> Arc<Self> {
-        let (lock, survivor, has_founding_file) = Default::default();
-        Arc::new(Self { local, peers, health, election, origin, lock, survivor, has_founding_file })
+        let needs_no_delay = local.is_initialized()
+            || local.config.seeds.is_empty()
+            || local.config.founding_file.is_some()
+            || origin.as_ref().is_some_and(|origin| origin.restores);
+        let delay = BootstrapDelay::new(if needs_no_delay { Duration::ZERO } else { bootstrap_delay });
+
+        Arc::new(Self {
+            local,
+            peers,
+            health,
+            election,
+            origin,
+            lock: tokio::sync::Mutex::default(),
+            survivor: OnceLock::new(),
+            has_founding_file: AtomicBool::new(false),
+            delay,
+        })
+    }
+
+    pub(crate) fn bootstrap_delay(&self) -> &BootstrapDelay {
+        &self.delay
     }
 
     /// The report of the node at `address`, if it can become a member called `name`.
