@@ -415,6 +415,7 @@ impl Task {
             }
         };
         self.backoff = RetryBackoff::default();
+        self.servers.members.settle();
         // Frames of a subscription that has ended here may still come.
         let subscriber = self.open.get_mut(&frame.id)?;
         subscriber.can_resume = matches!(

@@ -83,7 +83,8 @@ struct Pending {
     answer: Option<oneshot::Sender<Result<Reply, Error>>>,
     /// Whether the lane sends it although no caller waits for it.
     is_detached: bool,
-    generation: Generation,
+    /// None if the client had not settled on a cluster, which therefore issued no number in the command.
+    generation: Option<Generation>,
     patience: Option<Duration>,
     write: NumberedWrite<Error>,
 }
@@ -164,7 +165,9 @@ impl Drop for Running {
         let sent = lane
             .waiting
             .iter()
-            .filter(|pending| pending.is_detached && pending.generation.fits(link.generation))
+            .filter(|pending| {
+                pending.is_detached && pending.generation.is_none_or(|own| own.fits(link.generation))
+            })
             .try_for_each(|pending| link.connection.send(&pending.command));
         if sent.is_err() || !matches!(link.connection.write_now(), Poll::Ready(Ok(()))) {
             tracing::debug!("the runtime shut down before all requests were sent");
@@ -349,7 +352,8 @@ impl Lane {
     }
 
     fn take_received(&mut self) {
-        let present = self.servers.members.generation();
+        let members = &self.servers.members;
+        let present = members.is_settled().then(|| members.generation());
         for Request { command, deadline, answer, terms } in self.received.drain(..) {
             self.alarm
                 .ring_at(terms.patience.map_or(deadline, |patience| deadline.min(Instant::now() + patience)));
@@ -359,7 +363,7 @@ impl Lane {
                 deadline,
                 is_detached: answer.is_none(),
                 answer,
-                generation: terms.generation.unwrap_or(present),
+                generation: terms.generation.or(present),
                 patience: terms.patience,
             });
         }
@@ -437,7 +441,7 @@ impl Lane {
             }
             // A write that the last cluster may have executed is not repeated here: this one does not know
             // its writer.
-            if !pending.generation.fits(*generation) {
+            if pending.generation.is_some_and(|own| !own.fits(*generation)) {
                 outdate(&mut pending.command);
             }
             match pending.write.prepare(&mut self.numbering, connection.has_revisions()) {
@@ -496,6 +500,7 @@ impl Lane {
 
     /// Gives the caller the answer, unless another one may be better.
     fn judge(&mut self, mut pending: Pending, answer: Answer) {
+        self.servers.members.note_answer(&pending.command, &answer);
         if pending.write.begins_again(&mut self.numbering, &answer) {
             return self.waiting.push_back(pending);
         }

@@ -4,16 +4,21 @@
 //! lead nowhere from here, or into another cluster. So only the seeds say which cluster is the client's: the
 //! first one that answers, and later more than half of them, if no server of the old cluster answers any
 //! more. A client that *adopts* another cluster in this way begins a new [`Generation`].
+//!
+//! The first answer may come from an outdated node. So until the client has *settled*, by learning of a leader
+//! or receiving data, more than half of the seeds win at once.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vaylix_proto::{Code, ErrorReply, NamedValue, Reply};
+use vaylix_proto::{Code, Command, ErrorReply, NamedValue, Reply};
 
 use crate::generation::Generation;
-use crate::protocol::Endpoint;
+use crate::protocol::redirect::leader_address;
+use crate::protocol::{Answer, Endpoint};
 
 /// The maximum number of members that are remembered besides the seeds.
 const MEMBERS_MAX: usize = 16;
@@ -39,6 +44,7 @@ pub(crate) struct Members {
     state: Mutex<State>,
     /// Changes only while `state` is locked.
     generation: watch::Sender<Generation>,
+    is_settled: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -119,7 +125,11 @@ impl Members {
             }
         }
         let state = State { servers, cluster: None, is_finalized: false, proposal: None };
-        Self { state: Mutex::new(state), generation: watch::Sender::default() }
+        Self {
+            state: Mutex::new(state),
+            generation: watch::Sender::default(),
+            is_settled: AtomicBool::new(false),
+        }
     }
 
     /// The number of known servers.
@@ -145,6 +155,31 @@ impl Members {
         *self.generation.borrow()
     }
 
+    /// Whether the client has learnt of a leader or received data.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_settled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn settle(&self) {
+        self.is_settled.store(true, Ordering::Relaxed);
+    }
+
+    /// Settles if this answer names a leader, or depends on the data of the cluster.
+    pub(crate) fn note_answer(&self, command: &Command, answer: &Answer) {
+        if self.is_settled() {
+            return;
+        }
+
+        let settles = match (command, answer) {
+            (_, Err(refusal)) => leader_address(refusal).is_some(),
+            (Command::Auth { .. }, Ok(_)) => false,
+            (_, Ok(_)) => !command.rules().is_stateless,
+        };
+        if settles {
+            self.settle();
+        }
+    }
+
     /// Waits until the client has adopted another cluster than that of `generation`.
     pub(crate) async fn end_of(&self, generation: Generation) {
         // The sender lives as long as `self`.
@@ -159,25 +194,32 @@ impl Members {
         let mut state = self.state();
         let is_own =
             state.cluster.is_none() || cluster == state.cluster || cluster.is_none() && !state.is_finalized;
+        let is_settled = self.is_settled();
         let mut is_seed = false;
         if let Some(server) = state.find(address) {
             server.foreign = (!is_own).then_some(cluster);
             is_seed = server.is_seed;
         }
         if !is_own {
-            if !state.may_adopt(cluster) {
+            if !state.may_adopt(cluster, is_settled) {
                 let message = format!("the server at {address} belongs to another cluster");
                 return Err(ErrorReply::new(Code::AnotherCluster, message));
             }
-            tracing::warn!(server = %address, "the servers in the URL now belong to another cluster");
+            if is_settled {
+                tracing::warn!(server = %address, "the servers in the URL now belong to another cluster");
+            } else {
+                tracing::warn!(server = %address, "the URL lists servers of several clusters: using the majority");
+            }
             state.servers.retain(|server| server.is_seed);
             (state.cluster, state.is_finalized) = (cluster, false);
             self.generation.send_modify(Generation::advance);
         } else if is_seed {
             state.cluster = state.cluster.or(cluster);
         }
-        state.proposal = None;
-        state.servers.iter_mut().for_each(|server| server.foreign = None);
+        if is_settled || !is_own {
+            state.proposal = None;
+            state.servers.iter_mut().for_each(|server| server.foreign = None);
+        }
         self.generation.send_if_modified(|present| {
             std::mem::replace(&mut present.cluster, state.cluster) != state.cluster
         });
@@ -192,6 +234,9 @@ impl Members {
         let mut state = self.state();
         if generation != self.generation() {
             return;
+        }
+        if whereabouts.is_leader || whereabouts.leader.is_some() {
+            self.settle();
         }
         state.is_finalized |= names_cluster && whereabouts.is_finalized;
         if whereabouts.members.is_empty() {
@@ -223,7 +268,7 @@ impl Members {
 }
 
 impl State {
-    fn may_adopt(&mut self, cluster: ClusterId) -> bool {
+    fn may_adopt(&mut self, cluster: ClusterId, is_settled: bool) -> bool {
         let names_it = |server: &Server| server.foreign == Some(cluster);
         let seeds = self.servers.iter().filter(|server| server.is_seed);
         if seeds.clone().filter(|seed| names_it(seed)).count() * 2 <= seeds.count() {
@@ -233,7 +278,7 @@ impl State {
         let since =
             self.proposal.filter(|(_, last)| now - *last < PROPOSAL_AGE_MAX).map_or(now, |(since, _)| since);
         self.proposal = Some((since, now));
-        now - since >= OBJECTION_TIME || self.servers.iter().all(names_it)
+        !is_settled || now - since >= OBJECTION_TIME || self.servers.iter().all(names_it)
     }
 
     fn find(&mut self, address: &Endpoint) -> Option<&mut Server> {
@@ -292,6 +337,7 @@ mod tests {
     #[test]
     fn only_most_of_the_seeds_lead_into_another_cluster() {
         let members = members(3, true);
+        members.settle();
         let first = members.generation();
         for port in [8, 9, 7, 2, 2] {
             assert_eq!(members.admit(&at(port), OTHER).unwrap_err().code, "SRV-107", "{port}");
@@ -310,6 +356,30 @@ mod tests {
         assert!(!first.fits(Members::new(&[at(1)]).admit(&at(1), OTHER).unwrap()));
         assert_eq!(order(&members), [1, 2, 3]);
         assert!(members.admit(&at(2), OWN).is_err());
+    }
+
+    #[test]
+    fn most_seeds_win_at_once_until_the_client_has_a_leader_or_data() {
+        let adopts_after = |event: &dyn Fn(&Members)| {
+            let members = members(3, true);
+            event(&members);
+            for port in [8, 9, 2] {
+                members.admit(&at(port), OTHER).unwrap_err();
+            }
+            members.admit(&at(1), OWN).unwrap();
+            members.admit(&at(3), OTHER).is_ok()
+        };
+        let get = Command::Get { key: "k".into() };
+        let refusal = |message: &str| Err(ErrorReply::new(Code::FollowerWriteRejected, message.to_owned()));
+        let follower = Whereabouts { leader: Some(at(8)), ..Whereabouts::default() };
+
+        assert!(adopts_after(
+            &|members| members.note_answer(&Command::Ping { message: None }, &Ok(Reply::Ok))
+        ));
+        assert!(adopts_after(&|members| members.note_answer(&get, &refusal("no leader"))));
+        assert!(!adopts_after(&|members| members.note_answer(&get, &refusal("address=10.0.0.1:8"))));
+        assert!(!adopts_after(&|members| members.note_answer(&get, &Ok(Reply::Value("v".into())))));
+        assert!(!adopts_after(&|members| members.learn(members.generation(), true, &follower)));
     }
 
     #[test]

@@ -271,13 +271,16 @@ impl Cluster {
         let sent_count = commands.iter().take_while(|command| connection.send(command).is_ok()).count();
 
         let mut answers = Vec::new();
-        for _ in 0..sent_count {
+        for command in &commands[..sent_count] {
             let answer = if self.has_choice() {
                 let deadline = self.attempt_deadline(Instant::now() + self.config.deadline);
                 timeout_at(deadline, connection.receive()).await.unwrap_or_else(|_| Err(late().into()))
             } else {
                 connection.receive().await
             };
+            if let Ok(answer) = &answer {
+                self.members.note_answer(command, answer);
+            }
             let is_lost = answer.is_err();
             answers.push(answer.map_err(CallError::Unanswered));
             if is_lost {
@@ -428,6 +431,9 @@ impl Cluster {
             Some(deadline) => timeout_at(deadline, call).await.unwrap_or_else(|_| Err(late().into())),
             None => call.await,
         };
+        if let Ok(answer) = &answer {
+            self.members.note_answer(command, answer);
+        }
         // The request could not be encoded or queued: the connection is still good.
         let is_unsent = matches!(answer, Err(Error::Wire(_) | Error::PipelineFull)) && connection.is_usable();
         self.connection = (answer.is_ok() || is_unsent).then_some(connection);

@@ -36,7 +36,7 @@ mod handshake_error;
 #[cfg(test)]
 pub(crate) mod mock_server;
 pub(crate) mod numbering;
-mod redirect;
+pub(crate) mod redirect;
 pub mod resolver;
 mod retry;
 pub mod sockets;
