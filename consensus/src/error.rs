@@ -57,6 +57,9 @@ pub enum ProposeError {
     /// The disk has no space for the change. Nothing changed; there may be space later.
     #[error("{0}")]
     NoSpace(String),
+    /// The disk has not completed earlier work in time. Nothing changed.
+    #[error("the disk is not responding: try again")]
+    DiskNotResponding,
     /// Not all nodes can execute the change yet, or the operator has not finalized their upgrade. Nothing
     /// changed.
     #[error(
@@ -83,7 +86,7 @@ impl ProposeError {
             Self::Stale | Self::Closed => Code::EngineWorkerClosed,
             Self::NotLeader { .. } => Code::FollowerWriteRejected,
             Self::TooLarge { .. } => Code::InvalidArguments,
-            Self::NoSpace(_) => Code::EngineFilesystemIoFailure,
+            Self::NoSpace(_) | Self::DiskNotResponding => Code::EngineFilesystemIoFailure,
             Self::FeatureNotActive { .. } => Code::FeatureNotActive,
             Self::OutcomeUnknown | Self::NoQuorum => Code::ReplicationAcknowledgementUnavailable,
             Self::NotReplicatedToAll { .. } => Code::ReplicationAcknowledgementTimeout,

@@ -118,8 +118,7 @@ impl Node {
             interval: config.snapshot_interval,
             lock: tokio::sync::Mutex::default(),
         });
-        let (cluster, tasks) =
-            config.cluster.clone().map(|own| Cluster::start(&node, snapshots.clone(), own, &config)).unzip();
+        let (cluster, tasks) = config.cluster.clone().map(|own| Cluster::start(&node, own, &config)).unzip();
         let mut background = tasks.unwrap_or_default();
         let worker = Worker {
             node: node.clone(),
@@ -145,7 +144,6 @@ impl Node {
             spawn(Box::pin(leases.clone().run())),
             spawn(Box::pin(snapshots.clone().run())),
             spawn(Box::pin(snapshots.clone().skip_damaged_log())),
-            spawn(Box::pin(snapshots.clone().watch_pause())),
             spawn(Box::pin(keys.clone().run())),
             spawn(Box::pin(repair::watch_files_set_aside(node.clone()))),
             spawn(Box::pin(sweeper::run(node.clone(), config.sweep_interval, cluster.is_some()))),
@@ -868,7 +866,7 @@ impl Node {
         }
         let applied_index = inner.node.applied_state.applied_record_index();
         let mut wal = inner.node.wal.stats();
-        wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
+        wal.is_disk_full = wal.lacks_space() || inner.node.applied_state.lacks_snapshot_space();
         let local = inner.cluster.as_ref().map(|cluster| &cluster.local);
         let commit_index = local.map_or(0, |local| local.state.commit_index());
         // Copied first: a guard in the struct literal would be held during the wait for the keyring, and the
@@ -949,13 +947,14 @@ impl Node {
         })
     }
 
-    /// Takes a snapshot of everything applied before the call and purges the log that it covers. If the snapshot on
-    /// disk has all that, it is read instead, and replaced if it is damaged.
+    /// Seals the active segment, takes a snapshot of everything applied before the call and purges the log that it
+    /// covers. If the snapshot on disk has all that, it is read instead, and replaced if it is damaged.
     ///
     /// # Errors
     /// [`SnapshotError`]; the log is complete all the same.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(), SnapshotError>> {
         Box::pin(async move {
+            self.0.snapshots.seal_segment().await?;
             let taken = || self.0.node.applied_state.snapshot_counts().taken;
             let before = taken();
             self.0.snapshots.take().await?;

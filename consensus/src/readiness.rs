@@ -92,7 +92,7 @@ pub(crate) fn obstacle(wal: &wal::Stats, applied_state: &AppliedState) -> Option
     let Readiness { has_vote, is_stalled, vote_failure, is_audit_failing } = &state.readiness;
     if wal.is_failing() {
         Some(Obstacle::DiskFailing)
-    } else if wal.is_disk_full || applied_state.lacks_snapshot_space() {
+    } else if wal.lacks_space() || applied_state.lacks_snapshot_space() {
         Some(Obstacle::DiskFull)
     } else if let Some(obstacle) = *vote_failure.lock() {
         Some(obstacle)

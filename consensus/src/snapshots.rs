@@ -3,8 +3,8 @@
 //! The state is viewed in O(1) and written on a separate thread, so writes continue meanwhile. A snapshot that fails,
 //! as on a full disk, costs nothing but the attempt: the log is complete without it.
 //!
-//! The log can be purged only after a snapshot, which needs space beside the log. So a snapshot is taken
-//! while it still fits.
+//! The log can be purged only after a snapshot, which needs space beside the log. The log leaves that space
+//! free, and requests a snapshot when it comes near it ([`SnapshotSpace`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::snapshot::{self, Retention};
-use vaylix_engine::wal::{RecordId, Wal};
+use vaylix_engine::wal::{LOG_BYTES_MIN, RecordId, SnapshotSpace, Wal};
 
 use crate::error::{RepairError, SnapshotError};
 use crate::host;
@@ -29,34 +29,17 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The interval between attempts to free space while the disk is too full for writes.
 const SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Bounds of the interval between checks of the free space. The minimum applies while little space is left or
-/// a follower is paused.
-const SPACE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
-const SPACE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
-
-/// The log grows by no more than this in a millisecond. Fast writers fill some 50 MB in a second, a follower
-/// that catches up more.
-const LOG_BYTES_PER_MS_MAX: u64 = 500_000;
-
-/// The space that the log may take between a check and the beginning of a snapshot: it allocates this much at
-/// once.
-const SPACE_MARGIN_BYTES: u64 = 4 << 20;
-
-/// On a disk that stays short of space, the log between two snapshots is at least the snapshot size divided
-/// by this.
-const LOG_SIZE_DIVISOR: u64 = 8;
+/// The first pause before a failed snapshot is repeated at the log's request. Writes may be waiting for it.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 
 /// How long a snapshot waits for the active segment to be closed and for its entries to be applied.
 const ROTATION_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How long to wait for openraft to purge the log before checking whether a stuck append blocks it.
-const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for a purge or a seal before checking whether a stuck append blocks it.
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a repair waits for openraft. On a full disk, openraft waits for the next snapshot, which waits for the repair.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// The minimum log size that justifies a snapshot, even if the disk is full.
-pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
 
 /// A clean stop takes no snapshot if the log to replay is at most the snapshot size divided by this. The replay slows
 /// the next start, but writing the snapshot would delay the stop by more.
@@ -101,13 +84,12 @@ impl Snapshots {
                 // The last snapshot did not free enough space.
                 () = tokio::time::sleep(SPACE_RETRY_AFTER), if self.is_log_space_low() => true,
                 _ = tick() => false,
-                () = self.wait_until_space_runs_short() => false,
+                () = self.node.applied_state.space_request.wait_until_pending() => false,
             };
             if was_asked && !self.is_due() {
                 continue;
             }
-            // Measured before each attempt, to notice space that is freed while the attempt fails.
-            let mut usable = self.usable_bytes().await;
+            let mut backoff = BACKOFF_MIN;
             while let Err(error) = self.take().await {
                 let SnapshotError::Storage(error) = error else { return };
                 if self.node.dir.is_gone() {
@@ -115,32 +97,23 @@ impl Snapshots {
                 }
                 tracing::error!(%error, "snapshot failed; will retry (the log is complete, no data is lost)");
                 let failed_at = Instant::now();
-                let lacks_space = error.trouble() == Some(DiskErrorKind::NoSpace);
-                while !self.pause(lacks_space, usable).await
-                    && failed_at.elapsed() < RETRY_AFTER
-                    && !self.is_log_space_low()
-                {}
-                usable = self.usable_bytes().await;
+                tokio::time::sleep(backoff).await;
+                // After a lack of space, the log repeats its request only when there is more.
+                if error.trouble() != Some(DiskErrorKind::NoSpace) {
+                    backoff = SPACE_RETRY_AFTER.min(2 * backoff);
+                }
+                while !self.pause().await && failed_at.elapsed() < RETRY_AFTER && !self.is_log_space_low() {}
             }
-            if self.is_log_space_low() && self.pause(true, usable).await {
-                self.node.applied_state.snapshot_due.notify_one();
+            if self.is_log_space_low() {
+                self.pause().await;
             }
         }
     }
 
-    /// Pauses between two attempts. With `lacks_space`, returns `true` as soon as the usable space has grown,
-    /// since the call or since the measurement `earlier`. The log of a lagging follower would fill the freed
-    /// space within a second.
-    async fn pause(&self, lacks_space: bool, earlier: Option<u64>) -> bool {
-        let (begun, before) = (Instant::now(), self.usable_bytes().await.into_iter().chain(earlier).min());
-        while begun.elapsed() < SPACE_RETRY_AFTER {
-            tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
-            let has_grown = |(now, before): (u64, u64)| now > before + LOG_BYTES_MIN;
-            if lacks_space && self.usable_bytes().await.zip(before).is_some_and(has_grown) {
-                return true;
-            }
-        }
-        false
+    /// Pauses between two attempts. Returns `true` as soon as the log requests a snapshot.
+    async fn pause(&self) -> bool {
+        let requested = self.node.applied_state.space_request.wait_until_pending();
+        tokio::time::timeout(SPACE_RETRY_AFTER, requested).await.is_ok()
     }
 
     fn is_due(&self) -> bool {
@@ -164,96 +137,11 @@ impl Snapshots {
         self.node.wal.stats().is_disk_full || self.node.applied_state.lacks_snapshot_space()
     }
 
-    /// The free space that the next snapshot needs. Its size is at most that of the last snapshot plus the
-    /// log since. Half the size of the last snapshot is added for the log that is written meanwhile.
-    fn needed_bytes(&self) -> u64 {
-        self.node.applied_state.stored_bytes() * 3 / 2
-            + self.node.applied_state.log_bytes_since_snapshot()
-            + SPACE_MARGIN_BYTES
-    }
-
-    /// The free space of the disk; `None` if it is not known.
-    async fn free_bytes(&self) -> Option<u64> {
-        let dir = self.node.dir.clone();
+    /// The space for the next snapshot; `None` if it is not known.
+    async fn space(&self) -> Option<SnapshotSpace> {
+        let node = self.node.clone();
         // The file system may hang.
-        let space = blocking(move || dir.space()).await.ok()?;
-        let space =
-            space.inspect_err(|error| tracing::debug!(%error, "cannot determine free disk space")).ok()?;
-        // Some file systems report zeros for everything.
-        (space.total_bytes > 0).then_some(space.free_bytes)
-    }
-
-    /// The free space plus the space that the log has preallocated, and releases when it closes its segment.
-    async fn usable_bytes(&self) -> Option<u64> {
-        let reserved = self.node.wal.stats().available_bytes.saturating_sub(SPACE_MARGIN_BYTES);
-        Some(self.free_bytes().await? + reserved)
-    }
-
-    async fn is_space_short(&self) -> bool {
-        self.usable_bytes().await.is_some_and(|usable| usable < self.needed_bytes())
-    }
-
-    /// Whether there is enough log to justify a snapshot, and the disk still has room for one but soon may
-    /// not.
-    fn is_space_running_short(&self, usable: u64) -> bool {
-        let applied_state = &self.node.applied_state;
-        let stored = applied_state.stored_bytes();
-        let is_worthwhile =
-            applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_SIZE_DIVISOR);
-        is_worthwhile && (stored..self.needed_bytes()).contains(&usable)
-    }
-
-    /// If disk space is short, waits until the log is applied, and then for the snapshot that is in progress or
-    /// about to begin.
-    pub(crate) async fn wait_if_space_is_short(&self) {
-        // A snapshot frees only segments that are applied, and the whole log may still be waiting for that.
-        let needed = self.needed_bytes() + self.node.wal.stats().size_bytes;
-        if self.usable_bytes().await.is_none_or(|usable| usable >= needed) {
-            return;
-        }
-        let committed = codec::record_index(self.node.log_store.committed());
-        self.node.leadership_state.wait_until_applied(committed).await;
-        if !self.is_space_short().await {
-            return;
-        }
-        // A snapshot that began earlier may not cover those entries, so another one may follow.
-        self.wait_until_idle().await;
-        if self.usable_bytes().await.is_some_and(|usable| self.is_space_running_short(usable)) {
-            // The background task begins the snapshot after its next check.
-            tokio::time::sleep(2 * SPACE_CHECK_INTERVAL_MIN).await;
-        }
-        self.wait_until_idle().await;
-    }
-
-    async fn wait_until_space_runs_short(&self) {
-        let mut pause = SPACE_CHECK_INTERVAL_MIN;
-        loop {
-            tokio::time::sleep(pause).await;
-            let Some(usable) = self.usable_bytes().await else {
-                pause = SPACE_CHECK_INTERVAL_MAX;
-                continue;
-            };
-            if self.is_space_running_short(usable) {
-                return;
-            }
-            // Each byte of log takes one from the free space and adds one to the needed space.
-            let left_ms = usable.saturating_sub(self.needed_bytes()) / 2 / LOG_BYTES_PER_MS_MAX;
-            pause = Duration::from_millis(left_ms).clamp(SPACE_CHECK_INTERVAL_MIN, SPACE_CHECK_INTERVAL_MAX);
-        }
-    }
-
-    /// Ends the pause of a follower while its disk still has room for what it has not applied. Runs until the node stops.
-    pub(crate) async fn watch_pause(self: Arc<Self>) {
-        let pause = &self.node.applied_state.apply_pause;
-        loop {
-            pause.wait_until_active().await;
-            // The next snapshot is at most as large as the last snapshot plus the whole log.
-            let needed = self.node.applied_state.stored_bytes() + self.node.wal.stats().size_bytes;
-            if self.free_bytes().await.is_some_and(|free| free < needed) {
-                pause.end("disk space is running low");
-            }
-            tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
-        }
+        blocking(move || node.wal.snapshot_space(&node.dir)).await.ok()?
     }
 
     /// Moves the start of the log past damage that was found during a read for a follower. The follower then
@@ -285,12 +173,31 @@ impl Snapshots {
     /// as far as it need not be retained.
     pub(crate) async fn take(&self) -> Result<(), SnapshotError> {
         let _guard = self.lock.lock().await;
+        let request = &self.node.applied_state.space_request;
+        let before = self.space().await;
+        let is_urgent =
+            self.is_log_space_low() || request.is_pending() || before.is_some_and(|space| space.is_short());
+
+        let outcome = self.store_and_purge(is_urgent).await;
+
+        if let Err(SnapshotError::Storage(error)) = &outcome
+            && error.trouble() == Some(DiskErrorKind::NoSpace)
+        {
+            // Another program may have taken or freed space during the attempt, so the smaller measurement counts.
+            let after = self.space().await;
+            request
+                .set_insufficient_bytes(before.iter().chain(&after).map(SnapshotSpace::usable_bytes).min());
+        }
+        request.finish();
+        outcome
+    }
+
+    async fn store_and_purge(&self, is_urgent: bool) -> Result<(), SnapshotError> {
         self.node.dir.ensure_present()?;
         if self.node.applied_state.quarantine.is_imposed() {
             // The state is known to be wrong. The log keeps everything until it is repaired.
             return Ok(());
         }
-        let is_urgent = self.is_log_space_low() || self.is_space_short().await;
         if is_urgent {
             self.close_segment().await;
         }
@@ -320,7 +227,7 @@ impl Snapshots {
             stored => stored?,
         };
         tracing::info!(index = last, size_bytes = stored.info.size_bytes, "snapshot taken");
-        if self.is_log_space_low() || is_urgent && self.is_space_short().await {
+        if self.is_log_space_low() || is_urgent && self.space().await.is_some_and(|space| space.is_short()) {
             pitr_history = PitrHistory::Dropped;
         }
         self.purge(last, pitr_history).await
@@ -375,6 +282,22 @@ impl Snapshots {
         Ok(view.filter(|_| !self.node.applied_state.quarantine.is_imposed()).map(Arc::new))
     }
 
+    /// Seals the active segment for an explicit snapshot. A disk that refuses this must not prevent the snapshot,
+    /// which may free the space that the log is waiting for.
+    pub(crate) async fn seal_segment(&self) -> Result<(), SnapshotError> {
+        self.node.dir.ensure_present()?;
+        let wal = self.node.wal.clone();
+        let mut seal = std::pin::pin!(blocking(move || wal.seal()));
+        while !self.node.wal.is_stuck() {
+            let Ok(sealed) = tokio::time::timeout(STUCK_CHECK_INTERVAL, &mut seal).await else { continue };
+            if let Err(error) = sealed? {
+                tracing::warn!(%error, "cannot seal the active segment");
+            }
+            break;
+        }
+        Ok(())
+    }
+
     /// Lets the next snapshot cover the whole active segment: the log frees space only by whole segments.
     async fn close_segment(&self) {
         let wal = self.node.wal.clone();
@@ -387,9 +310,7 @@ impl Snapshots {
         let close = async {
             let closed =
                 blocking(move || wal.rotate(!is_leader).map(|()| wal.last_before_newest(0))).await??;
-            while closed > Some(self.node.applied_state.applied_record_index()) {
-                tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
-            }
+            self.node.leadership_state.wait_until_applied(closed.unwrap_or(0)).await;
             Ok::<_, SnapshotError>(())
         };
         match tokio::time::timeout(ROTATION_TIME_MAX, close).await {
@@ -460,7 +381,7 @@ impl Snapshots {
         loop {
             tokio::select! {
                 purged = &mut purge => return purged,
-                () = tokio::time::sleep(PURGE_CHECK_INTERVAL) => {}
+                () = tokio::time::sleep(STUCK_CHECK_INTERVAL) => {}
             }
             self.node.dir.ensure_present()?;
             if let Err(error) = self.purge_without_openraft().await {
@@ -483,6 +404,10 @@ impl Snapshots {
 
     async fn purge_with_openraft(&self, last: u64, pitr_history: PitrHistory) -> Result<(), SnapshotError> {
         let (retention, segments) = match pitr_history {
+            // Each explicit snapshot seals a segment, which must not shorten the restorable history.
+            PitrHistory::Kept if self.pitr.keeps_any() => {
+                (self.pitr, self.node.wal.count_by_size(self.retained_segments))
+            }
             PitrHistory::Kept => (self.pitr, self.retained_segments),
             PitrHistory::Dropped => {
                 tracing::warn!("disk full: deleting point-in-time recovery history");

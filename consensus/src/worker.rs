@@ -33,8 +33,9 @@
 //!   together can use a tenth of a budget, so a cheap command waits for little more than one entry's work.
 //! - **No entry is proposed that the log has no space for.** An entry that the log has accepted cannot be
 //!   taken back. So the worker first asks for space: for the new entry and for all in flight, written or not.
-//!   If there is none, it rejects the commands that do not free any. On a disk that is nearly full it does
-//!   not propose ahead, except after the parts of a restore.
+//!   If the next snapshot needs that space, it waits for the snapshot. If there is none, it rejects the
+//!   commands that do not free any. On a disk that is nearly full it does not propose ahead, except after the
+//!   parts of a restore.
 //! - **No entry is proposed during a leadership transfer,** and those in flight are answered meanwhile: the
 //!   worker waits for the end of the transfer with an empty window.
 
@@ -44,9 +45,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{MutexGuard, oneshot};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
+use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::op::{BatchPart, Op, WORK_MAX, encode_batch};
 use vaylix_engine::state::Outcome;
 use vaylix_engine::wal::{Purpose, single_record_bytes};
@@ -70,6 +72,9 @@ use crate::raft::raft_status::{EntryOutcome, wait_until_replicated_to_all};
 use crate::raft::{self, EntryBody, OpResult};
 use crate::snapshots::Snapshots;
 use crate::window::{InFlight, Window};
+
+/// How often a write that waits for a snapshot asks for space again, which another program may have freed.
+const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Worker {
     pub(crate) jobs: Jobs,
@@ -204,9 +209,7 @@ impl Worker {
             ProposeError::NoQuorum
         } else {
             let error = self.reserve_log_space(single_record_bytes(job.bytes), Purpose::Free).await.err();
-            error.unwrap_or_else(|| {
-                ProposeError::NoSpace("an earlier write was waiting for the disk: try again".to_owned())
-            })
+            error.unwrap_or(ProposeError::DiskNotResponding)
         };
         self.fail(vec![job], &error);
     }
@@ -298,9 +301,12 @@ impl Worker {
         }
         let needed = |bytes: &Bytes| promised_bytes + single_record_bytes(bytes.len());
         let reserve = async {
-            let Err(error) = self.reserve_log_space(needed(&bytes), Purpose::Write).await else {
-                return Ok(());
+            let reserved = if jobs.iter().all(Job::frees_space) {
+                self.reserve_log_space(needed(&bytes), Purpose::Write).await
+            } else {
+                self.reserve_log_space_for_writes(needed(&bytes)).await
             };
+            let Err(error @ ProposeError::NoSpace(_)) = reserved else { return reserved };
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
             self.refuse(jobs, |job| (!job.frees_space()).then(|| error.clone()))?;
@@ -443,18 +449,49 @@ impl Worker {
 
     /// Makes sure that the log has space for so many bytes.
     async fn reserve_log_space(&self, bytes: u64, purpose: Purpose) -> Result<(), ProposeError> {
+        match self.request_log_space(bytes, purpose).await? {
+            Some(refusal) => Err(ProposeError::NoSpace(refusal.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    /// Asks the log for space. Returns its refusal, if any.
+    async fn request_log_space(
+        &self,
+        bytes: u64,
+        purpose: Purpose,
+    ) -> Result<Option<StorageError>, ProposeError> {
         if self.node.wal.has_space(bytes, purpose) {
-            return Ok(());
+            return Ok(None);
         }
         let (sender, receiver) = oneshot::channel();
         // Without a receiver the worker was torn down.
         self.node.wal.request_space(bytes, purpose, Box::new(move |found| drop(sender.send(found))));
         match timeout(self.write_timeout(), receiver).await {
-            Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(error))) => Err(ProposeError::NoSpace(error.to_string())),
+            Ok(Ok(found)) => Ok(found.err()),
             Ok(Err(_gone)) => Err(ProposeError::Closed),
-            Err(_elapsed) => Err(ProposeError::NoSpace("the disk is not responding: try again".to_owned())),
+            Err(_elapsed) => Err(ProposeError::DiskNotResponding),
         }
+    }
+
+    /// Reserves log space for an ordinary entry. If the next snapshot needs that space, waits for the snapshot, at most
+    /// for the write timeout.
+    async fn reserve_log_space_for_writes(&self, bytes: u64) -> Result<(), ProposeError> {
+        let begun = Instant::now();
+        while let Some(refusal) = self.request_log_space(bytes, Purpose::Write).await? {
+            // The wait of earlier entries counts, so that the timeouts of a queue do not add up.
+            let waited = begun.elapsed().max(self.node.wal.stats().awaiting_snapshot_for);
+            let time_left = self.write_timeout().saturating_sub(waited);
+            if refusal.trouble() != Some(DiskErrorKind::KeptForSnapshot) || time_left.is_zero() {
+                return Err(ProposeError::NoSpace(refusal.to_string()));
+            }
+
+            tokio::select! {
+                () = self.node.applied_state.space_request.wait_until_finished() => {}
+                () = sleep(time_left.min(SPACE_RETRY_INTERVAL)) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Reserves log space for an entry that shrinks the state. A snapshot in progress may hold the last space

@@ -822,7 +822,10 @@ fn callers_that_wait_for_the_disk_get_an_unknown_outcome_and_the_node_continues_
         until(|| get(&node, &format!("k{unknown}")).is_some()).await;
         // For a moment more it may not know that the wait is over.
         while let Err(refused) = node.propose(proposal(set("after", "1"))).await {
-            assert!(matches!(refused, ProposeError::NoSpace(_)), "{refused}");
+            assert!(
+                matches!(refused, ProposeError::NoSpace(_) | ProposeError::DiskNotResponding),
+                "{refused}"
+            );
         }
         assert!(get(&node, "later").is_none(), "what was refused did not happen");
     });

@@ -58,6 +58,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 use vaylix_proto::Code;
 
+use crate::disk_progress;
 use crate::error::{DiskErrorKind, Result, StorageError, failed_to, is_out_of_space};
 use crate::layout::Space;
 use crate::presence::Presence;
@@ -249,6 +250,18 @@ impl Disk {
     }
 
     fn attempt<T>(
+        &self,
+        operation: Operation,
+        path: &Path,
+        action: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let result = self.probed(operation, path, action);
+        // A disk that returns an error does not hang either.
+        disk_progress::advance();
+        result
+    }
+
+    fn probed<T>(
         &self,
         operation: Operation,
         path: &Path,

@@ -40,6 +40,9 @@ struct Inner {
 pub enum DiskErrorKind {
     /// The disk is full. The failed operation had no effect, and may be repeated once space has been freed.
     NoSpace,
+    /// The disk is not full, but the next snapshot needs what is left. The log has requested that snapshot, and the
+    /// request for space may be repeated after it.
+    KeptForSnapshot,
     /// Another error. The failed operation may have taken effect in part, and may be repeated.
     Other,
     /// A sync failed. The content of the disk is then unknown, and a repeated sync does not help, because the kernel

@@ -9,6 +9,7 @@ pub mod content;
 mod crash_simulator;
 mod cursor;
 pub mod disk;
+mod disk_progress;
 pub mod dump;
 pub mod error;
 pub mod etcd;

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use vaylix_consensus::LeaderHint;
+use vaylix_consensus::{LeaderHint, ProposeError};
 use vaylix_engine::key::Shown;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
@@ -210,6 +210,13 @@ pub(crate) fn entry_too_large(key: &str, bytes_max: usize) -> ErrorReply {
 #[must_use]
 pub fn is_key_too_long(reply: &ErrorReply) -> bool {
     reply.known_code() == Some(Code::FrameTooLarge) && reply.message.starts_with(KEY_TOO_LONG)
+}
+
+/// Whether a write was refused because the leader's disk hangs. A full disk has the same code.
+#[must_use]
+pub fn is_disk_not_responding(reply: &ErrorReply) -> bool {
+    let error = ProposeError::DiskNotResponding;
+    reply.known_code() == Some(error.code()) && reply.message.ends_with(&error.to_string())
 }
 
 /// The user has reached the limit that the command-line option `option` sets.

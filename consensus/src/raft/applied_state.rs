@@ -29,6 +29,7 @@ use super::membership::is_sole_voter;
 use super::quarantine::Quarantine;
 use super::sent_snapshots::SentSnapshots;
 use super::snapshot_file::{self, PreviousSnapshot};
+use super::space_request::SpaceRequest;
 use super::{Applied, Image, Member, OpResult};
 use crate::clock;
 use crate::fatal::{end_process, no_panic};
@@ -87,6 +88,7 @@ pub(crate) struct AppliedState {
     is_applying_costly_entry: AtomicBool,
     /// Wakes the snapshot task.
     pub(crate) snapshot_due: Arc<Notify>,
+    pub(crate) space_request: SpaceRequest,
     /// The view that is being sent to a node, or whose transfer was interrupted, and since when.
     outgoing: Mutex<Option<(Snapshot, Instant)>>,
     /// Whether the state is known to be wrong.
@@ -172,6 +174,7 @@ impl AppliedState {
             slow_apply_ms: AtomicU64::new(0),
             is_applying_costly_entry: AtomicBool::new(false),
             snapshot_due: Arc::default(),
+            space_request: SpaceRequest::default(),
         })
     }
 
@@ -412,7 +415,7 @@ impl AppliedState {
     /// How much the writing of a snapshot is throttled, from 1 to 0: less, the more the log has grown beyond the size
     /// at which a snapshot is due.
     pub(crate) fn throttle_factor(&self) -> f64 {
-        if self.is_stopping.load(Ordering::Relaxed) {
+        if self.is_stopping.load(Ordering::Relaxed) || self.space_request.is_pending() {
             return 0.0;
         }
         throttle_factor(self.log_bytes_since_snapshot(), self.due_log_bytes())
@@ -590,6 +593,7 @@ impl AppliedState {
         self.slow_apply_ms.store(0, Ordering::Relaxed);
         let stored = Stored { meta: meta.clone(), info };
         *self.stored.lock() = Some(stored.clone());
+        self.space_request.set_insufficient_bytes(None);
         Ok(stored)
     }
 

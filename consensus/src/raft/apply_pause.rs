@@ -26,11 +26,6 @@ impl ApplyPause {
         *self.0.borrow()
     }
 
-    pub(crate) async fn wait_until_active(&self) {
-        let mut pause = self.0.subscribe();
-        pause.wait_for(|is_active| *is_active).await.expect("the sender lives as long as this");
-    }
-
     /// Returns when there is no pause, usually at once.
     pub(crate) async fn wait_until_over(&self) {
         if self.is_active() {

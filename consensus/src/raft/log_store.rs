@@ -438,6 +438,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Writes nothing to disk. openraft calls it before it applies the entries.
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<()> {
         *self.shared.committed.lock() = committed;
+        self.wal.set_committed(codec::record_index(committed));
         self.shared.leadership_state.advance_commit_index(codec::record_index(committed));
         Ok(())
     }

@@ -27,6 +27,7 @@ mod read_ahead;
 pub(crate) mod recorded;
 mod sent_snapshots;
 mod snapshot_file;
+mod space_request;
 pub(crate) mod start;
 pub(crate) mod state_machine;
 mod storage_error;

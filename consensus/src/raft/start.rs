@@ -263,10 +263,15 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         require_fresh(&dir, log.found())?;
     }
     require_no_gap(&dir, log.found(), snapshot_index)?;
+    let applied_state = Arc::new(applied_state);
     // A snapshot may free space. A follower needs this callback: unlike the leader's worker, it does not ask
     // for a snapshot when the log has no space.
     let snapshot_due = applied_state.snapshot_due.clone();
-    let log_config = wal::Config { on_disk_full: Arc::new(move || snapshot_due.notify_one()), ..config.wal };
+    let log_config = wal::Config {
+        on_disk_full: Arc::new(move || snapshot_due.notify_one()),
+        snapshot_owner: Some(applied_state.clone()),
+        ..config.wal
+    };
     let (wal, mut found) = Wal::open_verified(&dir, log_config, keyring.clone(), log)?;
     if stored.is_none() {
         hard_state.store(&dir, &keyring)?;
@@ -294,7 +299,6 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         replayed_bytes: applied_state.log_bytes_since_snapshot(),
         wal: found,
     };
-    let applied_state = Arc::new(applied_state);
     let has_remembered_state = committed.is_some();
     Ok(Opened {
         dir,

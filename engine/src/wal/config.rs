@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::snapshot_space::SnapshotOwner;
 use crate::error::StorageError;
 
 /// When an append completes.
@@ -70,6 +71,8 @@ pub struct Config {
     pub on_fatal: OnFatal,
     /// Called on the log's thread when no more space can be allocated for writes, before the first of them is rejected.
     pub on_disk_full: OnDiskFull,
+    /// The log leaves disk space for the next snapshot of this owner. `None`: the log may fill the disk.
+    pub snapshot_owner: Option<Arc<dyn SnapshotOwner>>,
     /// `None`: the log has a thread of its own.
     pub stepping: Option<Stepping>,
 }
@@ -85,6 +88,7 @@ impl Default for Config {
             tail_bytes_max: 16 << 20,
             on_fatal: Arc::new(|_| std::process::abort()),
             on_disk_full: Arc::new(|| ()),
+            snapshot_owner: None,
             stepping: None,
         }
     }

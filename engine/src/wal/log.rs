@@ -10,6 +10,9 @@ use super::record::{Record, RecordId};
 use super::scan::{self, FramePosition, SegmentReader};
 use crate::error::Result;
 
+/// Sealing stops at this number of short segments, because each one costs a file and time at every start.
+pub(super) const SHORT_SEGMENTS_MAX: usize = 1_024;
+
 /// A segment with live records, or the active one.
 pub(super) struct Segment {
     pub(super) path: PathBuf,
@@ -216,10 +219,50 @@ impl Log {
 
     /// The bytes of the closed segments with records in `after + 1..=up_to`.
     pub(super) fn segment_bytes(&self, after: u64, up_to: u64) -> u64 {
-        let closed = self.segments.len().saturating_sub(1);
         let within =
             |segment: &&Segment| segment.start <= up_to && segment.last.is_some_and(|last| last > after);
-        self.segments.iter().take(closed).filter(within).map(|segment| segment.end).sum()
+        self.closed().filter(within).map(|segment| segment.end).sum()
+    }
+
+    /// The bytes of the closed segments that have no record after `index`.
+    pub(super) fn closed_bytes_up_to(&self, index: u64) -> u64 {
+        self.closed().take_while(|segment| segment.last <= Some(index)).map(|segment| segment.end).sum()
+    }
+
+    /// The bytes of the written records after `index`, counted from the nearest known frame before them.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        let mut bytes = 0;
+        for segment in self.segments.iter().filter(|segment| segment.last > Some(index)) {
+            let frames = &segment.frame_positions;
+            let earlier = &frames[..frames.partition_point(|frame| frame.index <= index + 1)];
+            bytes += segment.end.saturating_sub(earlier.last().map_or(0, |frame| frame.offset));
+        }
+        bytes
+    }
+
+    /// The number of closed segments below half of the segment size. Without a segment size, all count as short.
+    pub(super) fn short_segment_count(&self, segment_bytes: u64) -> usize {
+        self.closed().filter(|segment| segment_bytes == 0 || segment.end < segment_bytes / 2).count()
+    }
+
+    /// See [`Wal::count_by_size`](super::Wal::count_by_size).
+    pub(super) fn count_by_size(&self, full_count: usize, segment_bytes: u64) -> usize {
+        let mut missing_bytes = segment_bytes.saturating_mul(full_count as u64);
+        let mut count = 0_usize;
+        for segment in self.closed().rev() {
+            if missing_bytes == 0 {
+                break;
+            }
+            missing_bytes = missing_bytes.saturating_sub(segment.end.min(segment_bytes));
+            count += 1;
+        }
+        // Restarts and truncations add short segments even when sealing has stopped.
+        count.clamp(full_count, full_count.saturating_add(SHORT_SEGMENTS_MAX))
+    }
+
+    /// The closed segments, oldest first.
+    fn closed(&self) -> impl DoubleEndedIterator<Item = &Segment> {
+        self.segments.range(..self.segments.len().saturating_sub(1))
     }
 
     pub(super) fn size_bytes(&self) -> u64 {

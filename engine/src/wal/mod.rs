@@ -17,6 +17,7 @@
 //! - A start appends nothing before what it has read is durable (`recovery`): a sync of the last process may have failed.
 //! - No append completes in a segment that the next start would not find ([`DataDir::is_gone`]).
 //! - Space that was promised to a caller is allocated (`reserve`).
+//! - The log leaves the disk space that the next snapshot needs (`snapshot_space`).
 //!
 //! # Steps, and the state after a crash between them
 //! - Rotation: sync the active segment, rename it, sync the directory, cut it to its content, sync it; write the header
@@ -50,6 +51,7 @@ mod scan;
 mod scrub;
 mod sector;
 mod shared;
+mod snapshot_space;
 mod stats;
 mod term_index;
 mod writer;
@@ -57,6 +59,7 @@ mod writer;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -74,9 +77,11 @@ pub use recovery::{Recovery, TornTail, VerifiedLog};
 pub use reserve::{Purpose, ReserveCompletion};
 pub use scrub::DamagedSegment;
 pub use shared::Completion;
+pub use snapshot_space::{LOG_BYTES_MIN, LastSnapshot, SnapshotOwner, SnapshotSpace};
 pub use stats::Stats;
 pub use term_index::TermIndex;
 
+use crate::disk_progress::DiskProgress;
 use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
@@ -87,7 +92,8 @@ use newest_marker::NewestSegmentMarker;
 use preallocation::SegmentPreallocator;
 use recovery::Opened;
 use reserve::{PURGE_BYTES, ReserveFile};
-use shared::{Batch, Progress, QUEUE_BYTES_MAX, Reply, Shared, SpinWait, State, Work, size_bytes};
+use shared::{Batch, QUEUE_BYTES_MAX, Reply, Rotation, Shared, SpinWait, State, Work, size_bytes};
+use snapshot_space::LogUsage;
 use writer::{Active, Writer};
 
 /// The first index of a new log.
@@ -103,7 +109,7 @@ pub struct Wal(Arc<Handle>);
 struct Handle {
     shared: Arc<Shared>,
     presence: Arc<Presence>,
-    reserve_bytes: u64,
+    config: Config,
     /// `None` once the log is closed.
     driver: Mutex<Option<Driver>>,
 }
@@ -159,8 +165,7 @@ impl Wal {
             Header::new(next_number, log.next().unwrap_or(FIRST_INDEX), log.last, supersedes, &keyring)?;
         let empty_segment = empty_segment.as_ref().map(|empty_segment| empty_segment.path.as_path());
         // Before the segment takes the remaining space: the node cannot do anything before it has written its vote.
-        let reserve_path = dir.wal().join("reserve.tmp");
-        let reserve = ReserveFile::new(dir.disk().clone(), reserve_path, 2 * config.reserve_bytes);
+        let reserve = ReserveFile::new(dir.disk().clone(), reserve::path(dir), 2 * config.reserve_bytes);
         if reserve.is_missing() {
             reserve.create_any_size();
         }
@@ -172,7 +177,9 @@ impl Wal {
         {
             tracing::debug!(%error, "reserve space not allocated yet");
         }
-        let active = Active::first(dir, &config, &keyring, &header, empty_segment)?;
+        let space = SnapshotSpace::measure(dir, &config, |covered| LogUsage::of(&log, covered, 0, 0));
+        let allowed_bytes = space.map_or(u64::MAX, |space| space.allowed_bytes());
+        let active = Active::first(dir, &config, &keyring, &header, empty_segment, allowed_bytes)?;
         log.segments.push_back(active.segment());
         let mut newest_marker = NewestSegmentMarker::new(dir, marker_number);
         newest_marker.advance(next_number);
@@ -196,16 +203,19 @@ impl Wal {
             last_write_time: Duration::ZERO,
             available_bytes: active.available_bytes(),
             out_of_space: None,
+            awaiting_snapshot_since: None,
+            is_renaming: false,
             spin_wait: SpinWait::default(),
             stuck: None,
             failed: None,
         };
-        let reserve_bytes = config.reserve_bytes;
         let clock =
             config.stepping.as_ref().map_or(Instant::now as fn() -> Instant, |stepping| stepping.clock);
         let shared = Arc::new(Shared {
             state: Mutex::new(state),
-            progress: Progress::new(clock),
+            progress: Arc::new(DiskProgress::new(clock)),
+            committed: AtomicU64::new(0),
+            renamed: Condvar::new(),
             stepping: config.stepping.clone(),
             work: Condvar::new(),
             queue_space: Condvar::new(),
@@ -213,7 +223,7 @@ impl Wal {
         let writer = Writer {
             dir: dir.clone(),
             keyring,
-            config,
+            config: config.clone(),
             shared: Arc::clone(&shared),
             preallocator,
             active,
@@ -225,6 +235,8 @@ impl Wal {
             obsolete_files: VecDeque::new(),
             last_retry: clock(),
             refused_bytes: 0,
+            last_measured: clock(),
+            unmeasured_bytes: 0,
             unsynced_since: None,
             spans: Vec::new(),
         };
@@ -235,7 +247,7 @@ impl Wal {
             Driver::Thread(thread.map_err(failed_to("start the WAL thread", &dir.wal()))?)
         };
         let presence = Arc::clone(dir.disk().presence());
-        let handle = Handle { shared, presence, reserve_bytes, driver: Mutex::new(Some(driver)) };
+        let handle = Handle { shared, presence, config, driver: Mutex::new(Some(driver)) };
         Ok((Self(Arc::new(handle)), recovery))
     }
 
@@ -288,7 +300,7 @@ impl Wal {
         if self.0.presence.is_gone() {
             return false;
         }
-        let reserve_bytes = self.0.reserve_bytes;
+        let reserve_bytes = self.0.config.reserve_bytes;
         if reserve_bytes == 0 {
             return true;
         }
@@ -298,7 +310,7 @@ impl Wal {
 
     /// Tries to allocate space after [`has_space`](Self::has_space) returned false. `done` is called on the log's
     /// thread: with an error (`ENG-002`, with that of the operating system) when there is none, or the log accepts no
-    /// more records.
+    /// more records. The error's kind distinguishes a full disk from space that is kept for the next snapshot.
     pub fn request_space(&self, bytes: u64, purpose: Purpose, done: ReserveCompletion) {
         if let Err(gone) = self.0.presence.result() {
             return done(Err(gone));
@@ -326,6 +338,18 @@ impl Wal {
         }
     }
 
+    /// Measures the space for the next snapshot in the log's directory; `None` if it is not known. May wait for the
+    /// disk.
+    #[must_use]
+    pub fn snapshot_space(&self, dir: &DataDir) -> Option<SnapshotSpace> {
+        self.0.shared.snapshot_space(dir, &self.0.config)
+    }
+
+    /// Notes that a snapshot can cover the records up to `index` without any further append.
+    pub fn set_committed(&self, index: u64) {
+        self.0.shared.committed.store(index, Ordering::Relaxed);
+    }
+
     /// Whether the disk is at work on records, or work waits for it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
@@ -346,14 +370,14 @@ impl Wal {
         self.0.shared.state.lock().stuck.is_some()
     }
 
-    /// When the writing of records last made progress. During a large write this is always recent, unless the disk
+    /// When the disk work of the log last made progress. During long work this is always recent, unless the disk
     /// hangs or returns errors. Does not wait for the disk.
     #[must_use]
     pub fn last_progress(&self) -> Instant {
         self.0.shared.progress.last_progress()
     }
 
-    /// Whether the log is writing records or allocating their space. Never waits for the disk.
+    /// Whether the log is doing any work on the disk. Never waits for the disk.
     #[must_use]
     pub fn is_writing(&self) -> bool {
         self.0.shared.progress.is_writing()
@@ -384,7 +408,7 @@ impl Wal {
     /// # Errors
     /// `ENG-007`, `ENG-008` or `ENG-014` when a segment has been damaged since it was verified, `ENG-002` for I/O.
     pub fn read(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>> {
-        let log = || MutexGuard::map(self.0.shared.state.lock(), |state| &mut state.log);
+        let log = || MutexGuard::map(self.0.shared.lock_paths(), |state| &mut state.log);
         Log::read_pieces(log, from, to_exclusive, bytes_max)
     }
 
@@ -440,7 +464,17 @@ impl Wal {
     /// # Errors
     /// `ENG-002` when the disk returns an error. `ENG-011` when the log is closed or has failed.
     pub fn rotate(&self, may_lose_reserve: bool) -> Result<()> {
-        self.submit(self.0.shared.state.lock(), |reply| Work::Rotate(may_lose_reserve, reply))
+        let rotation = Rotation::FreeSpace { may_lose_reserve };
+        self.submit(self.0.shared.state.lock(), |reply| Work::Rotate(rotation, reply))
+    }
+
+    /// Closes the active segment, however small, and continues in a new one. Does nothing if the segment is empty, the
+    /// log has 1,024 short segments, or the disk has no space for another segment's reserve.
+    ///
+    /// # Errors
+    /// As [`Wal::rotate`].
+    pub fn seal(&self) -> Result<()> {
+        self.submit(self.0.shared.state.lock(), |reply| Work::Rotate(Rotation::Seal, reply))
     }
 
     /// Queues work for the thread, unlocks the state and waits for the result.
@@ -489,6 +523,13 @@ impl Wal {
         state.log.segments[older].last
     }
 
+    /// How many of the newest closed segments hold as much as `full_count` full ones. The result is at least
+    /// `full_count`, and exactly that without a segment size.
+    #[must_use]
+    pub fn count_by_size(&self, full_count: usize) -> usize {
+        self.0.shared.state.lock().log.count_by_size(full_count, self.0.config.segment_size_bytes)
+    }
+
     /// The bytes on disk of the closed segments with records after `after`, up to and including `up_to`.
     #[must_use]
     pub fn segment_bytes(&self, after: u64, up_to: u64) -> u64 {
@@ -505,6 +546,9 @@ impl Wal {
             oldest_index: state.log.first(),
             available_bytes: state.available_bytes,
             is_disk_full: state.out_of_space.is_some(),
+            awaiting_snapshot_for: state
+                .awaiting_snapshot_since
+                .map_or(Duration::ZERO, |since| self.0.shared.progress.now() - since),
             is_stuck: state.stuck.is_some(),
             is_directory_gone: self.0.presence.is_gone(),
             writing_for: self.0.shared.progress.writing_for(),
@@ -530,7 +574,7 @@ impl Handle {
     fn step(&self, begun: Instant) -> bool {
         let mut driver = self.driver.lock();
         let Some(Driver::Owner(writer)) = &mut *driver else { return false };
-        writer.retry_allocation();
+        writer.maintain_space();
         let Some(next) = self.shared.take_next(&mut self.shared.state.lock()) else { return false };
         if writer.execute(next, begun).is_break() {
             *driver = None;

@@ -80,7 +80,7 @@ impl SegmentPreallocator {
             let Some(preallocated) = state.ready.take() else { return false };
             state.not_before = Some(Instant::now() + RETRY_AFTER);
             drop(state);
-            tracing::warn!("disk full: deleting preallocated segment");
+            tracing::warn!("low disk space: deleting preallocated segment");
             let removed = disk.remove(preallocated.path());
             removed
                 .inspect_err(|error| tracing::warn!(%error, "failed to delete preallocated segment"))

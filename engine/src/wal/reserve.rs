@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::disk::{Disk, ReleaseReserve};
 use crate::error::Result;
+use crate::layout::DataDir;
 
 /// What remains when everything else is rejected.
 const FLOOR_BYTES: u64 = 64 << 10;
@@ -60,6 +61,11 @@ impl Purpose {
 
 /// Called with whether there is space.
 pub type ReserveCompletion = Box<dyn FnOnce(Result<()>) + Send>;
+
+/// The path of the reserve file for essential writes.
+pub(super) fn path(dir: &DataDir) -> PathBuf {
+    dir.wal().join("reserve.tmp")
+}
 
 /// The file that is deleted when an essential write finds the disk full.
 pub(super) struct ReserveFile {

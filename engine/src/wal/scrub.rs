@@ -1,6 +1,6 @@
 //! Online verification of the log, while records are appended, truncated and purged and segments are rotated.
 //!
-//! Segments are opened under the lock under which they are renamed, so a segment of the log that cannot be opened is
+//! Segments are opened under a lock that excludes their renaming, so a segment of the log that cannot be opened is
 //! missing. An open segment stays readable when it is renamed or removed: nothing is written before the end of its
 //! frames, and its file is never reused. Errors in a segment that has been removed from the log since are ignored: it
 //! will not be read again.
@@ -156,7 +156,7 @@ impl Wal {
 
     /// The next segment in the order of the log, unless it begins after the record that follows `until`.
     fn next_segment(&self, order: &Order, until: u64) -> Option<OpenSegment> {
-        let state = self.0.shared.state.lock();
+        let state = self.0.shared.lock_paths();
         let segment = state.log.segments.iter().find(|segment| match &order.before {
             None => true,
             Some((start, key, _)) => {
@@ -213,7 +213,7 @@ impl Wal {
         // Read after the directory: a listed file that is unknown here was removed from the log, or is not part of it
         // yet.
         let (known, purged) = {
-            let log = &self.0.shared.state.lock().log;
+            let log = &self.0.shared.lock_paths().log;
             let known: Vec<_> = log.segments.iter().map(|segment| segment.path.clone()).collect();
             (known, log.purged.map_or(0, |purged| purged.index))
         };

@@ -2,18 +2,23 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::Span;
 
-use super::config::Stepping;
+use super::config::{Config, Stepping};
 use super::log::Log;
 use super::record::{Record, RecordId};
 use super::reserve::{Purpose, ReserveCompletion};
+use super::snapshot_space::{LogUsage, SnapshotSpace};
 use super::stats::Stats;
+use crate::disk_progress::DiskProgress;
 use crate::error::Result;
+use crate::layout::DataDir;
 
 /// Bytes of records that may wait for the thread before `append` blocks.
 pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -38,13 +43,22 @@ pub(super) struct Batch {
     pub(super) done: Completion,
 }
 
+/// Why the active segment is to be closed before it is full.
+#[derive(Clone, Copy)]
+pub(super) enum Rotation {
+    /// See [`Wal::rotate`](super::Wal::rotate).
+    FreeSpace { may_lose_reserve: bool },
+    /// See [`Wal::seal`](super::Wal::seal).
+    Seal,
+}
+
 /// Work for the thread.
 pub(super) enum Work {
     Append(Batch),
     Truncate(u64, Reply),
     Purge(RecordId, Reply),
     Renew(Reply),
-    Rotate(bool, Reply),
+    Rotate(Rotation, Reply),
     ReserveSpace(u64, Purpose, ReserveCompletion),
 }
 
@@ -54,7 +68,7 @@ pub(super) enum Next {
     Truncate(u64, Reply),
     Purge(RecordId, Reply),
     Renew(Reply),
-    Rotate(bool, Reply),
+    Rotate(Rotation, Reply),
     ReserveSpace(u64, Purpose, ReserveCompletion),
     /// There was no work until the deadline.
     Deadline,
@@ -64,7 +78,11 @@ pub(super) enum Next {
 
 pub(super) struct Shared {
     pub(super) state: Mutex<State>,
-    pub(super) progress: Progress,
+    pub(super) progress: Arc<DiskProgress>,
+    /// See [`Wal::set_committed`](super::Wal::set_committed).
+    pub(super) committed: AtomicU64,
+    /// The renaming of the active segment has ended.
+    pub(super) renamed: Condvar,
     /// There is work, or the log is closing.
     pub(super) work: Condvar,
     pub(super) stepping: Option<Stepping>,
@@ -85,77 +103,14 @@ pub(super) struct State {
     pub(super) available_bytes: u64,
     /// Why there is no space for writes.
     pub(super) out_of_space: Option<String>,
+    /// Since when writes get no space because the next snapshot needs it.
+    pub(super) awaiting_snapshot_since: Option<Instant>,
+    /// Whether the path of the active segment may be outdated.
+    pub(super) is_renaming: bool,
     /// Why records cannot be written for now.
     pub(super) stuck: Option<String>,
     /// Why the log has failed.
     pub(super) failed: Option<String>,
-}
-
-/// The progress of writing records. It has its own lock, which is never held during an operation of the disk.
-pub(super) struct Progress {
-    step: Mutex<Step>,
-    clock: fn() -> Instant,
-}
-
-struct Step {
-    /// When the last step ended, or the first one began.
-    at: Instant,
-    is_writing: bool,
-    is_failing: bool,
-}
-
-impl Progress {
-    pub(super) fn new(clock: fn() -> Instant) -> Self {
-        Self { step: Mutex::new(Step { at: clock(), is_writing: false, is_failing: false }), clock }
-    }
-
-    /// The time by the clock of the log.
-    pub(super) fn now(&self) -> Instant {
-        (self.clock)()
-    }
-
-    /// Notes that the writing of records, or the allocation of their space, begins.
-    pub(super) fn begin(&self) {
-        *self.step.lock() = Step { at: self.now(), is_writing: true, is_failing: false };
-    }
-
-    /// Notes that the disk has completed a part of it.
-    pub(super) fn advance(&self) {
-        let mut step = self.step.lock();
-        if !step.is_failing {
-            step.at = self.now();
-        }
-    }
-
-    /// Notes that the disk returns errors repeatedly: what it completes in between is no progress.
-    pub(super) fn mark_failing(&self) {
-        self.step.lock().is_failing = true;
-    }
-
-    /// Notes that the disk has completed what it rejected before.
-    pub(super) fn mark_recovered(&self) {
-        let mut step = self.step.lock();
-        *step = Step { at: self.now(), is_failing: false, ..*step };
-    }
-
-    /// Notes that the records are written, or that writing them has failed.
-    pub(super) fn end(&self) {
-        *self.step.lock() = Step { at: self.now(), is_writing: false, is_failing: false };
-    }
-
-    pub(super) fn last_progress(&self) -> Instant {
-        self.step.lock().at
-    }
-
-    pub(super) fn is_writing(&self) -> bool {
-        self.step.lock().is_writing
-    }
-
-    /// How long the current step has taken so far.
-    pub(super) fn writing_for(&self) -> Duration {
-        let step = self.step.lock();
-        if step.is_writing { self.now() - step.at } else { Duration::ZERO }
-    }
 }
 
 /// Whether spinning is worthwhile: where the next write takes longer to arrive, as in a cluster, it only takes
@@ -196,6 +151,21 @@ impl State {
 }
 
 impl Shared {
+    /// Locks the state for a caller that uses the paths of segments. May wait for the disk.
+    pub(super) fn lock_paths(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        self.renamed.wait_while(&mut state, |state| state.is_renaming);
+        state
+    }
+
+    /// See [`Wal::snapshot_space`](super::Wal::snapshot_space).
+    pub(super) fn snapshot_space(&self, dir: &DataDir, config: &Config) -> Option<SnapshotSpace> {
+        SnapshotSpace::measure(dir, config, |covered| {
+            let state = self.state.lock();
+            LogUsage::of(&state.log, covered, self.committed.load(Ordering::Relaxed), state.available_bytes)
+        })
+    }
+
     /// Tells whoever executes the work that there is more, or that the log is closing.
     pub(super) fn wake(&self) {
         match &self.stepping {
@@ -225,7 +195,7 @@ impl Shared {
             Some(Work::Truncate(index, reply)) => Next::Truncate(index, reply),
             Some(Work::Purge(up_to, reply)) => Next::Purge(up_to, reply),
             Some(Work::Renew(reply)) => Next::Renew(reply),
-            Some(Work::Rotate(may_lose_reserve, reply)) => Next::Rotate(may_lose_reserve, reply),
+            Some(Work::Rotate(rotation, reply)) => Next::Rotate(rotation, reply),
             Some(Work::ReserveSpace(bytes, purpose, done)) => Next::ReserveSpace(bytes, purpose, done),
             None if state.closing => Next::Close,
             None => return None,

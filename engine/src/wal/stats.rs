@@ -8,6 +8,10 @@ use crate::histogram::SizeHistogram;
 /// A working disk completes a write, or a part of a large one, in less time.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// A longer wait for a snapshot counts as a full disk. It is below the default write timeout, so that another node
+/// can take over before the waiting writes fail.
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(3);
+
 /// Metrics of the log since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
@@ -33,12 +37,13 @@ pub struct Stats {
     pub available_bytes: u64,
     /// Whether there is no space for writes, because the disk is full.
     pub is_disk_full: bool,
+    /// How long the log has been refusing space that the next snapshot needs; zero if it is not.
+    pub awaiting_snapshot_for: Duration,
     /// Whether records wait to be written because the disk returns errors.
     pub is_stuck: bool,
     /// Whether the [data directory is gone](crate::DataDir::is_gone).
     pub is_directory_gone: bool,
-    /// How long the current write has taken so far, its sync included; zero without one. Of a large write, the current
-    /// part.
+    /// How long the current file operation of the log has taken so far; zero without one.
     pub writing_for: Duration,
     /// Writes that failed; each was repeated in a new segment.
     pub failed_writes: u64,
@@ -47,6 +52,12 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// Whether writes get no space: the disk is full, or the snapshot that would free space is overdue.
+    #[must_use]
+    pub fn lacks_space(&self) -> bool {
+        self.is_disk_full || self.awaiting_snapshot_for > SNAPSHOT_WAIT_MAX
+    }
+
     /// Whether the disk returns errors for writes, or has not completed one for more than a second, or the
     /// data directory is gone.
     #[must_use]

@@ -28,12 +28,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::MutexGuard;
 use tracing::Span;
 
 use super::config::{Config, SyncPolicy};
 use super::frame::{self, Encoder};
 use super::header::{Header, SegmentKey};
-use super::log::Segment;
+use super::log::{SHORT_SEGMENTS_MAX, Segment};
 use super::name::Name;
 use super::newest_marker::NewestSegmentMarker;
 use super::preallocation::{self, SegmentPreallocator};
@@ -41,17 +42,19 @@ use super::purge_marker;
 use super::record::{Record, RecordId};
 use super::reserve::{Purpose, ReserveFile, STEPS_BYTES};
 use super::scan::{self, FIRST_FRAME, FramePosition};
-use super::shared::{Batch, Next, Shared, Work};
+use super::shared::{Batch, Next, Rotation, Shared, Work};
+use super::snapshot_space::SnapshotSpace;
 use vaylix_proto::Code;
 
 use crate::disk::DiskFile;
+use crate::disk_progress;
 use crate::error::{DiskErrorKind, Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::presence::FileId;
 
 /// A larger frame is written and synced in parts, so that no sync takes long, and a slow disk can be distinguished from
-/// one that hangs ([`Progress`](super::shared::Progress)).
+/// one that hangs ([`disk_progress`]).
 const PART_BYTES: usize = 4 << 20;
 /// How long a write may stay unsynced under [`SyncPolicy::Flush`].
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,6 +63,9 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often an idle thread checks that its segment still exists, and whether an essential write has released
 /// the reserve.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The space for the next snapshot is measured after this much log, and after [`IDLE_CHECK_INTERVAL`] because other
+/// programs use the disk too.
+const MEASURE_AFTER_BYTES: u64 = 1 << 20;
 /// A smaller segment is not closed to free space.
 const ROTATION_BYTES_MIN: u64 = 256 << 10;
 /// Space that a node cannot start without: for its vote, and for the first entry of its term as leader.
@@ -88,6 +94,10 @@ pub(super) struct Writer {
     pub(super) last_retry: Instant,
     /// The size of the last refused write, up to 1 MiB. The disk counts as full until that much fits.
     pub(super) refused_bytes: u64,
+    /// When the thread last checked whether a snapshot is due for lack of space.
+    pub(super) last_measured: Instant,
+    /// The bytes written since that check.
+    pub(super) unmeasured_bytes: u64,
     /// When the oldest unsynced write was made.
     pub(super) unsynced_since: Option<Instant>,
     /// The spans of the current appends.
@@ -124,7 +134,7 @@ impl Writer {
     /// Works until the log is closed or fails.
     pub(super) fn run(mut self) {
         loop {
-            self.retry_allocation();
+            self.maintain_space();
             let next = self.shared.next(self.deadline());
             if self.execute(next, self.now()).is_break() {
                 return;
@@ -132,10 +142,21 @@ impl Writer {
         }
     }
 
-    /// Allocates the space that is missing, if the next attempt is due.
-    pub(super) fn retry_allocation(&mut self) {
+    /// Allocates the space that is missing, and requests a snapshot if space runs short, each when it is due.
+    pub(super) fn maintain_space(&mut self) {
         if self.needs_retry() && self.since(self.last_retry) >= SPACE_CHECK_INTERVAL {
-            self.top_up();
+            self.on_disk(Self::top_up);
+        }
+
+        if self.unmeasured_bytes >= MEASURE_AFTER_BYTES
+            || self.since(self.last_measured) >= IDLE_CHECK_INTERVAL
+        {
+            self.last_measured = self.now();
+            self.unmeasured_bytes = 0;
+            let space = self.on_disk(|writer| writer.snapshot_space());
+            if space.is_some_and(|space| space.is_snapshot_due()) {
+                self.request_snapshot();
+            }
         }
     }
 
@@ -143,22 +164,23 @@ impl Writer {
     pub(super) fn execute(&mut self, next: Next, begun: Instant) -> ControlFlow<()> {
         let outcome = match next {
             Next::Append(batches) => self.append(batches, begun),
-            Next::Truncate(index, reply) => self.truncate(index).map(|()| send_reply(&reply, Ok(()))),
-            Next::Purge(up_to, reply) => reply_unless_fatal(&reply, self.purge(up_to)),
-            Next::Renew(reply) => reply_unless_fatal(&reply, self.renew()),
-            Next::Rotate(may_lose_reserve, reply) => {
-                reply_unless_fatal(&reply, self.rotate(may_lose_reserve))
+            Next::Truncate(index, reply) => {
+                self.on_disk(|writer| writer.truncate(index)).map(|()| send_reply(&reply, Ok(())))
+            }
+            Next::Purge(up_to, reply) => {
+                reply_unless_fatal(&reply, self.on_disk(|writer| writer.purge(up_to)))
+            }
+            Next::Renew(reply) => reply_unless_fatal(&reply, self.on_disk(Self::renew)),
+            Next::Rotate(rotation, reply) => {
+                reply_unless_fatal(&reply, self.on_disk(|writer| writer.rotate(rotation)))
             }
             Next::ReserveSpace(bytes, purpose, done) => {
-                self.shared.progress.begin();
-                let reserved = self.reserve_space(bytes, purpose);
-                self.shared.progress.end();
-                done(reserved);
+                done(self.on_disk(|writer| writer.reserve_space(bytes, purpose)));
                 Ok(())
             }
-            Next::Deadline => self.on_deadline(),
+            Next::Deadline => self.on_disk(Self::on_deadline),
             Next::Close => {
-                self.close();
+                self.on_disk(Self::close);
                 return ControlFlow::Break(());
             }
         };
@@ -167,6 +189,12 @@ impl Writer {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
+    }
+
+    /// All work that touches the disk runs in here, so that a hang is noticed. Callers get their result afterwards, and
+    /// so find the log idle.
+    fn on_disk<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        Arc::clone(&self.shared.progress).track(|| work(self))
     }
 
     fn now(&self) -> Instant {
@@ -198,7 +226,7 @@ impl Writer {
 
     /// Whether the reserve or space for writes is missing, and may be allocated later.
     fn needs_retry(&self) -> bool {
-        self.reserve.is_missing() || self.purge_reserve.is_missing() || self.is_out_of_space()
+        self.reserve.is_missing() || self.purge_reserve.is_missing() || self.is_refusing_writes()
     }
 
     fn on_deadline(&mut self) -> Result<()> {
@@ -307,10 +335,8 @@ impl Writer {
                 self.spans.push(batch.span);
             }
         }
-        self.shared.progress.begin();
-        let written = self.write(&records);
+        let written = self.on_disk(|writer| writer.write(&records));
         self.spans.clear();
-        self.shared.progress.end();
         let mut state = self.shared.state.lock();
         if written.is_ok() {
             state.last_write_time = self.since(begun);
@@ -342,7 +368,8 @@ impl Writer {
         let offset = active.end;
         let bytes = self.encoder.encode(&active.key, ordinal, active.synced, records);
         let len = bytes.len() as u64;
-        self.shared.progress.advance();
+        // Encrypting a large frame takes time that must not count against the disk.
+        disk_progress::advance();
         // Until it is known to be complete, nothing may follow it, and its number counts as used.
         active.torn = true;
         self.shared.state.lock().log.active().unwritten_from = Some(offset + len);
@@ -367,6 +394,7 @@ impl Writer {
         active.torn = false;
         active.ordinal = ordinal;
         active.end = offset + len;
+        self.unmeasured_bytes += len;
         let end = active.end;
         {
             let mut state = self.shared.state.lock();
@@ -391,19 +419,55 @@ impl Writer {
             },
             SyncPolicy::Buffered => {}
         }
-        if let Some(preallocator) = &self.preallocator
-            && !self.active.is_next_requested
-            && end >= self.active.zeroed / 4
-            && end / u64::from(ordinal) < preallocation::MEAN_FRAME_BYTES_MAX
-        {
-            self.active.is_next_requested = true;
-            preallocator.request();
-        }
+        self.request_spare_if_due();
         Ok(())
     }
 
-    fn is_out_of_space(&self) -> bool {
-        self.shared.state.lock().out_of_space.is_some()
+    /// Requests the preallocation of the next segment, once for each segment.
+    fn request_spare_if_due(&mut self) {
+        let Some(preallocator) = &self.preallocator else { return };
+        let Active { end, zeroed, ordinal, is_next_requested, .. } = self.active;
+        let segment_bytes = self.config.segment_size_bytes;
+        // A segment without zeros waits too. Otherwise frequent sealing would write a whole segment of zeros each time.
+        let due_at = zeroed.max(self.config.initial_size_bytes.min(segment_bytes)) / 4;
+        if is_next_requested
+            || end < due_at
+            || end / u64::from(ordinal) >= preallocation::MEAN_FRAME_BYTES_MAX
+        {
+            return;
+        }
+
+        self.active.is_next_requested = true;
+        if self.allowed_bytes() >= segment_bytes.saturating_add(self.active.available_bytes()) {
+            preallocator.request();
+        }
+    }
+
+    /// Deletes the preallocated segment. As the active segment, it would hold its space until the log has filled it.
+    fn release_spare(&self) {
+        if let Some(preallocator) = &self.preallocator {
+            preallocator.release_fn(self.dir.disk().clone())();
+        }
+    }
+
+    fn snapshot_space(&self) -> Option<SnapshotSpace> {
+        self.shared.snapshot_space(&self.dir, &self.config)
+    }
+
+    /// See [`SnapshotSpace::allowed_bytes`].
+    fn allowed_bytes(&self) -> u64 {
+        self.snapshot_space().map_or(u64::MAX, |space| space.allowed_bytes())
+    }
+
+    fn request_snapshot(&self) {
+        if let Some(owner) = &self.config.snapshot_owner {
+            owner.request_snapshot();
+        }
+    }
+
+    fn is_refusing_writes(&self) -> bool {
+        let state = self.shared.state.lock();
+        state.out_of_space.is_some() || state.awaiting_snapshot_since.is_some()
     }
 
     /// Allocates more space when there is little left for writes.
@@ -453,6 +517,12 @@ impl Writer {
         }
     }
 
+    /// The steps in which space may be allocated ahead, largest first.
+    fn steps(&self, allowed_bytes: u64) -> impl Iterator<Item = u64> + use<> {
+        let most = self.step_bytes_max();
+        STEPS_BYTES.into_iter().map(move |step| step.min(most)).filter(move |step| *step <= allowed_bytes)
+    }
+
     /// Allocates space for a frame of this size and for what must remain after it, if the disk has enough.
     fn reserve_space(&mut self, bytes: u64, purpose: Purpose) -> Result<()> {
         let needed = bytes + purpose.reserved_bytes(self.config.reserve_bytes);
@@ -469,6 +539,19 @@ impl Writer {
         }
         let mut state = self.shared.state.lock();
         state.available_bytes = self.active.available_bytes();
+        if found.as_ref().is_err_and(|error| error.trouble() == Some(DiskErrorKind::KeptForSnapshot)) {
+            let was_waiting = state.awaiting_snapshot_since.is_some();
+            state.awaiting_snapshot_since.get_or_insert_with(|| self.now());
+            drop(state);
+            if !was_waiting {
+                tracing::info!("low disk space: writes wait for a snapshot");
+            }
+            self.request_snapshot();
+            return found;
+        }
+        if purpose == Purpose::Write {
+            state.awaiting_snapshot_since = None;
+        }
         let was_out_of_space = state.out_of_space.is_some();
         match &found {
             Ok(()) if purpose == Purpose::Write => state.out_of_space = None,
@@ -504,15 +587,19 @@ impl Writer {
         })
     }
 
-    /// Allocates space after the last frame: as much as there is, at least `needed`.
+    /// Allocates space after the last frame: as much as the disk and the next snapshot allow, at least `needed`.
     fn allocate_ahead(&mut self, bytes: u64, needed: u64, purpose: Purpose) -> Result<()> {
         if purpose == Purpose::Write && self.reserve.is_missing() {
             self.reserve.create()?;
-            self.shared.progress.advance();
         }
         let least = self.active.end + needed;
-        let most = self.step_bytes_max();
-        let targets = STEPS_BYTES.iter().map(|step| least.saturating_sub(bytes) + step.min(&most));
+        let space = self.snapshot_space();
+        if purpose == Purpose::Write && space.is_some_and(|space| space.must_wait(bytes)) {
+            return Err(kept_for_snapshot(self.active.file.path()));
+        }
+
+        let allowed_bytes = space.map_or(u64::MAX, |space| space.allowed_bytes());
+        let targets = self.steps(allowed_bytes).map(|step| least.saturating_sub(bytes) + step);
         let mut last_error = None;
         for target in targets.filter(|target| *target > least).chain([least]) {
             let (from, len) = (self.active.allocated, target.saturating_sub(self.active.allocated));
@@ -525,8 +612,6 @@ impl Writer {
             } else {
                 self.active.file.allocate(from, len)
             };
-            // A full disk that refuses an allocation does not hang.
-            self.shared.progress.advance();
             match result {
                 Ok(()) => {
                     self.active.allocated = target;
@@ -605,12 +690,10 @@ impl Writer {
             self.rename_closed()?;
         }
         self.dir.disk().sync_directory(&self.dir.wal())?;
-        self.shared.progress.advance();
         self.active.file.resize(self.active.end)?;
         self.active.allocated = self.active.end;
         self.active.zeroed = self.active.end;
         self.active.file.sync_all()?;
-        self.shared.progress.advance();
         self.active.cut = true;
         Ok(())
     }
@@ -620,16 +703,20 @@ impl Writer {
         if self.active.synced != self.active.ordinal || self.unsynced_since.is_some() {
             self.sync()?;
         }
-        {
-            // Readers open segments by name under this lock.
-            let mut state = self.shared.state.lock();
-            let end = state.log.written.expect("the segment holds records");
-            let path = Name::Closed { start: self.active.start, end }.path(&self.dir.wal());
-            self.active.file.rename(&path)?;
-            state.log.active().path = path;
-            state.log.active().unwritten_from = None;
-            state.available_bytes = 0;
-        }
+        let mut state = self.shared.state.lock();
+        let end = state.log.written.expect("the segment holds records");
+        let path = Name::Closed { start: self.active.start, end }.path(&self.dir.wal());
+
+        // Only readers of files wait for the rename. Health checks need the lock while the disk hangs.
+        state.is_renaming = true;
+        let renamed = MutexGuard::unlocked(&mut state, || self.active.file.rename(&path));
+        state.is_renaming = false;
+        self.shared.renamed.notify_all();
+        renamed?;
+
+        state.log.active().path = path;
+        state.log.active().unwritten_from = None;
+        state.available_bytes = 0;
         self.active.closed = true;
         Ok(())
     }
@@ -649,9 +736,8 @@ impl Writer {
         let next_file = self.prepare_next_file(bytes, essential)?;
         let prepared_path = next_file.file.path().to_owned();
         let empty_path = (self.active.ordinal == 0).then(|| self.active.file.path().to_owned());
-        let created = self.close_active().and_then(|()| {
-            Active::create(&self.dir, &self.keyring, &header, next_file, || self.shared.progress.advance())
-        });
+        let created =
+            self.close_active().and_then(|()| Active::create(&self.dir, &self.keyring, &header, next_file));
         self.active = match created {
             Ok(active) => active,
             Err(error) => {
@@ -691,6 +777,11 @@ impl Writer {
     fn prepare_next_file(&self, bytes: u64, essential: bool) -> Result<PreallocatedFile> {
         let disk = self.dir.disk();
         let disk = if essential { disk.essential() } else { disk.clone() };
+        let allowed_bytes = self.allowed_bytes();
+        // The preallocated segment has its space already, so only the growth of the snapshot is still to be covered.
+        if allowed_bytes < self.config.segment_size_bytes / 2 {
+            self.release_spare();
+        }
         let preallocated = self.preallocator.as_ref().and_then(SegmentPreallocator::take);
         let zeroed = if preallocated.is_some() { self.config.segment_size_bytes } else { 0 };
         let file = match preallocated {
@@ -700,8 +791,8 @@ impl Writer {
         let mut next_file = PreallocatedFile { file, zeroed, allocated: zeroed };
         let least = FIRST_FRAME + bytes + self.config.reserve_bytes;
         if self.config.reserve_bytes > 0 && next_file.allocated < least {
-            let most = self.step_bytes_max();
-            let targets = STEPS_BYTES.iter().map(|step| least + step.min(&most)).chain([least]);
+            let targets =
+                self.steps(allowed_bytes.saturating_sub(bytes)).map(|step| least + step).chain([least]);
             if let Err(error) = next_file.preallocate(targets, false) {
                 disk.discard(next_file.file.path());
                 if !essential {
@@ -790,16 +881,27 @@ impl Writer {
         })
     }
 
-    /// See [`Wal::rotate`](super::Wal::rotate).
-    fn rotate(&mut self, may_lose_reserve: bool) -> Result<()> {
+    /// Closes the active segment before it is full.
+    fn rotate(&mut self, rotation: Rotation) -> Result<()> {
         self.check_presence()?;
-        if self.active.ordinal == 0 || self.active.end.max(self.active.zeroed) < ROTATION_BYTES_MIN {
+        let is_wanted = match rotation {
+            Rotation::FreeSpace { .. } => self.active.end.max(self.active.zeroed) >= ROTATION_BYTES_MIN,
+            Rotation::Seal => {
+                let log = &self.shared.state.lock().log;
+                log.short_segment_count(self.config.segment_size_bytes) < SHORT_SEGMENTS_MAX
+            }
+        };
+        if self.active.ordinal == 0 || !is_wanted {
             return Ok(());
         }
-        if let Some(preallocator) = &self.preallocator {
-            // As the active segment, it would hold its space until the log has filled it.
-            preallocator.release_fn(self.dir.disk().clone())();
+
+        if matches!(rotation, Rotation::FreeSpace { .. })
+            || self.snapshot_space().is_some_and(|space| space.is_short())
+        {
+            self.release_spare();
         }
+
+        let may_lose_reserve = matches!(rotation, Rotation::FreeSpace { may_lose_reserve: true });
         let next = self.after_written()?;
         match self.replace_active(next, 0, may_lose_reserve) {
             Err(error) if error.is_transient() && self.active.closed => {
@@ -876,9 +978,17 @@ fn sync_span(spans: &[Span]) -> Span {
 fn sync(shared: &Shared, sync: impl FnOnce() -> Result<()>) -> Result<()> {
     let begun = shared.progress.now();
     sync()?;
-    shared.progress.advance();
     shared.state.lock().stats.syncs.count(shared.progress.now() - begun);
     Ok(())
+}
+
+fn kept_for_snapshot(segment: &Path) -> StorageError {
+    let message =
+        "filesystem I/O failed: the remaining disk space is needed for a snapshot: the write was not done";
+    StorageError::new(Code::EngineFilesystemIoFailure, message)
+        .in_file(segment)
+        .advise("writes resume when the snapshot is complete, or when you free up space on that disk")
+        .with_kind(DiskErrorKind::KeptForSnapshot)
 }
 
 fn send_reply(reply: &super::shared::Reply, outcome: Result<()>) {
@@ -949,22 +1059,23 @@ impl Active {
     /// some, and is therefore removed only when its successor exists.
     ///
     /// Allocates less if there is little space: a node must be able to start as long as there is space for its first
-    /// entries.
+    /// entries. At most `allowed_bytes` are filled with zeros.
     pub(super) fn first(
         dir: &DataDir,
         config: &Config,
         keyring: &Keyring,
         header: &Header,
         empty_path: Option<&Path>,
+        allowed_bytes: u64,
     ) -> Result<Self> {
-        let next_file = match Self::prepare_first_file(dir, config) {
+        let next_file = match Self::prepare_first_file(dir, config, allowed_bytes) {
             Err(error) if error.is_out_of_space() => {
                 tracing::warn!(%error, "low disk space: starting with a smaller segment");
                 Self::prepare_small_file(dir, config, empty_path)?
             }
             next_file => next_file?,
         };
-        let active = Self::create(dir, keyring, header, next_file, || {})?;
+        let active = Self::create(dir, keyring, header, next_file)?;
         if let Some(empty_path) = empty_path.filter(|empty_path| *empty_path != active.file.path()) {
             dir.disk().remove(empty_path)?;
             dir.disk().sync_directory(&dir.wal())?;
@@ -972,8 +1083,9 @@ impl Active {
         Ok(active)
     }
 
-    fn prepare_first_file(dir: &DataDir, config: &Config) -> Result<PreallocatedFile> {
-        let zeroed = if config.prezero { config.initial_size_bytes } else { 0 };
+    fn prepare_first_file(dir: &DataDir, config: &Config, allowed_bytes: u64) -> Result<PreallocatedFile> {
+        let is_zeroed = config.prezero && config.initial_size_bytes <= allowed_bytes;
+        let zeroed = if is_zeroed { config.initial_size_bytes } else { 0 };
         let file = preallocation::create_zeroed(dir.disk(), &next_path(dir), zeroed, || true)?
             .expect("the filling is not cancelled");
         let mut next_file = PreallocatedFile { file, zeroed, allocated: zeroed };
@@ -1006,13 +1118,12 @@ impl Active {
         Ok(next_file)
     }
 
-    /// Turns a prepared file into the active segment, durably. Calls `on_sync` after each sync.
+    /// Turns a prepared file into the active segment, durably.
     fn create(
         dir: &DataDir,
         keyring: &Keyring,
         header: &Header,
         next_file: PreallocatedFile,
-        on_sync: impl Fn(),
     ) -> Result<Self> {
         let PreallocatedFile { mut file, zeroed, allocated } = next_file;
         let mut header = header.clone();
@@ -1021,11 +1132,9 @@ impl Active {
         let key = Arc::new(header.key(keyring, &path)?);
         file.write_at(&header.encode(), 0)?;
         file.sync_unused()?;
-        on_sync();
         let file_id = FileId::of(file.path()).map_err(failed_to("stat the file", file.path()))?;
         file.rename(&path)?;
         dir.disk().sync_directory(&dir.wal())?;
-        on_sync();
         Ok(Self {
             file,
             file_id,

@@ -82,7 +82,6 @@ use crate::identity::NodeId;
 use crate::log_time::LogTime;
 use crate::parts::Parts;
 use crate::raft::raft_status::{self, MemberProgress, RaftStatus};
-use crate::snapshots::Snapshots;
 use crate::status::{ClusterStatus, Fill, MemberStatus, Phase, Role};
 use crate::{BoxFuture, host};
 
@@ -106,7 +105,6 @@ impl Cluster {
     /// Starts the background tasks of a cluster member. They run until the returned handles abort them.
     pub(crate) fn start(
         node: &Parts,
-        snapshots: Arc<Snapshots>,
         config: ClusterConfig,
         settings: &Config,
     ) -> (Arc<Self>, Vec<AbortHandle>) {
@@ -114,8 +112,7 @@ impl Cluster {
         let local = Local::new(node, config, settings.timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
         let health = Health::new(local.clone(), peers.clone());
-        let replication =
-            Replication::new(local.clone(), peers.clone(), health.clone(), node, snapshots, acked);
+        let replication = Replication::new(local.clone(), peers.clone(), health.clone(), node, acked);
         let reads = Reads::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let election = Election::new(local.clone(), peers.clone(), health.clone(), replication.clone());
         let membership = Membership::new(

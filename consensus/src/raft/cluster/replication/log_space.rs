@@ -6,34 +6,13 @@
 
 use tokio::sync::oneshot;
 use vaylix_engine::error::{DiskErrorKind, StorageError};
-use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
+use vaylix_engine::wal::{LOG_BYTES_MIN, Purpose, Wal, single_record_bytes};
 
 use super::{AppendRequest, Replication};
-use crate::limits::{FREEING_BATCH_BYTES_MAX, REPLICATED_ENTRIES_MAX};
+use crate::limits::FREEING_BATCH_BYTES_MAX;
 use crate::raft::codec;
-use crate::snapshots::LOG_BYTES_MIN;
-
-/// A smaller request with few entries is not part of a backlog, so it is not worth a check of the free space.
-const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
-    /// Delays a follower that is catching up while its snapshot needs the free space. The log would otherwise
-    /// fill the disk first, and it cannot be purged without a snapshot. A quorum is ahead of this node, so
-    /// writes wait for it only if another voter fails.
-    pub(super) async fn yield_to_snapshot(&self, request: &AppendRequest) {
-        let last = || self.local.log_store.wal().last_id().map_or(0, |last| last.index);
-        let bytes: usize = request.entries.iter().map(codec::body_len).sum();
-        let is_large = bytes >= CATCH_UP_BYTES_MIN || request.entries.len() as u64 >= REPLICATED_ENTRIES_MAX;
-        if is_large && codec::record_index(request.leader_commit) > last() {
-            tokio::select! {
-                biased;
-                // A paused follower applies nothing, but must still store entries.
-                () = self.local.applied_state.apply_pause.wait_until_active() => {}
-                () = self.snapshots.wait_if_space_is_short() => {}
-            }
-        }
-    }
-
     /// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
     /// removed any.
     pub(super) async fn trim_to_space(&self, request: &mut AppendRequest) -> Option<StorageError> {
@@ -49,9 +28,14 @@ impl Replication {
             let bytes = new.iter().map(|entry| single_record_bytes(codec::body_len(entry))).sum();
             let mut lack = allocate(wal, bytes, Purpose::Write).await;
             // A leader with a full disk sends deletes, and needs this node for them.
-            if lack.is_some()
-                && (shortage.is_none() && bytes <= FREEING_BATCH_BYTES_MAX as u64 || !self.can_free_space())
-            {
+            let may_be_deletes = shortage.is_none() && bytes <= FREEING_BATCH_BYTES_MAX as u64;
+            let may_use_reserve = match lack.as_ref().and_then(StorageError::trouble) {
+                // Small writes look like deletes here, so they get only the space that is allocated already.
+                Some(DiskErrorKind::KeptForSnapshot) => may_be_deletes && wal.has_space(bytes, Purpose::Free),
+                Some(_) => may_be_deletes || !self.can_free_space(),
+                None => false,
+            };
+            if may_use_reserve {
                 lack = allocate(wal, bytes, Purpose::Free).await;
             }
             if lack.is_none() {
@@ -76,7 +60,7 @@ impl Replication {
     }
 }
 
-/// Allocates space in the log. Returns the error of a full disk; the log handles all others when it writes.
+/// Allocates space in the log. Returns an error for lack of space; the log handles all others when it writes.
 async fn allocate(wal: &Wal, bytes: u64, purpose: Purpose) -> Option<StorageError> {
     if wal.has_space(bytes, purpose) {
         return None;
@@ -84,5 +68,6 @@ async fn allocate(wal: &Wal, bytes: u64, purpose: Purpose) -> Option<StorageErro
     let (sender, receiver) = oneshot::channel();
     // Without a receiver the connection of the leader has ended.
     wal.request_space(bytes, purpose, Box::new(move |found| drop(sender.send(found))));
-    receiver.await.ok()?.err().filter(|error| error.trouble() == Some(DiskErrorKind::NoSpace))
+    let error = receiver.await.ok()?.err()?;
+    matches!(error.trouble(), Some(DiskErrorKind::NoSpace | DiskErrorKind::KeptForSnapshot)).then_some(error)
 }

@@ -29,7 +29,6 @@ use super::peers::{Peers, encode};
 use crate::leadership::LeaderId;
 use crate::parts::Parts;
 use crate::raft::{TypeConfig, codec};
-use crate::snapshots::Snapshots;
 use crate::transport::refused;
 
 /// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a
@@ -45,7 +44,6 @@ pub(crate) struct Replication {
     local: Arc<Local>,
     peers: Arc<Peers>,
     health: Arc<Health>,
-    snapshots: Arc<Snapshots>,
     replicators: Arc<PeerReplicators>,
     heartbeats: Heartbeats,
     snapshot_receiver: SnapshotReceiver,
@@ -61,22 +59,11 @@ impl Replication {
         peers: Arc<Peers>,
         health: Arc<Health>,
         node: &Parts,
-        snapshots: Arc<Snapshots>,
         acked: mpsc::Sender<AppendRequest>,
     ) -> Arc<Self> {
         let (replicators, heartbeats) = (node.peers.clone(), Heartbeats::new(node.peers.table.clone()));
         let (snapshot_receiver, pending) = (SnapshotReceiver::default(), Semaphore::new(PENDING_MAX));
-        Arc::new(Self {
-            local,
-            peers,
-            health,
-            snapshots,
-            replicators,
-            heartbeats,
-            snapshot_receiver,
-            acked,
-            pending,
-        })
+        Arc::new(Self { local, peers, health, replicators, heartbeats, snapshot_receiver, acked, pending })
     }
 
     /// Handles a heartbeat, which also asks whether the sender still leads (ReadIndex). A node whose last vote is for
@@ -109,7 +96,6 @@ impl Replication {
         self.local.state.advance_commit_index(codec::record_index(request.leader_commit));
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
-        self.yield_to_snapshot(&request).await;
         self.check_repeated_entries(&request.entries).await;
         let shortage = self.trim_to_space(&mut request).await;
         let last = request.entries.last().map(|entry| entry.log_id);

@@ -1,0 +1,63 @@
+//! The log's request for a snapshot, when it nears the disk space that the snapshot needs.
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use vaylix_engine::wal::{LastSnapshot, SnapshotOwner};
+
+use super::applied_state::AppliedState;
+
+#[derive(Default)]
+pub(crate) struct SpaceRequest {
+    is_pending: watch::Sender<bool>,
+    /// See [`LastSnapshot::insufficient_bytes`].
+    insufficient_bytes: Mutex<Option<u64>>,
+}
+
+impl SpaceRequest {
+    pub(crate) fn is_pending(&self) -> bool {
+        *self.is_pending.borrow()
+    }
+
+    pub(crate) async fn wait_until_pending(&self) {
+        self.wait_for(true).await;
+    }
+
+    pub(crate) async fn wait_until_finished(&self) {
+        self.wait_for(false).await;
+    }
+
+    /// Ends the request after a snapshot has succeeded or failed. The log repeats it if space is still short.
+    pub(crate) fn finish(&self) {
+        self.is_pending.send_replace(false);
+    }
+
+    /// Records the space in which a snapshot did not fit, or `None` after one that did.
+    pub(crate) fn set_insufficient_bytes(&self, bytes: Option<u64>) {
+        *self.insufficient_bytes.lock() = bytes;
+    }
+
+    async fn wait_for(&self, wanted: bool) {
+        let mut receiver = self.is_pending.subscribe();
+        receiver
+            .wait_for(|is_pending| *is_pending == wanted)
+            .await
+            .expect("the sender lives as long as this");
+    }
+}
+
+impl SnapshotOwner for AppliedState {
+    fn last_snapshot(&self) -> Option<LastSnapshot> {
+        // A quarantined node takes no snapshot, and its repair may need further entries.
+        if self.quarantine.is_imposed() {
+            return None;
+        }
+        let insufficient_bytes = *self.space_request.insufficient_bytes.lock();
+        Some(LastSnapshot { index: self.stored_index(), size_bytes: self.stored_bytes(), insufficient_bytes })
+    }
+
+    fn request_snapshot(&self) {
+        // A snapshot covers only applied entries.
+        self.apply_pause.end("disk space is running low");
+        self.space_request.is_pending.send_replace(true);
+    }
+}
