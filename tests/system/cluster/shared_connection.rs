@@ -74,7 +74,8 @@ fn runtime() -> tokio::runtime::Runtime {
 #[test]
 fn pipelined_reads_and_renewals_share_rounds() {
     let (cluster, leader, follower) = start();
-    let Reply::Count(lease) = cluster.call_leader(&command("lease 600")) else { panic!("no lease") };
+    let granted = connect(&cluster, leader).call(&command("lease 600")).unwrap();
+    let Ok(Reply::Count(lease)) = granted else { panic!("{granted:?}") };
     let reads = "get k,mget k j,exists k,ttl k,show key k,range k*,scan 0,list,count,show locks";
     for node in [leader, follower] {
         let mut connection = connect(&cluster, node);
