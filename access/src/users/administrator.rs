@@ -3,6 +3,9 @@
 //! In a cluster, a node applies its pair of user and password only if the operator has changed the pair on
 //! that node. To detect a change, the node stores the pair that it joined with, or last saw in force, in its
 //! data directory. So neither a new node nor a node with outdated settings replaces the password.
+//!
+//! Only a leader applies its pair. A node asks for leadership only to give an administrator back the password
+//! that a mistyped user name has removed. With a wider rule, the mistake itself would take effect at once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,6 +33,17 @@ use crate::core::{Attempt, Authority, errors, leases};
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
 /// How long a rebuilt node holds back the logins of its administrator at most. The leader may have another pair.
 const UNSETTLED_TIME_MAX: Duration = Duration::from_secs(20);
+/// The pause after a refused request for leadership. Each attempt can pause the cluster's writes.
+const LEADERSHIP_RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// How the configured pair compares with the one that this member has stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pair {
+    Unchanged,
+    Changed,
+    /// The node has stored none, as after a restore.
+    Unrecorded,
+}
 
 /// Whether this user exists and is no administrator. Opening the gateway reports a record that cannot be read.
 #[must_use]
@@ -45,13 +59,14 @@ impl Users {
     /// is enabled. So a password from ALTER USER stays until the configuration changes.
     pub(crate) async fn apply_administrator(&self, administrator: Administrator) -> Result<(), OpenError> {
         if self.gateway.node.rpc_handler().is_none() {
-            return self.bootstrap(&administrator).await;
+            self.bootstrap(&administrator).await?;
+            return self.warn_of_replaced_default(&administrator);
         }
-        let is_changed = self.is_administrator_changed(&administrator).await?;
-        if is_changed && !self.gateway.node.is_initialized() {
+        let pair = self.compare_pair(&administrator).await?;
+        if pair != Pair::Unchanged && !self.gateway.node.is_initialized() {
             self.gateway.auth.unsettled_administrator.send_replace(Some(administrator.user.clone()));
         }
-        self.gateway.spawn(self.clone().settle_administrator(administrator, is_changed));
+        self.gateway.spawn(self.clone().settle_administrator(administrator, pair));
         Ok(())
     }
 
@@ -62,9 +77,9 @@ impl Users {
     }
 
     /// Whether the configured pair has changed on this member. Call this before peers can reach the node.
-    async fn is_administrator_changed(&self, administrator: &Administrator) -> Result<bool, OpenError> {
+    async fn compare_pair(&self, administrator: &Administrator) -> Result<Pair, OpenError> {
         if !administrator.explicit {
-            return Ok(false);
+            return Ok(Pair::Unchanged);
         }
         let dir = self.gateway.node.data_dir().clone();
         let stored = host::blocking(move || dir.known_administrator()).await.map_err(|_| errors::closed())?;
@@ -76,16 +91,18 @@ impl Users {
         if self.gateway.node.is_newcomer() || is_upgraded {
             let password_hash = self.gateway.auth.hasher.hash(administrator.password.clone()).await?;
             self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
-            return Ok(false);
+            return Ok(Pair::Unchanged);
         }
-        let Some(stored) = stored else { return Ok(true) };
+        let Some(stored) = stored else { return Ok(Pair::Unrecorded) };
         let known = record::decode("administrator.bin", &stored)?;
-        Ok(!self.is_pair_of(administrator, &known).await?)
+        Ok(if self.is_pair_of(administrator, &known).await? { Pair::Unchanged } else { Pair::Changed })
     }
 
     /// Waits until the configured pair is in force, or has no effect. This node applies the pair only when it
     /// leads, which may never happen.
-    async fn settle_administrator(self, administrator: Administrator, is_changed: bool) {
+    async fn settle_administrator(self, administrator: Administrator, pair: Pair) {
+        let is_changed = pair != Pair::Unchanged;
+        let mut has_led = false;
         let mut differing = None;
         let mut differs_since = None;
         loop {
@@ -101,12 +118,53 @@ impl Users {
                 Ok(false) => {}
                 Err(error) => tracing::warn!(%error, "failed to create configured administrator; retrying"),
             }
+
             let was_leader = self.gateway.node.is_leader();
+            has_led |= was_leader;
+            let mut pause = BOOTSTRAP_RETRY_EVERY;
+            if pair == Pair::Changed
+                && !has_led
+                && self.gateway.node.is_caught_up()
+                && self.is_locked_out(&administrator.user)
+            {
+                let user = &administrator.user;
+                tracing::info!("requesting leadership to restore the password of the administrator {user}");
+                if let Err(error) = self.gateway.node.request_leadership().await {
+                    tracing::warn!(%error, "leadership was not transferred to this node; retrying");
+                    pause = LEADERSHIP_RETRY_PAUSE;
+                }
+            }
             tokio::select! {
                 () = self.gateway.node.wait_until_leader(), if !was_leader => {}
-                () = tokio::time::sleep(BOOTSTRAP_RETRY_EVERY) => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
+    }
+
+    /// Whether this user is an enabled administrator without a password.
+    fn is_locked_out(&self, user: &str) -> bool {
+        self.gateway.policy().is_ok_and(|policy| {
+            let has_no_password =
+                policy.enabled_user(user).is_some_and(|(_, user)| user.password_hash.is_empty());
+            has_no_password && policy.is_privileged(user) && !policy.is_person(user)
+        })
+    }
+
+    /// Explains why the default user cannot log in, although no credentials are configured.
+    fn warn_of_replaced_default(&self, administrator: &Administrator) -> Result<(), OpenError> {
+        let policy = self.gateway.policy()?;
+        let default = &administrator.user;
+        if let Some(Bootstrap { user, .. }) = &policy.bootstrap
+            && !administrator.explicit
+            && *default != *user
+            && policy.password_hash(default).is_none()
+        {
+            tracing::warn!(
+                "the user {default} has no password, because an earlier start configured the administrator \
+                 {user}: log in as {user}, or start once with --user {default} and a password"
+            );
+        }
+        Ok(())
     }
 
     /// Whether nothing is left to do. `differing` is the last record of the cluster that had another pair.
@@ -129,6 +187,7 @@ impl Users {
         }
         let Some(applied) = self.gateway.policy()?.bootstrap.clone() else { return Ok(false) };
         if !administrator.explicit {
+            self.warn_of_replaced_default(administrator)?;
             return Ok(true);
         }
         if is_changed && differing.as_ref() == Some(&applied) {
@@ -140,11 +199,20 @@ impl Users {
             }
             return Ok(true);
         }
-        if !is_changed {
+        let current = &applied.user;
+        if is_changed {
+            let user = &administrator.user;
+            let name = self.gateway.node_name(&node.status());
+            tracing::warn!(
+                "the credentials configured for {user} differ from those of the cluster's administrator \
+                 {current}, and will take effect when this node becomes the leader. To apply them now, run \
+                 `vaylixctl leader transfer {name}`. If they are a mistake, correct them and restart this node"
+            );
+        } else {
             tracing::warn!(
                 "the administrator name or password configured on this node differs from the cluster's \
-                 and has no effect: use the same credentials as the other nodes, or set new ones on all \
-                 nodes"
+                 and has no effect: the cluster's administrator is {current}. Configure its credentials \
+                 here, correct the node that has set them, or set new ones on all nodes"
             );
         }
         *differing = Some(applied);
