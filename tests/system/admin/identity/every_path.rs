@@ -1,5 +1,7 @@
 //! Every kind of login on every listener, at the leader and at a follower.
 
+mod endings;
+
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -103,24 +105,25 @@ fn every_kind_of_login_works_on_every_listener_at_the_leader_and_at_a_follower()
     assert!(failures.is_empty(), "login/listener/node:\n{}", failures.join("\n"));
 }
 
+fn connect(address: SocketAddr, user: &str, secret: Option<&str>) -> Result<Connection> {
+    let mut hello = ClientHello::new("vaylix-test", "1");
+    hello.desired_compression = Compression::None;
+    hello.supported_capabilities = Capabilities::ALL
+        .union(Capabilities::REVISIONS)
+        .union(Capabilities::FORWARDING)
+        .union(Capabilities::LINEARIZABLE_FOLLOWER_READS);
+    let mut connection = Connection::open_as(address, &hello)?;
+    if let Some(secret) = secret {
+        connection.call(&Command::Auth { user: user.into(), password: secret.into() })??;
+    }
+    Ok(connection)
+}
+
 fn use_data_plane(address: SocketAddr, login: &Login, key: &str) -> Result<()> {
-    let connect = || -> Result<Connection> {
-        let mut hello = ClientHello::new("vaylix-test", "1");
-        hello.desired_compression = Compression::None;
-        hello.supported_capabilities = Capabilities::ALL
-            .union(Capabilities::REVISIONS)
-            .union(Capabilities::FORWARDING)
-            .union(Capabilities::LINEARIZABLE_FOLLOWER_READS);
-        let mut connection = Connection::open_as(address, &hello)?;
-        if let Some(secret) = login.secret.as_deref() {
-            connection.call(&Command::Auth { user: login.user.into(), password: secret.into() })??;
-        }
-        Ok(connection)
-    };
-    let mut watch = connect()?;
+    let mut watch = connect(address, login.user, login.secret.as_deref())?;
     watch.call(&Command::Watch { pattern: key.into(), after: None, options: WatchOptions::default() })??;
     while !matches!(watch.receive_push()?.content?, Push::Synced { .. }) {}
-    let mut session = connect()?;
+    let mut session = connect(address, login.user, login.secret.as_deref())?;
     session.call(&set_command(key, "1"))??;
     ensure!(session.call(&Command::Get { key: key.into() })?? == Reply::Value("1".into()));
     while !matches!(watch.receive_push()?.content?, Push::Changes { .. }) {}
@@ -294,7 +297,7 @@ impl Fixture {
         tunnel::open(&self.runtime, target, &self.authority, &client.unwrap())
     }
 
-    fn finish(&self, call: impl Future<Output = Result<()>>) -> Result<()> {
+    fn finish<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, call).await? })
     }
 
@@ -319,9 +322,11 @@ impl Fixture {
         self.change("PUT", &format!("/v1/users/{name}/roles/admin"), json!({}));
     }
 
-    fn trust(&self, subject: &str, kind: &str, name: &str) {
+    /// Adds a trust rule, and returns its id.
+    fn trust(&self, subject: &str, kind: &str, name: &str) -> String {
         let conditions = json!([{ "claim": "sub", "value": subject }]);
-        self.change("POST", "/v1/trust", json!({ "issuer": "corp", "conditions": conditions, kind: name }));
+        let rule = json!({ "issuer": "corp", "conditions": conditions, kind: name });
+        text(&self.change("POST", "/v1/trust", rule)["rule"]["id"])
     }
 
     fn password(&self, user: &'static str, password: &str) -> Login {
