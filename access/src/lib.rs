@@ -47,7 +47,7 @@ mod users;
 
 pub use self::core::audit::token_uses::{ExpiringToken, token_uses_known_since_ms};
 pub use self::core::auth::identity::Identity;
-pub use self::core::auth::lockout::{Lockout, network};
+pub use self::core::auth::lockout::Lockout;
 pub use self::core::auth::secret::Secret;
 pub use self::core::auth::session::{SessionChoice, SessionView};
 pub use self::core::auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
@@ -63,7 +63,6 @@ pub use self::core::latency::{RequestClass, RequestTimes};
 pub use self::core::leases::lost_grants::LostKeys;
 pub use self::core::limits::memory::{MemoryLevel, resident_bytes};
 pub use self::core::limits::memory_available::free_memory_bytes;
-pub use self::core::limits::rate_limit::{Bucket, Rate};
 pub use self::core::request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
@@ -117,4 +116,5 @@ pub use vaylix_engine::op::KeyWrite;
 pub use vaylix_engine::prefixes::{Bucketing, FlagSet, ManagedPrefixes};
 pub use vaylix_engine::state::key_history::{At, Origin, Record};
 pub use vaylix_engine::state::{KeyRecord, PREFETCH_KEYS_MAX, Usage};
+pub use vaylix_fairness::{Bucket, Rate, network};
 pub use vaylix_proto::{Permission, Permissions};

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use vaylix_consensus::{BoxFuture, Node, ProposeError, Status, host};
 use vaylix_engine::state::Reader;
-use vaylix_fairness::Rooms;
+use vaylix_fairness::{Buckets, Rooms};
 use vaylix_proto::{ErrorReply, api_token};
 
 use crate::core::audit::{self, token_uses};
@@ -25,7 +25,6 @@ use crate::core::auth::token::Tokens;
 use crate::core::counters::Counters;
 use crate::core::hooks::Hooks;
 use crate::core::limits::memory::Memory;
-use crate::core::limits::rate_limit::Buckets;
 use crate::core::limits::{LONG_READS_AT_ONCE_MAX, TOKEN_LOGIN_EVENTS, TRANSFERS_AT_ONCE_MAX, fill};
 use crate::core::request::authorization::AccessRules;
 use crate::core::request::recorder::Recorder;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use vaylix_engine::BackupDir;
+use vaylix_fairness::Rate;
 use vaylix_proto::Text;
 
 use crate::core::audit;
 use crate::core::auth::lockout::Lockout;
 use crate::core::auth::secret::Secret;
-use crate::core::limits::rate_limit::Rate;
 use crate::core::server_info::ServerInfo;
 
 /// How long a token of etcd's API holds without a use, unless the operator says otherwise.

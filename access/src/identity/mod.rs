@@ -38,7 +38,7 @@ use arc_swap::Guard;
 use tokio::sync::Semaphore;
 use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::dump::identity::{Issuer, KeySource, Rule, Target};
-use vaylix_fairness::Rooms;
+use vaylix_fairness::{Buckets, Rate, Rooms};
 use vaylix_proto::ErrorReply;
 
 pub use self::administration::IssuerSettings;
@@ -48,7 +48,6 @@ use self::rotation::Fetches;
 pub use self::sign_on::{BegunLogin, Redemption, SignedOn};
 use crate::core::auth::api_token::confirm_rules;
 use crate::core::auth::jwt::{Accepted, Rejection};
-use crate::core::limits::rate_limit::{Buckets, Rate};
 use crate::core::{Gateway, errors};
 use crate::users::Users;
 

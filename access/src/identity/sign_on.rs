@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use url::Url;
 use vaylix_engine::dump::identity::{Issuer, Login};
-use vaylix_fairness::User;
+use vaylix_fairness::{User, network};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Credential, ErrorReply, Opcode, Text};
 
@@ -20,7 +20,6 @@ use super::verification::{self, Purpose, Verified};
 use super::{Issuers, people};
 use crate::core::auth::api_token;
 use crate::core::auth::jwt::Rejection;
-use crate::core::auth::lockout::network;
 use crate::core::entries::comma_list;
 use crate::core::request::AuditOperation;
 use crate::core::{AuditDetails, CallFuture, Caller, Connection, Metric, Policy, errors};

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use arc_swap::Guard;
+use vaylix_fairness::{Buckets, Rate};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, api_token};
 
 use self::change::policy_after;
@@ -18,7 +19,6 @@ use crate::core::auth::password;
 use crate::core::auth::secret::Secret;
 use crate::core::auth::session::{self, SessionChoice, SessionView};
 use crate::core::leases::lost_grants::{self, LostKeys};
-use crate::core::limits::rate_limit::{Buckets, Rate};
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::{Authority, CallFuture, Caller, Gateway, Operation, errors};
 

@@ -5,6 +5,7 @@
 //! | the time of the threads that serve connections | [`Turns`] |
 //! | memory, and places in a queue | [`Rooms`] |
 //! | connections | [`Connections`] |
+//! | requests, logins and audit events per second | [`Buckets`] |
 //!
 //! Each task of a listener works for one [`User`]. The listener names it with [`work_for`], and the queues
 //! further down ask for it with [`current`]. So no path to a queue can forget the user.
@@ -12,6 +13,7 @@
 mod by_user;
 mod connections;
 mod holders;
+mod rate_limit;
 mod ready_tasks;
 mod turns;
 mod user;
@@ -19,6 +21,7 @@ mod user;
 pub use by_user::Rooms;
 pub use connections::{Connections, Evicted, NoPlace};
 pub use holders::{Claim, oldest_of_most_frequent};
+pub use rate_limit::{Bucket, Buckets, Rate};
 pub use ready_tasks::after_ready_tasks;
 pub use turns::{Turns, current, inherit, spawn, work_for};
-pub use user::User;
+pub use user::{User, network};

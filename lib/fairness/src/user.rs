@@ -1,7 +1,7 @@
 //! Who uses the server.
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::LazyLock;
 
 /// Random in each process, so that a client cannot choose a name with the hash of another user.
@@ -29,5 +29,15 @@ impl User {
 
     fn of(name: impl Hash) -> Self {
         Self(HASHER.hash_one(name).max(1))
+    }
+}
+
+/// The address that limits apply to. For IPv6 it is the /64 network, because a machine may choose the rest
+/// itself.
+#[must_use]
+pub fn network(peer: IpAddr) -> IpAddr {
+    match peer.to_canonical() {
+        IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
     }
 }

@@ -11,10 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use vaylix_fairness::{Bucket, Buckets, Rate, network};
 
 use super::event::EventHeader;
-use crate::core::auth::lockout::network;
-use crate::core::limits::rate_limit::{Bucket, Buckets, Rate};
 
 /// How many of these events of one client are written in full.
 const RATE: Rate = Rate { per_second: 20, burst: 200 };

@@ -33,12 +33,13 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use vaylix_fairness::network;
 
 /// How many times the limit one name may fail from all addresses before it is throttled.
 const THROTTLE_FACTOR: u32 = 3;
@@ -319,16 +320,6 @@ impl NameThrottle {
 
 fn is_over(since: Option<Instant>, now: Instant, window: Duration) -> bool {
     since.is_some_and(|since| now.saturating_duration_since(since) > window)
-}
-
-/// The address that failures are counted for. For IPv6 it is the /64 network, because a machine may choose the rest
-/// itself.
-#[must_use]
-pub fn network(peer: IpAddr) -> IpAddr {
-    match peer.to_canonical() {
-        IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-    }
 }
 
 impl Attempt {

@@ -22,11 +22,11 @@ use argon2::password_hash::phc::PasswordHash;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 use vaylix_consensus::throttle;
+use vaylix_fairness::network;
 use vaylix_proto::{ErrorReply, Text};
 
 use super::argon::{self, DECOY, MEMORY_KIB, PASSES};
 use super::hash_queues::{HashQueues, Place, Source};
-use super::lockout;
 use super::password_cache::PasswordCache;
 use super::secret::Secret;
 use crate::core::errors;
@@ -129,7 +129,7 @@ impl Hasher {
         address: IpAddr,
     ) -> Result<(OwnedSemaphorePermit, [Place<'_>; 3]), ErrorReply> {
         let user = Text::from(user);
-        let address = lockout::network(address);
+        let address = network(address);
         // The name's queue comes last. Any client can claim a name, and must not block that queue while it
         // waits in the queue of its address.
         let places = [

@@ -17,11 +17,11 @@ use hmac::digest::CtOutput;
 use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::Mutex;
 use sha2::Sha256;
+use vaylix_fairness::{Bucket, Rate};
 use vaylix_proto::ErrorReply;
 
 use super::secret::Secret;
 use crate::core::errors;
-use crate::core::limits::rate_limit::{Bucket, Rate};
 
 /// How often the cache accepts one user: all connections of a large service at once, then about as often as a core can
 /// hash.

@@ -1,16 +1,15 @@
-//! Limits on memory, rates, sizes and concurrency, and the constants that bound requests and their audit.
+//! Limits on memory, sizes and concurrency, and the constants that bound requests and their audit.
 
 pub(crate) mod concurrency_limit;
 pub(crate) mod fill;
 pub(crate) mod memory;
 pub(crate) mod memory_available;
 pub(crate) mod memory_reserve;
-pub(crate) mod rate_limit;
 pub(crate) mod size_limits;
 
 use std::time::Duration;
 
-use self::rate_limit::Rate;
+use vaylix_fairness::Rate;
 
 /// How often one request is authorized again because the access rules changed in between.
 pub(crate) const ADMISSIONS_MAX: usize = 16;

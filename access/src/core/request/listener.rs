@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use vaylix_fairness::Bucket;
 
 use crate::core::Gateway;
-use crate::core::limits::rate_limit::Bucket;
 
 /// A listener of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,6 +44,7 @@ impl Bucket {
 
     /// Takes one token; false when there is none, which costs nothing.
     #[must_use]
+    #[inline]
     pub fn take(&mut self, now: Instant) -> bool {
         if self.level_nano < NANOS_PER_SECOND {
             self.refill(now);
@@ -74,18 +75,19 @@ impl Bucket {
 const SWEEP_AT_MIN: usize = 1024;
 
 /// A bucket for each name. The names must be those of things that exist, not any input of clients.
-pub(crate) struct Buckets {
+pub struct Buckets {
     rate: Rate,
     by_name: Mutex<HashMap<String, Bucket>>,
 }
 
 impl Buckets {
-    pub(crate) fn new(rate: Rate) -> Self {
+    /// Each bucket starts full, and is refilled at this rate.
+    pub fn new(rate: Rate) -> Self {
         Self { rate, by_name: Mutex::default() }
     }
 
     /// Takes one token from the bucket of this name; false when there is none.
-    pub(crate) fn take(&self, name: &str) -> bool {
+    pub fn take(&self, name: &str) -> bool {
         let (mut by_name, now) = (self.by_name.lock(), Instant::now());
         if let Some(bucket) = by_name.get_mut(name) {
             return bucket.take(now);
