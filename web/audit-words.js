@@ -128,33 +128,6 @@ function detail(name, details) {
 /** Whether a request that has failed may still have taken effect. */
 export const hasUnknownOutcome = ({ errorCode }) => ["SRV-035", "SRV-036"].includes(errorCode);
 
-/** Types that change nothing. Those that disclose secrets or all keys, or report damage, are not listed. */
-const UNEVENTFUL = [
-  "archive_drill",
-  "archive_flush",
-  "archive_read",
-  "key_read",
-  "logout",
-  "storage_verification",
-  "storage_verified",
-  "watch_ended",
-];
-const READ_OPCODES = [
-  /^(SHOW|LIST|READ|CHECK|PLAN|METRICS|EVALUATE|VERIFY)(_|$)/,
-  /^(M?GET|EXISTS|TTL|SCAN|RANGE|COUNT|DBSIZE|(UN)?WATCH|GET_TOKEN_LIMIT|RENEW_LEASE)$/,
-  /^ETCD_(READ|WATCH|STATUS|HASH|LEASE_(LIST|TTL|RENEW))$/,
-  /^(AUTH|LOGOUT|PING|INFO|HEALTH|WHOAMI|MAINTENANCE_STATUS)$/,
-];
-
-/** Whether an event is neither a change nor a refusal. Unknown types and commands count as changes. */
-export function isRoutine({ eventType, opcode, status, errorCode, user, details = {} }) {
-  // The login page asks for the current session before there is one.
-  if (status === "error")
-    return eventType === "command" && opcode === "WHOAMI" && errorCode === "SRV-007" && !user;
-  if (UNEVENTFUL.includes(eventType) || "validate_only" in details) return true;
-  return eventType === "command" && READ_OPCODES.some((names) => names.test(opcode));
-}
-
 /** What the user of an event has done, or has tried. */
 export function eventWords(event) {
   const details = event.details ?? {};

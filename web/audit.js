@@ -1,7 +1,7 @@
 // The audit logs of all members as one list, that of this node as it is written, and whether its chain holds.
 
 import { get, post, query } from "./api.js";
-import { eventWords, hasUnknownOutcome, isRoutine } from "./audit-words.js";
+import { eventWords, hasUnknownOutcome } from "./audit-words.js";
 import { fill, h, setText } from "./dom.js";
 import { clock, moment, visible, whole, zone } from "./format.js";
 import {
@@ -219,11 +219,11 @@ export function audit(root, parameters) {
     typeContains: type.value.trim().toLowerCase() || undefined,
     status: status.value || undefined,
     withoutRoutine: !routine.box.checked,
+    changesOnly: (!routine.box.checked && !isSearch()) || undefined,
   });
 
   // A search must also find who has read a key.
   const isSearch = () => [key, user, type, status].some((control) => control.value !== "");
-  const isShown = (event) => routine.box.checked || isSearch() || !isRoutine(event);
 
   function typed() {
     clearTimeout(typing);
@@ -262,7 +262,7 @@ export function audit(root, parameters) {
       fill(state, events.length === 0 ? h("p", { class: "muted" }, "New events will appear here.") : null);
     let pending = false;
     const event = (name, data) => {
-      if (name !== "audit" || data.event === undefined || !isShown(data.event)) return;
+      if (name !== "audit" || data.event === undefined) return;
       // After a pause the last events come again.
       if (events.some((one) => one.sequence === data.event.sequence)) return;
       events.unshift(data.event);
@@ -303,17 +303,18 @@ export function audit(root, parameters) {
       const request = { newestFirst: true, filter: { ...filter(), ...bound } };
       const found = [];
       let page = { nextToken: token };
-      for (
-        let sent = 0;
-        sent === 0 || (sent < REQUESTS_MAX && page.nextToken && found.length < PAGE_SIZE);
-        sent += 1
-      ) {
+      // Any number of reads may follow the latest change.
+      const awaitsChange = () =>
+        request.filter.changesOnly && found.every((event) => event.status === "error");
+      const continues = (sent) =>
+        page.nextToken && found.length < PAGE_SIZE && (sent < REQUESTS_MAX || awaitsChange());
+      for (let sent = 0; sent === 0 || continues(sent); sent += 1) {
         page = await post("/v1/audit/list", {
           ...request,
           page: { size: PAGE_SIZE - found.length, token: page.nextToken },
         });
         if (own !== turn) return;
-        found.push(...(page.events ?? []).filter(isShown));
+        found.push(...(page.events ?? []));
       }
       events = events.concat(found);
       const silent = page.missing

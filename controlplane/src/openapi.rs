@@ -180,6 +180,7 @@ fn audit_events() -> Value {
         .map(|name| in_query(name, &text))
         .collect();
     parameters.push(in_query("withoutRoutine", &json!({ "type": "boolean" })));
+    parameters.push(in_query("changesOnly", &json!({ "type": "boolean" })));
     parameters.push(in_query("last", &json!({ "type": "integer", "maximum": PAGE_MAX })));
     stream("audit_events", "AuditService", &parameters, &events)
 }

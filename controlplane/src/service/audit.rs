@@ -9,6 +9,7 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::OperationKind;
 use vaylix_settings::unescape;
 
+use super::audit_routine::EventKind;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::{
@@ -212,13 +213,19 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         matches!(&*event.event_type, "clear" | "restore" | "backup" | "backup_save" | "backup_download")
             && !event.details.contains_key("validate_only")
             && (event.status != "error" || is_unknown);
-    let is_routine =
-        matches!((&*event.event_type, &*event.status), ("auth" | "audit_read", "ok") | ("slow_command", _));
+    let kind = EventKind {
+        event_type: &event.event_type,
+        opcode: &event.opcode,
+        status: &event.status,
+        error_code: event.error_code.as_deref().unwrap_or_default(),
+        has_user: event.username.is_some(),
+        is_dry_run: event.details.contains_key("validate_only"),
+    };
     (filter.user.is_empty() || is_about(&filter.user))
         && (filter.key.is_empty() || has_all_keys || event.details.iter().any(covers_key))
         && is(&filter.event_type, &event.event_type)
         && event.event_type.contains(&filter.type_contains)
-        && !(filter.without_routine && is_routine)
+        && !kind.is_omitted_by(filter)
         && is(&filter.status, &event.status)
         && event.timestamp_ms >= filter.since_ms
         && (filter.until_ms == 0 || event.timestamp_ms < filter.until_ms)

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod audit_merge;
+mod audit_routine;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod configuration;
