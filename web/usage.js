@@ -18,7 +18,7 @@ import {
   textInput,
   toast,
 } from "./parts.js";
-import { may } from "./session.js";
+import { may, mayScan } from "./session.js";
 
 /** A fuller quota is amber. */
 const HIGH_PART = 0.8;
@@ -31,6 +31,25 @@ function sizeOf(text) {
   if (!(size > 0))
     throw invalid(`"${text}" is not a valid size`, "Enter a size such as 500 KiB, 64 MiB or 1 GiB.");
   return size;
+}
+
+/** A row for the keys outside all of these sorted prefixes. Null if there are none, or the total is not visible. */
+function remainder([total, ...listed]) {
+  if (listed.length === 0 || total.prefix) return null;
+  const rest = { isRemainder: true, keyCount: total.keyCount ?? 0, usedBytes: total.usedBytes ?? 0 };
+  let outermost = null;
+  for (const { prefix, keyCount = 0, usedBytes = 0 } of listed) {
+    if (outermost !== null && prefix.startsWith(outermost)) continue;
+    outermost = prefix;
+    rest.keyCount -= keyCount;
+    rest.usedBytes -= usedBytes;
+  }
+  return rest.keyCount > 0 ? rest : null;
+}
+
+function prefixCell({ prefix, isRemainder }) {
+  if (isRemainder) return h("a", { href: mayScan("") ? "#/keys" : null }, "All other keys");
+  return prefix ? mono(prefix) : h("strong", {}, "All keys");
 }
 
 /** All bars have one scale, on which `largest` bytes fill the bar. */
@@ -140,11 +159,11 @@ export function usageView(body, actions) {
   }
   const prefixes = table({
     caption: "Usage by prefix",
-    key: (row) => row.prefix ?? "",
+    key: (row) => (row.isRemainder ? "remainder" : `prefix ${row.prefix ?? ""}`),
     columns: [
       {
         title: "Prefix",
-        cell: (row) => (row.prefix ? mono(row.prefix) : h("strong", {}, "All keys")),
+        cell: prefixCell,
         text: () => "",
       },
       { title: "Keys", kind: "number", cell: (row) => whole(row.keyCount) },
@@ -171,10 +190,17 @@ export function usageView(body, actions) {
   });
   const state = h("div", {}, loading("Loading usage"));
   const none = empty("No readable prefixes");
+  const scope = h(
+    "p",
+    { class: "hint" },
+    "A prefix gets its own row if it has settings, a quota or a write grant. To measure any other, run ",
+    h("code", {}, "vaylixctl usage --prefix"),
+    ".",
+  );
   const cards = h(
     "div",
     { class: "stack", hidden: true },
-    card("Usage by prefix", prefixes.node, none),
+    card("Usage by prefix", prefixes.node, none, scope),
     card("Usage by user (all nodes)", users.node),
   );
 
@@ -183,7 +209,7 @@ export function usageView(body, actions) {
       const usage = await get("/v1/team-usage");
       rows = usage.prefixes ?? [];
       largest = Math.max(1, ...rows.map((row) => Number(row.usedBytes ?? 0)));
-      prefixes.set(rows);
+      prefixes.set([...rows, remainder(rows)].filter(Boolean));
       users.set(usage.users ?? []);
       cards.hidden = false;
       prefixes.node.hidden = rows.length === 0;

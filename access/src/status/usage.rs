@@ -45,7 +45,8 @@ pub struct UsageReport {
 
 impl Reports {
     /// The usage of a prefix, and of the users. Without a prefix, it has all keys together, and each prefix
-    /// that has a quota, is managed, or is the subject of a `write` grant.
+    /// that has a quota, is managed, or is the subject of a `write` grant. It also has the caller's readable prefixes
+    /// that none of those contain.
     pub fn usage_report<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -99,11 +100,10 @@ impl Reports {
         let policy = self.gateway.policy()?;
         let root = self.gateway.reader.root();
         let names = match wanted {
-            None => known_prefixes(&root, &policy),
+            None => listed_prefixes(&root, &policy, identity),
             Some(prefix) => BTreeSet::from([prefix]),
         };
-        let shown = names.into_iter().filter(|prefix| sees_usage(identity, prefix));
-        let mut prefixes: Vec<_> = shown.map(|prefix| PrefixUse::of(&root, prefix)).collect();
+        let mut prefixes: Vec<_> = names.into_iter().map(|prefix| PrefixUse::of(&root, prefix)).collect();
 
         let sees_all = identity.rights().allow_everywhere(Permission::Inspect.into());
         let mut users: Vec<_> = self.use_by_user(&root).into_iter().collect();
@@ -133,10 +133,34 @@ impl Reports {
     }
 }
 
+/// The known prefixes that a user may see, and as many others as it takes to cover all that the user may see.
+fn listed_prefixes<'a>(root: &'a StateView, policy: &'a Policy, identity: &Identity) -> BTreeSet<&'a str> {
+    let known = known_prefixes(root, policy);
+    let readable = granted_prefixes(policy, Permission::Read);
+
+    let mut listed = BTreeSet::new();
+    // In sorted order, the prefixes inside another one follow it directly.
+    let mut outermost: Option<&str> = None;
+    for prefix in known.union(&readable).copied().filter(|prefix| sees_usage(identity, prefix)) {
+        let is_covered = outermost.is_some_and(|outer| prefix.starts_with(outer));
+        if !is_covered {
+            outermost = Some(prefix);
+        }
+        if !is_covered || known.contains(prefix) {
+            listed.insert(prefix);
+        }
+    }
+    listed
+}
+
+fn granted_prefixes(policy: &Policy, permission: Permission) -> BTreeSet<&str> {
+    let grants = policy.roles.values().flatten().filter(|grant| grant.permission() == permission);
+    let prefixes = grants.filter_map(|grant| grant.pattern().strip_suffix('*'));
+    prefixes.filter(|prefix| !prefix.contains(['*', '?'])).collect()
+}
+
 fn known_prefixes<'a>(root: &'a StateView, policy: &'a Policy) -> BTreeSet<&'a str> {
-    let grants = policy.roles.values().flatten().filter(|grant| grant.permission() == Permission::Write);
-    let written = grants.filter_map(|grant| grant.pattern().strip_suffix('*'));
-    let mut known: BTreeSet<_> = written.filter(|prefix| !prefix.contains(['*', '?'])).collect();
+    let mut known = granted_prefixes(policy, Permission::Write);
     known.insert("");
     known.extend(root.quotas().iter().map(|quota| &*quota.prefix));
     known.extend(root.key_history().prefixes().iter().map(|managed| &*managed.prefix));

@@ -21,10 +21,31 @@ pub(super) async fn show(mut session: Session, prefix: Option<&str>) -> Result<(
     };
     let users = table(&["USER", "SESSIONS", "WATCHES", "LEASES"], answer.users.iter().map(row));
     session.ui.show(&answer, &format!("{}\n\n{users}", prefix_table(&answer.prefixes).trim_end()))?;
+    if let Some(rest) = unlisted(&answer.prefixes).filter(|rest| rest.key_count > 0 && session.ui.is_table())
+    {
+        print_status(&format!(
+            "note: keys outside the listed prefixes use {}; `vaylixctl usage --prefix` measures any prefix",
+            bytes(rest.used_bytes)
+        ))?;
+    }
     if answer.truncated {
         print_status("note: there are too many prefixes or users, so the smallest are left out")?;
     }
     check_complete(&answer.missing)
+}
+
+/// The usage outside all of these sorted prefixes. None unless they begin with the total.
+fn unlisted(prefixes: &[PrefixUsage]) -> Option<PrefixUsage> {
+    let (total, listed) = prefixes.split_first().filter(|(total, _)| total.prefix.is_empty())?;
+    let mut outermost = Vec::from_iter(listed);
+    outermost.dedup_by(|inner, outer| inner.prefix.starts_with(&outer.prefix));
+
+    let mut rest = total.clone();
+    for used in outermost {
+        rest.key_count = rest.key_count.saturating_sub(used.key_count);
+        rest.used_bytes = rest.used_bytes.saturating_sub(used.used_bytes);
+    }
+    Some(rest)
 }
 
 pub(super) fn prefix_table(prefixes: &[PrefixUsage]) -> String {
