@@ -137,6 +137,7 @@ operations! {
         POST "/v1/flags/pause" [Leader] => pause_flag(PauseFlagRequest) = flags::pause;
         POST "/v1/flags/resume" [Leader] => resume_flag(ResumeFlagRequest) = flags::resume;
         POST "/v1/flags/add-rule" [Leader] => add_flag_rule(AddFlagRuleRequest) = flags::add_rule;
+        POST "/v1/flags/set-rule" [Leader] => set_flag_rule(SetFlagRuleRequest) = flags::set_rule;
         POST "/v1/flags/remove-rule" [Leader] => remove_flag_rule(RemoveFlagRuleRequest) = flags::remove_rule;
         POST "/v1/flags/describe" [Leader] => describe_flag(DescribeFlagRequest) = flags::describe;
         POST "/v1/flags/delete" [Leader] => delete_flag(DeleteFlagRequest) = flags::delete;
@@ -337,6 +338,7 @@ fn tail_request(parameters: BTreeMap<String, String>) -> Result<TailEventsReques
             "eventType" => filter.event_type = value,
             "typeContains" => filter.type_contains = value,
             "withoutRoutine" => filter.without_routine = switch("withoutRoutine", &value)?,
+            "changesOnly" => filter.changes_only = switch("changesOnly", &value)?,
             "status" => filter.status = value,
             "last" => {
                 request.last =

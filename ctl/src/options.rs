@@ -776,6 +776,10 @@ pub(crate) enum AppVerb {
         /// Do not create an API token. Use this if the application logs in with a JWT or a client certificate
         #[arg(long, conflicts_with_all = ["expires", "print_token"])]
         no_token: bool,
+        /// Succeed without changing anything if the application already exists and has the requested permissions
+        /// and quota. No URL or token is printed in that case
+        #[arg(long)]
+        if_not_exists: bool,
     },
 }
 
@@ -883,6 +887,9 @@ pub(crate) enum UserVerb {
         name: String,
         #[command(flatten)]
         new_password: NewPassword,
+        /// Succeed without changing anything if the user already exists. The user keeps the current password
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Change a user's password
     Password {
@@ -924,6 +931,9 @@ pub(crate) enum RoleVerb {
     Create {
         /// Role name
         name: String,
+        /// Succeed without changing anything if the role already exists
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Delete a role
     #[command(aliases = ["delete", "remove", "rm"])]

@@ -8,6 +8,8 @@ flags:
       if:
         - ends_with: [{var: email}, "@example.com"]
         - "on"
+        - missing: [company]  # otherwise these users would count as one company
+        - "off"
         - fractional: [{cat: [new-search, {var: company}]}, ["on", 20], ["off", 80]]
   instant-pay:  # half of the users in Sweden
     state: ENABLED

@@ -163,6 +163,30 @@ def many_users(cluster, control_plane):
     await_flag("new-checkout", staff, "on")
 
 
+def percentage_of_a_rule(cluster):
+    users = [
+        {"targetingKey": f"user-{number}", "country": country}
+        for number in range(400)
+        for country in ("SE", "DE")
+    ]
+    users.append({"country": "SE"})
+    ctl(cluster, "flag", "create", "sweden")
+    before = set()
+    for percent, change in (
+        (50, ["rule", "add", "sweden", "country", "--equals", "SE", "--percent"]),
+        (72.5, ["rollout", "sweden", "--rule", "1"]),
+    ):
+        ctl(cluster, "flag", *change, str(percent))
+        ctl(cluster, "flag", "create", f"after-{percent}")
+        await_flag(f"after-{percent}", {}, "off")
+        chosen = [[user for user in users if details(at, "sweden", user).value] for at in PROVIDERS]
+        assert chosen[0] == chosen[1] == chosen[2]
+        assert {user["country"] for user in chosen[0]} == {"SE"}
+        now = {user["targetingKey"] for user in chosen[0]}
+        assert now > before and abs(len(now) - 4 * percent) < 30, len(now)
+        before = now
+
+
 def rules(cluster):
     for number, rule in enumerate(RULES):
         flag = {
@@ -247,6 +271,7 @@ def main():
         try:
             samples(cluster)
             many_users(cluster, poster(cluster.nodes.leader().http, token))
+            percentage_of_a_rule(cluster)
             rules(cluster)
             shared_list(cluster)
             failover(cluster)

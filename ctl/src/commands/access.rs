@@ -6,7 +6,7 @@ use vaylix_proto::text::grant_warning;
 
 use super::cluster::get_status;
 use super::missing::{add_missing, describe_missing};
-use super::{Session, lost_keys, remaining_tokens};
+use super::{Session, existing, lost_keys, remaining_tokens};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
@@ -48,11 +48,16 @@ fn permissions(who: &GetSessionResponse) -> String {
 pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) -> Result<(), Error> {
     match verb {
         UserVerb::List => users(session).await,
-        UserVerb::Create { name, new_password } => {
+        UserVerb::Create { name, new_password, if_not_exists } => {
             let password = password::new_password(new_password, name)?;
             let message =
                 CreateUserRequest { name: name.clone(), password, no_password: new_password.no_password };
-            session.change(message, &format!("user {name} created")).await
+            match session.change(message, &format!("user {name} created")).await {
+                Err(error) if *if_not_exists && error.is(Code::UserAlreadyExists) => {
+                    existing::show(&session, "user", name)
+                }
+                result => result,
+            }
         }
         UserVerb::Password { name, new_password, revoke_tokens } => {
             let name = name.as_deref().unwrap_or(caller);
@@ -135,8 +140,14 @@ async fn rights(mut session: Session, message: GetRightsRequest) -> Result<(), E
 pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Error> {
     match verb {
         RoleVerb::List => roles(session).await,
-        RoleVerb::Create { name } => {
-            session.change(CreateRoleRequest { name: name.clone() }, &format!("role {name} created")).await
+        RoleVerb::Create { name, if_not_exists } => {
+            let message = CreateRoleRequest { name: name.clone() };
+            match session.change(message, &format!("role {name} created")).await {
+                Err(error) if *if_not_exists && error.is(Code::RoleAlreadyExists) => {
+                    existing::show(&session, "role", name)
+                }
+                result => result,
+            }
         }
         RoleVerb::Drop { name } => {
             let mut effect = format!("role {name} will be deleted and revoked from all its users");

@@ -9,6 +9,7 @@ mod cluster;
 pub(crate) mod configuration;
 mod context_transfer;
 mod contexts;
+mod existing;
 pub(crate) mod feature_flags;
 mod identity;
 mod import;

@@ -11,7 +11,7 @@ use vaylix_proto::{Code, api_token};
 
 use super::configuration::prefixes::warn_without_separator;
 use super::missing::{add_missing, describe_missing};
-use super::{Session, token_limit, usage};
+use super::{Session, existing, token_limit, usage};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{AppVerb, TokenVerb};
@@ -65,13 +65,14 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
 }
 
 pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Error> {
-    let AppVerb::Create { name, prefixes, expires, quota, print_token, no_token } = verb;
+    let AppVerb::Create { name, prefixes, expires, quota, print_token, no_token, if_not_exists } = verb;
     let named = prefixes.read.iter().chain(&prefixes.write).chain(&prefixes.evaluate);
     for prefix in literal_prefixes(named) {
         warn_without_separator(prefix)?;
     }
     // Whatever refuses a quota does so before the application exists.
     let mut quotas = Vec::new();
+    let mut without_quota = Vec::new();
     if let Some(quota_bytes) = *quota {
         for prefix in literal_prefixes(prefixes.write.iter()) {
             let present = usage::plan_quota(&mut session, prefix, quota_bytes).await?.previous_quota_bytes;
@@ -82,6 +83,9 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
                     escaped(prefix),
                     bytes(present)
                 )));
+            }
+            if present != quota_bytes {
+                without_quota.push(prefix);
             }
             quotas.push((prefix, quota_bytes));
         }
@@ -96,22 +100,22 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
         permission: permission.into(),
         pattern: pattern.clone(),
     };
-    let grants = grants.into_iter().map(grant).collect();
+    let grants: Vec<_> = grants.into_iter().map(grant).collect();
     let message = CreateApplicationRequest {
         name: name.clone(),
-        grants,
+        grants: grants.clone(),
         ttl_ms: expires.unwrap_or(0),
         no_token: *no_token,
     };
     let mut answer = session.client.call(Kind::CHANGE, message).await;
+    if *if_not_exists && answer.as_ref().is_err_and(|error| error.is(Code::UserAlreadyExists)) {
+        return existing::check_application(&mut session, name, &grants, &without_quota).await;
+    }
     if !*no_token {
         answer = token_limit::advise(&mut session, *expires, answer).await;
     }
     if answer.as_ref().is_err_and(|error| error.is(Code::RoleAlreadyExists)) {
-        print_status(&format!(
-            "note: `user drop` does not delete an application's role. If `vaylixctl user list` shows no \
-             user with this role, delete the role with `vaylixctl role drop {name}`"
-        ))?;
+        print_status(&taken_role_note(name))?;
     }
     let CreateApplicationResponse { header, token, info, data_plane } = answer?;
     print_status(&format!("user and role {name} created, with {}", listed.join(", ")))?;
@@ -140,10 +144,23 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     }
     if *no_token {
         let answer = CreateApplicationResponse { header, data_plane, ..Default::default() };
-        let text = format!("application {name} has no API token; use `vaylixctl trust add` to let it log in");
+        let text = format!(
+            "application {name} has no API token; use `vaylixctl trust add` to let it log in with a JWT, or give \
+             it a client certificate for this user"
+        );
         return session.ui.show(&answer, &text);
     }
     show_new(&session, &CreateTokenResponse { header, token, info, data_plane }, !print_token)
+}
+
+fn taken_role_note(name: &str) -> String {
+    if name == "admin" {
+        return "note: admin is a built-in role; choose another name for the application".to_owned();
+    }
+    format!(
+        "note: `user drop` does not delete an application's role. If `vaylixctl user list` shows no user with \
+         this role, delete the role with `vaylixctl role drop {name}`"
+    )
 }
 
 /// The distinct prefixes of patterns that end in `*`.

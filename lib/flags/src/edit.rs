@@ -65,28 +65,9 @@ impl Flag {
         self.check_enabled()?;
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
         let place = rollout_place(&mut targeting)?;
-        let (hashed, old) = hashed_and_fractions(place);
-        let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
-        let is_pair = |names: &Vec<String>| names.len() < 2 || names.len() == 2 && names.contains(&variant);
-        let Some(names) = names.filter(is_pair) else {
-            refuse!(
-                "the existing fractional rule is not a split between {variant:?} and one other variant: edit \
-                 the flag's key directly"
-            );
-        };
+        let (split, other) = self.two_way_split(place, &variant, percent)?;
+        *place = split;
         let default = self.default_variant().map(str::to_owned);
-        let pair = self.variants().map(str::to_owned).filter(|_| self.variants.len() == 2);
-        let others = names.iter().cloned().chain(variant_name(place)).chain(default.clone()).chain(pair);
-        let Some(other) = others.into_iter().find(|name| *name != variant) else {
-            refuse!(
-                "cannot determine which variant the remaining users should receive: first switch the flag to that variant"
-            );
-        };
-        let mut new = [json!([variant, weight]), json!([other, rest])];
-        if names.first() == Some(&other) {
-            new.reverse();
-        }
-        *place = json!({ "fractional": ([hashed, &new].concat()) });
         let is_off = self.variant_for("off").is_ok_and(|off| off == variant);
         self.definition.default_variant = match (weight, rest) {
             (0, _) => Some(other),
@@ -96,6 +77,64 @@ impl Flag {
             _ => default,
         };
         self.definition.targeting = Some(targeting);
+        Ok(())
+    }
+
+    /// The `fractional` that replaces `present` to serve a variant to a percentage, and the variant of the rest.
+    /// It hashes the same value and keeps the order of the variants, so that users keep their buckets.
+    pub(crate) fn two_way_split(
+        &self,
+        present: &Value,
+        variant: &str,
+        percent: f64,
+    ) -> Result<(Value, String), Invalid> {
+        let (weight, rest) = weights(percent)?;
+        let (hashed, old) = hashed_and_fractions(present);
+        let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
+        let is_pair = |names: &Vec<String>| {
+            names.len() < 2 || names.len() == 2 && names.iter().any(|name| name == variant)
+        };
+        let Some(names) = names.filter(is_pair) else {
+            refuse!(
+                "the existing fractional rule is not a split between {variant:?} and one other variant: edit \
+                 the flag's key directly"
+            );
+        };
+        let default = self.default_variant().map(str::to_owned);
+        let pair = self.variants().map(str::to_owned).filter(|_| self.variants.len() == 2);
+        let others = names
+            .iter()
+            .cloned()
+            .chain(variant_name(present))
+            .chain(self.other_variant())
+            .chain(default)
+            .chain(pair);
+        let Some(other) = others.into_iter().find(|name| name != variant) else {
+            refuse!(
+                "cannot determine which variant the remaining users should receive: first switch the flag to that variant"
+            );
+        };
+        let mut new = [json!([variant, weight]), json!([other, rest])];
+        if names.first() == Some(&other) {
+            new.reverse();
+        }
+        Ok((json!({ "fractional": ([hashed, &new].concat()) }), other))
+    }
+
+    /// Checks that a request for "the rollout" can only mean the users who match no rule.
+    ///
+    /// # Errors
+    /// When only rules serve percentages. Either guess could turn the flag on or off for the wrong users.
+    pub fn check_rollout_is_unambiguous(&self) -> Result<(), Invalid> {
+        let mut targeting = self.definition.targeting.clone().unwrap_or_default();
+        if has_split(&targeting) && operation(last_branch(&mut targeting)).is_none() {
+            let at = self.rules().iter().position(|rule| has_split(&rule.result)).unwrap_or(0);
+            refuse!(
+                "the flag's rollout is nested under a condition: use `vaylixctl flag rollout` with --rule {} to \
+                 change that percentage, or with --others for the users who match no rule",
+                at + 1
+            );
+        }
         Ok(())
     }
 
@@ -205,17 +244,12 @@ fn can_give_list(rule: &Value) -> bool {
 
 /// The part of the targeting that a rollout replaces: a `fractional`, or no operation.
 fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
-    let has_split = has_split(targeting);
     let place = last_branch(targeting);
     match operation(place) {
-        Some(("fractional", _)) => {}
+        Some(("fractional", _)) | None => {}
         Some(_) => {
             refuse!("the targeting is neither an `if` nor a `fractional` rule: edit the flag's key directly")
         }
-        None if has_split => {
-            refuse!("the flag's rollout is nested under a condition: edit the flag's key directly")
-        }
-        None => {}
     }
     Ok(place)
 }

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
@@ -92,10 +92,20 @@ pub(crate) enum State {
     Disabled,
 }
 
+/// For an enum of the wrong JSON type, `serde_json` reports a syntax error that names only a position.
+fn state<'de, D: Deserializer<'de>>(deserializer: D) -> Result<State, D::Error> {
+    let value = Value::deserialize(deserializer)?;
+    State::deserialize(&value).map_err(|error| match value {
+        Value::String(_) => D::Error::custom(error),
+        _ => D::Error::custom("state must be ENABLED or DISABLED"),
+    })
+}
+
 /// The fields of a flag.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Definition {
+    #[serde(deserialize_with = "state")]
     pub(crate) state: State,
     /// As written, so that an edit keeps their order and the text of numbers.
     pub(crate) variants: Box<RawValue>,

@@ -14,7 +14,7 @@
 //! | `served` | one flag, compiled: its evaluation, and its text for providers |
 //! | `set` | all flags of a set, and which of them it has room for |
 //! | `edit` | creates and switches a flag, and rolls it out |
-//! | `targeting` | pauses a flag, and lists, adds and removes its rules |
+//! | `targeting` | pauses a flag, and lists, adds, changes and removes its rules |
 //! | `words` | describes the targeting in sentences |
 //! | `limits` | every limit |
 

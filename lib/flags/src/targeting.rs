@@ -1,4 +1,4 @@
-//! Pauses a flag, and lists, adds and removes its rules.
+//! Pauses a flag, and lists, adds, changes and removes its rules.
 //!
 //! The rules are the conditions of the `if` that is the targeting, and of each `if` in its last branch. A pause
 //! is one more `if` around them, whose condition is `true`. So a paused flag is plain flagd: providers
@@ -7,7 +7,7 @@
 
 use serde_json::{Value, json};
 
-use crate::edit::variant_name;
+use crate::edit::{shares, variant_name};
 use crate::flag::{Flag, State};
 use crate::rule::{self, operation};
 use crate::{Invalid, operators, refuse};
@@ -55,6 +55,19 @@ pub struct Rule {
     pub condition: Value,
     /// The name of a variant, or JsonLogic that gives one.
     pub result: Value,
+}
+
+/// A change to a rule, or a new rule. An existing rule keeps each part that is `None`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RuleChange<'a> {
+    /// The current position of the rule, starting at 1. `None` adds a rule.
+    pub rule: Option<usize>,
+    /// The users whom the rule applies to.
+    pub condition: Option<&'a Condition>,
+    /// A variant, and the percentage of those users who get it.
+    pub share: Option<(&'a str, f64)>,
+    /// The position after the change. By default, a new rule is the last.
+    pub position: Option<usize>,
 }
 
 impl Rule {
@@ -124,6 +137,14 @@ impl Condition {
         };
         rule::check(&condition).map(|()| condition)
     }
+}
+
+/// Removes the rule at a position, which counts from 1.
+fn take_rule(rules: &mut Vec<Rule>, position: usize) -> Result<Rule, Invalid> {
+    if !(1..=rules.len()).contains(&position) {
+        refuse!("the flag has no rule {position}; its rule count is {}", rules.len());
+    }
+    Ok(rules.remove(position - 1))
 }
 
 fn is_scalar(value: &Value) -> bool {
@@ -233,7 +254,67 @@ impl Flag {
     ) -> Result<(), Invalid> {
         self.check_enabled()?;
         let new = Rule { condition: condition.to_json()?, result: self.variant_for(variant)?.into() };
+        self.insert_rule(self.rules(), new, position)
+    }
+
+    /// Adds or changes a rule, and returns it. A rising percentage drops no user. The default variant stays as it
+    /// is, because it also applies to users outside the rule.
+    ///
+    /// # Errors
+    /// As for [`add_rule`](Self::add_rule), and when a percentage would replace more than a split of two variants.
+    pub fn set_rule(&mut self, change: RuleChange<'_>) -> Result<Rule, Invalid> {
+        self.check_enabled()?;
         let mut rules = self.rules();
+        let mut rule = match change.rule {
+            Some(position) => take_rule(&mut rules, position)?,
+            None if change.condition.is_some() && change.share.is_some() => {
+                Rule { condition: Value::Null, result: Value::Null }
+            }
+            None => refuse!("a new rule requires a condition and a percentage"),
+        };
+
+        if let Some(condition) = change.condition {
+            rule.condition = condition.to_json()?;
+        }
+        if let Some((variant, percent)) = change.share {
+            rule.result = self.result_with_share(&rule, &self.variant_for(variant)?, percent)?;
+        }
+
+        self.insert_rule(rules, rule.clone(), change.position.or(change.rule))?;
+        Ok(rule)
+    }
+
+    fn result_with_share(&self, rule: &Rule, variant: &str, percent: f64) -> Result<Value, Invalid> {
+        let (rules, rest) = self.split_rules();
+        let served = rule.variant();
+        let is_same_pair = |split: &&Value| {
+            let shares = shares(split).unwrap_or_default();
+            let has = |wanted: &str| shares.iter().any(|(name, _)| name == wanted);
+            shares.len() == 2 && has(variant) && served.as_deref().is_none_or(has)
+        };
+
+        let present = match operation(&rule.result) {
+            Some(("fractional", _)) => &rule.result,
+            Some(_) => refuse!("the rule computes its variant: edit the flag's key directly"),
+            // A split would take the variant from users who have no targeting key.
+            None if percent == 100.0 && served.as_deref() == Some(variant) => return Ok(rule.result.clone()),
+            // A new split continues the one that has decided for these users, so that they keep their buckets.
+            None => {
+                let earlier = rules.iter().filter(|other| other.condition == rule.condition);
+                earlier.map(|other| &other.result).chain([rest]).find(is_same_pair).unwrap_or(&rule.result)
+            }
+        };
+        let (split, _) = self.two_way_split(present, variant, percent)?;
+        Ok(split)
+    }
+
+    /// Replaces the flag's rules with `rules` and `new`.
+    fn insert_rule(
+        &mut self,
+        mut rules: Vec<Rule>,
+        new: Rule,
+        position: Option<usize>,
+    ) -> Result<(), Invalid> {
         if position.is_none() && rules.contains(&new) {
             return Ok(());
         }
@@ -245,7 +326,7 @@ impl Flag {
         }
         if let Some(at) = rules[..position - 1].iter().position(|rule| rule.condition == new.condition) {
             refuse!(
-                "rule {} has the same condition, so the new rule would never apply: remove the existing rule first",
+                "rule {} has the same condition, so the new rule would never apply: change or remove the existing rule first",
                 at + 1
             );
         }
@@ -260,10 +341,7 @@ impl Flag {
     /// When there is none.
     pub fn remove_rule(&mut self, position: usize) -> Result<(), Invalid> {
         let mut rules = self.rules();
-        if !(1..=rules.len()).contains(&position) {
-            refuse!("the flag has no rule {position}; its rule count is {}", rules.len());
-        }
-        rules.remove(position - 1);
+        take_rule(&mut rules, position)?;
         self.set_rules(rules);
         Ok(())
     }

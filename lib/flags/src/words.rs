@@ -7,6 +7,15 @@ use serde_json::Value;
 use crate::Flag;
 use crate::edit::{shares, variant_name};
 use crate::rule::operation;
+use crate::targeting::Rule;
+
+impl Rule {
+    /// The rule as one line.
+    #[must_use]
+    pub fn sentence(&self) -> String {
+        format!("If {}, serve {}.", condition(&self.condition, false), result(&self.result))
+    }
+}
 
 impl Flag {
     /// One line for each branch of the targeting, indented by its depth. A pause is left out.
@@ -47,6 +56,7 @@ fn condition(logic: &Value, is_nested: bool) -> String {
         }
         Some(("!", [operand])) => format!("not ({})", condition(operand, false)),
         Some(("$ref", [Value::String(name)])) => format!("the shared rule {name} matches"),
+        Some(("missing", [Value::String(name)])) => format!("{name} is missing"),
         _ => comparison(logic).unwrap_or_else(|| logic.to_string()),
     }
 }
@@ -80,9 +90,21 @@ fn result(logic: &Value) -> String {
         Some(("fractional", [first, ..])) => rollout(logic, first),
         Some(("$ref", [Value::String(name)])) => Some(format!("the result of the shared rule {name}")),
         _ if logic.is_null() => Some("the default variant".to_owned()),
+        _ if is_boolean(logic) => Some(format!("true if {}, otherwise false", condition(logic, false))),
         _ => variant_name(logic),
     };
     words.unwrap_or_else(|| format!("the result of {logic}"))
+}
+
+/// Whether an expression is a condition that selects the variant `true` or `false`.
+fn is_boolean(logic: &Value) -> bool {
+    match operation(logic) {
+        // These operators return one of their operands.
+        Some(("and" | "or", operands @ [_, ..])) => operands.iter().all(is_boolean),
+        Some(("!", [_])) => true,
+        Some(("var", _)) => false,
+        _ => comparison(logic).is_some(),
+    }
 }
 
 /// None if a variant or a weight may be computed.

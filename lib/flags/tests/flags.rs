@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use vaylix_flags::targeting::{Condition, Test};
+use vaylix_flags::targeting::{Condition, RuleChange, Test};
 use vaylix_flags::{Bucketing, Context, Failure, Flag, FlagSet, Stored, edit, validate};
 
 fn set_of(entries: &[(String, String)], bucketing: Bucketing) -> FlagSet {
@@ -249,12 +249,13 @@ fn edits_choose_the_evident_variant_or_refuse() {
     let split = json!({ "fractional": [["on", 10], ["off", 90]] });
     for (text, problem) in [
         (with_rule(&split).replace("ENABLED", "DISABLED"), "is disabled"),
-        (with_rule(&json!({ "if": [{ "var": "beta" }, split, "off"] })), "under a condition"),
         (with_rule(&json!({ "$ref": "staff" })), "neither"),
     ] {
         let refused = Flag::parse("f", text.as_bytes()).unwrap().roll_out("on", 20.0).unwrap_err();
         assert!(refused.to_string().contains(problem), "{refused}");
     }
+    let nested = flag_with(&json!({ "if": [{ "var": "beta" }, split, "off"] }));
+    assert!(nested.check_rollout_is_unambiguous().unwrap_err().to_string().contains("under a condition"));
     let mut sizes = edit::create("f", &[("s", "1"), ("m", "2.0"), ("l", "3")], None).unwrap();
     assert!(sizes.switch("on").unwrap_err().to_string().ends_with("l, m, s"));
     assert!(sizes.roll_out("s", 10.0).is_err());
@@ -429,4 +430,85 @@ fn no_share_is_rounded_to_none_or_all() {
         [0.0, least, 0.001, 100.0 / 3.0, 100.0 - least, 100.0].map(vaylix_flags::percent_text),
         ["0 %", "0.00000005 %", "0.001 %", "33.333 %", "99.99999995 %", "100 %"]
     );
+}
+
+fn flag_with(targeting: &Value) -> Flag {
+    Flag::parse("f", with_rule(targeting).as_bytes()).unwrap()
+}
+
+/// Which of 500 users in a country get `on`.
+fn users_with_on(flag: &Flag, country: &str) -> BTreeSet<u32> {
+    let set = set_of(&[("f".into(), flag.to_json())], Bucketing::V3);
+    let context = |user: &u32| json!({ "targetingKey": format!("user-{user}"), "company": format!("c{user}"), "country": country });
+    (0..500).filter(|user| variant(&set, "f", &context(user)).unwrap() == "on").collect()
+}
+
+#[test]
+fn a_rising_percentage_of_a_rule_drops_no_user_and_affects_no_others() {
+    let sweden = Condition { property: "country".into(), test: Test::Equals("SE".into()) };
+    for targeting in [json!({}), json!({ "fractional": [{ "var": "company" }, ["off", 9], ["on", 1]] })] {
+        let mut flag = flag_with(&targeting);
+        let others = users_with_on(&flag, "DE");
+        let mut before = users_with_on(&flag, "SE");
+        let mut change = RuleChange { condition: Some(&sweden), ..RuleChange::default() };
+        for percent in [20.0, 33.333, 50.0, 100.0] {
+            change.share = Some(("on", percent));
+            flag.pause("off").unwrap();
+            flag.set_rule(change).unwrap();
+            flag.set_rule(change).unwrap();
+            assert_eq!((flag.paused_variant(), flag.rules().len()), (Some("off"), 1));
+            flag.resume();
+
+            let now = users_with_on(&flag, "SE");
+            assert!(now.is_superset(&before), "{percent} {targeting}");
+            assert!((now.len() as f64 - percent * 5.0).abs() < 35.0, "{percent}: {}", now.len());
+            assert_eq!(users_with_on(&flag, "DE"), others);
+            before = now;
+            change = RuleChange { rule: Some(1), ..RuleChange::default() };
+        }
+    }
+}
+
+#[test]
+fn a_percentage_replaces_no_expression_and_a_moved_rule_keeps_its_result() {
+    let three = json!({ "fractional": [["on"], ["off"], ["true"]] });
+    let mut flag = flag_with(
+        &json!({ "if": [{ "var": "a" }, three, { "var": "b" }, { "var": "c" }, { "var": "d" }, "on"] }),
+    );
+    let mut rules = flag.rules();
+    let share = |rule, percent| RuleChange { rule, share: Some(("on", percent)), ..RuleChange::default() };
+    for (change, problem) in [
+        (share(Some(1), 5.0), "is not a split between"),
+        (share(Some(2), 5.0), "computes its variant"),
+        (share(Some(3), 101.0), "from 0 to 100"),
+        (share(Some(4), 5.0), "has no rule 4"),
+        (share(None, 5.0), "requires a condition"),
+    ] {
+        let refused = flag.set_rule(change).unwrap_err();
+        assert!(refused.to_string().contains(problem), "{refused}");
+    }
+
+    flag.set_rule(share(Some(3), 100.0)).unwrap();
+    flag.set_rule(RuleChange { rule: Some(1), position: Some(2), ..RuleChange::default() }).unwrap();
+    rules.swap(0, 1);
+    assert_eq!(flag.rules(), rules);
+}
+
+#[test]
+fn a_single_condition_has_words_only_if_its_result_is_a_boolean() {
+    let adult = json!({ ">=": [{ "var": "age" }, 18] });
+    assert_eq!(flag_with(&adult).sentences(), ["Serve true if age is at least 18, otherwise false."]);
+    let plan = json!({ "and": [adult, { "var": "plan" }] });
+    assert_eq!(flag_with(&plan).sentences(), [format!("Serve the result of {plan}.")]);
+}
+
+#[test]
+fn a_state_of_the_wrong_type_is_named_without_a_position() {
+    for state in ["null", "true", "1", "[]", "{}"] {
+        let text = with_rule(&json!({})).replace(r#""ENABLED""#, state);
+        assert_eq!(
+            validate("f", text.as_bytes()).unwrap_err().to_string(),
+            "state must be ENABLED or DISABLED"
+        );
+    }
 }

@@ -103,6 +103,7 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("PauseFlag", Some("read")),
     ("ResumeFlag", Some("read")),
     ("AddFlagRule", Some("read")),
+    ("SetFlagRule", Some("read")),
     ("RemoveFlagRule", Some("read")),
     ("DescribeFlag", Some("read")),
     ("DeleteFlag", Some("read")),
@@ -332,6 +333,9 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         })),
         "PauseFlag" => call!(flags.pause_flag(PauseFlagRequest { name: name(), ..Default::default() })),
         "ResumeFlag" => call!(flags.resume_flag(ResumeFlagRequest { name: name(), ..Default::default() })),
+        "SetFlagRule" => {
+            call!(flags.set_flag_rule(SetFlagRuleRequest { name: name(), ..Default::default() }))
+        }
         "RemoveFlagRule" => {
             call!(flags.remove_flag_rule(RemoveFlagRuleRequest { name: name(), ..Default::default() }))
         }

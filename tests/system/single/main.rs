@@ -45,6 +45,7 @@ mod reference;
 mod secrets;
 mod seeds;
 mod settings;
+mod setup_scripts;
 mod soak;
 mod support;
 mod syscalls;

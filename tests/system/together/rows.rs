@@ -278,6 +278,10 @@ static METHODS: &[Row] = &[
         1,
         r#"POST /v1/flags/add-rule {"set":"shop","name":"FLAG","condition":{"property":"age","operator":"equals","valuesJson":["SMALL"]}}"#,
     ),
+    method(
+        1,
+        r#"POST /v1/flags/set-rule {"set":"shop","name":"FLAG","condition":{"property":"age","operator":"equals","valuesJson":["SMALL"]},"percent":SMALL.5}"#,
+    ),
     method(1, r#"POST /v1/flags/remove-rule {"set":"shop","name":"FLAG","position":1}"#),
     method(1, r#"POST /v1/flags/describe {"set":"shop","name":"FLAG","description":"SMALL"}"#),
     method(1, r#"POST /v1/flags/delete {"set":"shop","name":"FLAG"}"#),

@@ -5,6 +5,7 @@ mod rules;
 use vaylix_access::flags::{Evaluator, SetName};
 use vaylix_access::{Caller, keys};
 use vaylix_admin_proto::v1::*;
+use vaylix_flags::targeting::RuleChange;
 use vaylix_flags::{Context, Failure, Flag, Invalid, edit};
 use vaylix_proto::{Code, Command, Reply, SetOptions};
 
@@ -97,7 +98,8 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
 }
 
 pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> Result<RollOutFlagResponse> {
-    let RollOutFlagRequest { set, name, variant, percent, expected_revision, message, shares } = request;
+    let RollOutFlagRequest { set, name, variant, percent, expected_revision, message, shares, others } =
+        request;
     if shares.is_empty() && percent.is_none() {
         return Err(ApiError::field("percent", "a value is required"));
     }
@@ -108,9 +110,14 @@ pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> 
     let variant = if variant.is_empty() { "on" } else { &variant };
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let edit = |flag: &mut Flag| match percent {
-        Some(percent) => flag.roll_out(variant, percent),
-        None => flag.split(&shares),
+    let edit = |flag: &mut Flag| {
+        if !others {
+            flag.check_rollout_is_unambiguous()?;
+        }
+        match percent {
+            Some(percent) => flag.roll_out(variant, percent),
+            None => flag.split(&shares),
+        }
     };
     let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(RollOutFlagResponse { header: header(&caller), flag: Some(flag), changed })
@@ -156,6 +163,41 @@ pub(crate) async fn add_rule(auth: RequestAuth, request: AddFlagRuleRequest) -> 
     };
     let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
     Ok(AddFlagRuleResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn set_rule(auth: RequestAuth, request: SetFlagRuleRequest) -> Result<SetFlagRuleResponse> {
+    let SetFlagRuleRequest {
+        set,
+        name,
+        rule,
+        condition,
+        variant,
+        percent,
+        position,
+        expected_revision,
+        message,
+    } = request;
+    if percent.is_none() && !variant.is_empty() {
+        return Err(ApiError::field("percent", "required if a variant is specified"));
+    }
+    let condition = condition.map(rules::condition).transpose()?;
+    let variant = if variant.is_empty() { "on" } else { &variant };
+    let wanted = RuleChange {
+        rule: (rule > 0).then_some(rule as usize),
+        condition: condition.as_ref(),
+        share: percent.map(|percent| (variant, percent)),
+        position: (position > 0).then_some(position as usize),
+    };
+
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let mut updated = None;
+    let edit = |flag: &mut Flag| {
+        updated = Some(rules::describe(&flag.set_rule(wanted)?));
+        Ok(())
+    };
+    let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(SetFlagRuleResponse { header: header(&caller), flag: Some(flag), changed, rule: updated })
 }
 
 pub(crate) async fn remove_rule(
@@ -240,7 +282,7 @@ async fn change(
     set: &str,
     name: &str,
     expected_revision: Option<u64>,
-    edit: impl Fn(&mut Flag) -> Result<(), Invalid>,
+    mut edit: impl FnMut(&mut Flag) -> Result<(), Invalid>,
 ) -> Result<(FlagSummary, bool)> {
     // A node that is cut off would report "unchanged" from its old copy, and the kill switch would do nothing.
     caller.set_linearizable_reads();

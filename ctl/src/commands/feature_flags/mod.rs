@@ -16,8 +16,8 @@ use vaylix_proto::Code;
 
 use self::rules::RuleVerb;
 use self::switch::switch;
-use super::Session;
 use super::cluster::DATA_SERVICE;
+use super::{Session, existing};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::output::print_status;
@@ -43,6 +43,9 @@ pub(crate) enum FlagVerb {
         /// Description of the flag
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
+        /// Succeed without changing anything if the flag already exists
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// List the flags in one flag set or in all flag sets
     #[command(alias = "ls")]
@@ -88,7 +91,7 @@ pub(crate) enum FlagVerb {
     /// Delete a flag. Applications then fall back to their own default value
     #[command(aliases = ["remove", "drop", "rm"])]
     Delete(Change),
-    /// Serve a variant to a percentage of the users who match no targeting rule
+    /// Serve a variant to a percentage of the users who match no targeting rule, or who match one rule
     Rollout {
         #[command(flatten)]
         change: Change,
@@ -98,6 +101,12 @@ pub(crate) enum FlagVerb {
         /// Variant to serve to the selected users
         #[arg(long, default_value = "on")]
         variant: String,
+        /// Change the percentage of this rule, as numbered by `flag rule list`
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        rule: Option<u32>,
+        /// Roll out to the users who match no rule. Required only if all of the flag's percentages are in rules
+        #[arg(long, conflicts_with = "rule")]
+        others: bool,
     },
     /// Evaluate a flag for one user
     Eval {
@@ -181,7 +190,7 @@ fn json(text: &str) -> Result<Value, Error> {
 
 pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Error> {
     match verb {
-        FlagVerb::Create { change, variant, default, description } => {
+        FlagVerb::Create { change, variant, default, description, if_not_exists } => {
             let (set, name, message) = change.parts();
             let variants = variant.iter().map(|(name, value)| {
                 // A number keeps its text.
@@ -195,7 +204,12 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
             let description = description.clone().unwrap_or_default();
             let has_description = !description.is_empty();
             let request = CreateFlagRequest { set, name, variants, default_variant, message, description };
-            let answer = session.client.call(Kind::CHANGE, request).await?;
+            let answer = match session.client.call(Kind::CHANGE, request).await {
+                Err(error) if *if_not_exists && error.is_about("flag") => {
+                    return existing::show(&session, "flag", &change.flag.name);
+                }
+                answer => answer?,
+            };
             if has_description && answer.flag.as_ref().is_some_and(|flag| flag.description.is_empty()) {
                 print_status(
                     "warning: the description was not saved because a node runs an earlier release",
@@ -262,9 +276,21 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
         FlagVerb::Delete(change) => delete(session, change).await,
-        FlagVerb::Rollout { change, percent, variant } => {
+        FlagVerb::Rollout { change, percent, variant, rule: Some(rule), .. } => {
+            let request = SetFlagRuleRequest { rule: *rule, ..Default::default() };
+            rules::set_percentage(session, change, variant, *percent, request).await
+        }
+        FlagVerb::Rollout { change, percent, variant, rule: None, others } => {
             let ((set, name, message), variant, percent) = (change.parts(), variant.clone(), Some(*percent));
-            let request = RollOutFlagRequest { set, name, variant, percent, message, ..Default::default() };
+            let request = RollOutFlagRequest {
+                set,
+                name,
+                variant,
+                percent,
+                message,
+                others: *others,
+                ..Default::default()
+            };
             let answer = session.client.call(Kind::CHANGE, request).await;
             hint_at_variant(answer.as_ref().err())?;
             let answer = answer?;

@@ -3,8 +3,9 @@
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use vaylix_admin_proto::v1::*;
+use vaylix_flags::targeting::Rule;
 
-use super::{Change, Choice, by_targeting, show_change, value_of};
+use super::{Change, Choice, by_targeting, hint_at_variant, percentage, show_change, value_of};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -32,6 +33,10 @@ pub(crate) enum RuleVerb {
         /// Variant to serve to the selected users
         #[arg(long, default_value = "on")]
         variant: String,
+        /// Serve the variant to only this percentage of the matching users. Change it later with `flag rollout
+        /// --rule`
+        #[arg(long, value_parser = percentage)]
+        percent: Option<f64>,
         /// Position at which to insert the rule, starting at 1 [default: after the last rule]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         position: Option<u32>,
@@ -114,7 +119,15 @@ fn listed(property: &str, texts: &[String]) -> Result<Vec<Value>, Error> {
 
 pub(super) async fn run(mut session: Session, verb: &RuleVerb) -> Result<(), Error> {
     match verb {
-        RuleVerb::Add { change, property, test, variant, position } => {
+        RuleVerb::Add { change, property, test, variant, position, percent: Some(percent) } => {
+            let request = SetFlagRuleRequest {
+                condition: Some(test.condition(property)?),
+                position: position.unwrap_or_default(),
+                ..Default::default()
+            };
+            set_percentage(session, change, variant, *percent, request).await
+        }
+        RuleVerb::Add { change, property, test, variant, position, percent: None } => {
             let (set, name, message) = change.parts();
             let request = AddFlagRuleRequest {
                 set,
@@ -149,6 +162,35 @@ pub(super) async fn run(mut session: Session, verb: &RuleVerb) -> Result<(), Err
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
     }
+}
+
+/// Sets the percentage of the existing or new rule that `rule` describes.
+pub(super) async fn set_percentage(
+    mut session: Session,
+    change: &Change,
+    variant: &str,
+    percent: f64,
+    rule: SetFlagRuleRequest,
+) -> Result<(), Error> {
+    let (set, name, message) = change.parts();
+    let request = SetFlagRuleRequest {
+        set,
+        name,
+        message,
+        variant: variant.to_owned(),
+        percent: Some(percent),
+        ..rule
+    };
+    let answer = session.client.call(Kind::CHANGE, request).await;
+    hint_at_variant(answer.as_ref().err())?;
+    let answer = answer?;
+
+    if let Some(rule) = answer.rule.as_ref().filter(|_| session.ui.is_table()) {
+        let parse = |json: &str| serde_json::from_str::<Value>(json).map_err(std::io::Error::from);
+        let rule = Rule { condition: parse(&rule.condition_json)?, result: parse(&rule.result_json)? };
+        print_status(&escaped(&rule.sentence()))?;
+    }
+    show_change(&session, &answer, answer.flag.clone(), answer.changed)
 }
 
 /// All that decides, in order.
