@@ -75,7 +75,7 @@ export function compareView(root, prefix, other) {
   const onsubmit = (event) => {
     event.preventDefault();
     // A folder is compared with a folder.
-    const wanted = asFolder(prefix) === prefix ? asFolder(input.value, prefix.at(-1)) : input.value;
+    const wanted = asFolder(prefix) === prefix ? asFolder(input.value, [...prefix].at(-1)) : input.value;
     if (wanted === other) void load(false);
     else location.hash = at(prefix, wanted);
   };

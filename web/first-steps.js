@@ -1,7 +1,27 @@
-// The next steps that the overview offers while the cluster has no keys.
+// The next steps that the overview offers on an empty cluster. They stay in the tab until they are dismissed.
 
 import { h } from "./dom.js";
+import { button } from "./parts.js";
 import { may, mayAnywhere } from "./session.js";
+
+const STARTED = "vaylix-first-steps";
+
+/** Whether this tab has seen the cluster empty since the steps were last dismissed. */
+let hasStarted = withStorage((storage) => storage.getItem(STARTED) !== null);
+
+function withStorage(use) {
+  try {
+    return use(sessionStorage);
+  } catch (_blocked) {
+    // Without storage, the steps stay until the page is reloaded.
+    return false;
+  }
+}
+
+function setStarted(value) {
+  hasStarted = value;
+  withStorage((storage) => (value ? storage.setItem(STARTED, "") : storage.removeItem(STARTED)));
+}
 
 const STEPS = [
   {
@@ -24,7 +44,7 @@ const STEPS = [
   },
 ];
 
-/** The steps that the user has the permissions for; null if there are none. */
+/** The `node` with the steps that the user has the permissions for, and its `update`; null if there are none. */
 export function firstSteps() {
   const steps = STEPS.filter((step) => step.isAllowed());
   if (steps.length === 0) return null;
@@ -37,10 +57,27 @@ export function firstSteps() {
       h("p", { class: "muted" }, text),
       h("a", { class: at === 0 ? "button primary" : "button", href }, label),
     );
-  return h(
+  const dismiss = button(
+    "Dismiss",
+    () => {
+      setStarted(false);
+      update(false);
+      document.getElementById("page-title").focus();
+    },
+    { kind: "quiet", id: "first-steps-dismiss" },
+  );
+  const node = h(
     "section",
     { class: "card", id: "first-steps", "aria-label": "Get started", hidden: true },
-    h("h2", {}, "Get started"),
+    h("div", { class: "card-head" }, h("h2", {}, "Get started"), dismiss),
     h("ol", { class: "steps" }, steps.map(item)),
   );
+
+  function update(isEmpty) {
+    if (isEmpty && !hasStarted) setStarted(true);
+    node.hidden = !hasStarted;
+    dismiss.hidden = isEmpty;
+  }
+
+  return { node, update };
 }

@@ -40,12 +40,13 @@ export function edited({ changed }, answer) {
   changed();
 }
 
-/** A form for an edit. `fields` makes those of the request from the values of the inputs. */
+/** A form for an edit. `fields` makes those of the request from the values of the inputs; `route` may be a function of them. */
 export function editDialog(target, route, { inputs = [], fields = (values) => values, ...form }) {
   return formDialog({
     ...form,
     inputs: [...inputs, messageInput()],
-    act: ({ message, ...values }) => editFlag(target, route, { ...fields(values), message }),
+    act: ({ message, ...values }) =>
+      editFlag(target, typeof route === "function" ? route(values) : route, { ...fields(values), message }),
     done: (answer) => edited(target, answer),
   });
 }
@@ -137,7 +138,7 @@ const percentOf = (flag, variant) =>
       ? 100
       : 0;
 
-function percentInput(name, label, value, attributes) {
+export function percentInput(name, label, value, attributes) {
   const range = { min: "0", max: "100", value };
   const number = h("input", { type: "number", step: "0.001", required: true, ...range, ...attributes });
   const slider = h("input", { type: "range", "aria-label": `${label} (slider)`, ...range });
@@ -146,11 +147,18 @@ function percentInput(name, label, value, attributes) {
   return { name, label, control: number, node: h("div", { class: "percent" }, slider, number) };
 }
 
+export const pauseNote = (flag) => (flag.pausedVariant ? " The flag stays paused until you turn it on." : "");
+
 /** Sets the percentages of the users for whom no rule decides. */
 export function rollOut(target) {
   const { flag } = target;
-  const form = { title: `Roll out ${visible(flag.name)}`, label: "Roll out" };
-  const paused = flag.pausedVariant ? " The flag stays paused until you turn it on." : "";
+  const form = {
+    title: `Roll out ${visible(flag.name)}${flag.hasRulesWhenResumed ? " to all other users" : ""}`,
+    label: "Roll out",
+  };
+  const paused = pauseNote(flag);
+  // Without this, the node cannot tell the rollout from the percentage of a rule.
+  const others = (flag.hasRulesWhenResumed && !flag.rollout) || undefined;
   if (flag.variants.length === 2) {
     const rising = flag.rollout?.[0].variant ?? flag.variants.find((name) => name !== fallback(flag));
     const variant = isSwitch(flag) ? flag.onVariant : rising;
@@ -166,7 +174,7 @@ export function rollOut(target) {
           attributes,
         ),
       ],
-      fields: ({ percent }) => ({ variant, percent: Number(percent) }),
+      fields: ({ percent }) => ({ variant, percent: Number(percent), others }),
     });
   }
   editDialog(target, "rollout", {
@@ -184,6 +192,7 @@ export function rollOut(target) {
       ),
     ),
     fields: (values) => ({
+      others,
       shares: flag.variants.map((variant, at) => ({ variant, percent: Number(values[`share-${at}`]) })),
     }),
   });

@@ -90,6 +90,8 @@ export function conditionWords(logic, isNested = false) {
   }
   if (operator === "!" && operands.length === 1) return ["not (", conditionWords(operands[0]), ")"];
   if (operator === "$ref") return ["the shared rule ", strong(operands[0]), " matches"];
+  if (operator === "missing" && operands.length === 1 && typeof operands[0] === "string")
+    return [strong(operands[0]), " is missing"];
   if (property(logic)) return [strong(property(logic)), " is truthy"];
   return comparison(operator, operands) ?? code(logic);
 }
@@ -145,6 +147,14 @@ export const ruleWords = ([condition, result]) => [
   resultWords(result),
 ];
 
+/** Whether an expression is a condition that selects the variant `true` or `false`. */
+function isBoolean(logic) {
+  const [operator, ...operands] = operation(logic);
+  // These operators return one of their operands.
+  if (["and", "or"].includes(operator)) return operands.length > 0 && operands.every(isBoolean);
+  return operator === "!" ? operands.length === 1 : comparison(operator, operands) !== null;
+}
+
 /** What an expression serves. Nested rules are in parentheses. */
 export function resultWords(logic) {
   const { rules, rest } = branches(logic);
@@ -153,5 +163,6 @@ export function resultWords(logic) {
   if (rest === null) return "the default variant";
   if (isLiteral(rest)) return visible(String(rest));
   if (shares(rest)) return [h("strong", {}, sharesText(shares(rest))), splitWords(rest)];
+  if (isBoolean(rest)) return ["true if ", conditionWords(rest), ", otherwise false"];
   return ["the result of ", rest.$ref ? ["the shared rule ", strong(rest.$ref)] : code(rest)];
 }

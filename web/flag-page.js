@@ -14,7 +14,8 @@ import {
   splitWords,
 } from "./flag-logic.js";
 import { preview } from "./flag-preview.js";
-import { hasForm, ruleDialog } from "./flag-rule.js";
+import { hasForm, rollOutRule, ruleDialog, ruleShare } from "./flag-rule.js";
+import { readShared, sharedCard, sharedKey } from "./flag-shared.js";
 import {
   changeWords,
   isOn,
@@ -117,23 +118,23 @@ function ruleRow(target, rules, at, mayEdit) {
   const isForm = hasForm(rule);
   const ask = (route, title, intro, label, fields) =>
     focusCancel(editDialog(target, route, { title, intro, label, fields: () => fields }));
+  // A leader before release 0.17 has only `add-rule`, which can move a simple rule.
+  const [moveRoute, moved] =
+    isForm && rule.variant
+      ? ["add-rule", { condition: rule.condition, variant: rule.variant, replaces: position }]
+      : ["set-rule", { rule: position }];
   const move = (to) =>
     ask(
-      "add-rule",
+      moveRoute,
       `Move this rule to position ${to}?`,
       "Rules are evaluated in order, and the first match wins.",
       "Move",
-      {
-        condition: rule.condition,
-        variant: rule.variant,
-        replaces: position,
-        position: to,
-      },
+      { ...moved, position: to },
     );
   const actions = () => [
     isForm && ["Edit", () => ruleDialog(target, rule, position)],
-    isForm && at > 0 && ["Move up", () => move(position - 1)],
-    isForm && position < rules.length && ["Move down", () => move(position + 1)],
+    at > 0 && ["Move up", () => move(position - 1)],
+    position < rules.length && ["Move down", () => move(position + 1)],
     [
       "Remove",
       () =>
@@ -155,7 +156,17 @@ function ruleRow(target, rules, at, mayEdit) {
       ["If ", conditionWords(parseExact(rule.conditionJson))],
       parseExact(rule.resultJson),
     ),
-    mayEdit && menu(`Actions for rule ${position}`, actions, { id: `rule-menu-${position}` }),
+    mayEdit &&
+      h(
+        "span",
+        { class: "rule-actions" },
+        ruleShare(target.flag, rule) &&
+          button("Roll out", () => rollOutRule(target, rule, position), {
+            id: `rule-roll-out-${position}`,
+            "aria-label": `Roll out rule ${position}`,
+          }),
+        menu(`Actions for rule ${position}`, actions, { id: `rule-menu-${position}` }),
+      ),
   );
 }
 
@@ -219,6 +230,7 @@ export function flagPage(root, set, name) {
   const history = historyView(past, { key }, changed, changeView);
   let turn = 0;
   let shown = "";
+  let unwatchShared = null;
 
   function changed() {
     void history.reload();
@@ -251,13 +263,16 @@ export function flagPage(root, set, name) {
       flag.description && h("p", { class: "muted break", id: "flag-about" }, visible(flag.description)),
       stateBanner(flag),
       !flag.problem && rulesCard(target, answer, mayChange && flag.enabled),
+      sharedCard(set, answer.shared),
     );
+    if (answer.shared.length > 0) unwatchShared ??= watchKeys(sharedKey(set), "", load);
   }
 
   async function load() {
     const own = ++turn;
     try {
       const answer = await readFlag(set, name);
+      answer.shared = await readShared(set, answer);
       if (own !== turn || JSON.stringify(answer) === shown) return;
       shown = JSON.stringify(answer);
       const held = hasFocus(root) && document.activeElement.id;
@@ -286,5 +301,6 @@ export function flagPage(root, set, name) {
   return () => {
     turn += 1;
     unwatch();
+    unwatchShared?.();
   };
 }

@@ -1,9 +1,10 @@
-// The form for one rule of a flag.
+// The forms for one rule of a flag.
 
 import { h } from "./dom.js";
-import { editDialog, linesOf, NUMBER, variantInput } from "./flag-dialogs.js";
-import { OPERATORS } from "./flag-logic.js";
-import { operatorOf, valueText } from "./flag-words.js";
+import { editDialog, linesOf, NUMBER, pauseNote, percentInput, variantInput } from "./flag-dialogs.js";
+import { conditionWords, OPERATORS, shares } from "./flag-logic.js";
+import { operatorOf, quoted, valueText } from "./flag-words.js";
+import { parseExact, visible } from "./format.js";
 import { invalid } from "./key-store.js";
 import { select, textInput } from "./parts.js";
 
@@ -23,14 +24,43 @@ export function jsonOf(kind, text) {
 }
 
 /** Whether the form can show a rule and save it unchanged. */
-export const hasForm = ({ condition, variant }) =>
-  Boolean(condition?.valuesJson && variant) &&
+export const hasForm = ({ condition }) =>
+  Boolean(condition?.valuesJson) &&
   condition.valuesJson.every(
     (json) =>
       kindOf(json) === kindOf(condition.valuesJson[0]) &&
       linesOf(valueText(json)).join() === valueText(json) &&
       json !== '""',
   );
+
+/** The share that "Roll out" changes in a rule. Null unless the rule is a split between two variants. */
+export function ruleShare(flag, rule) {
+  const pair = shares(parseExact(rule.resultJson));
+  if (pair?.length !== 2) return null;
+  return pair.find((share) => share.variant === flag.onVariant) ?? pair[0];
+}
+
+/** Changes the percentage of a rule that has a `ruleShare`. */
+export function rollOutRule(target, rule, position) {
+  const { flag } = target;
+  const { variant, percent } = ruleShare(flag, rule);
+  const label = `Percentage of matching users who receive ${quoted(variant)}`;
+  editDialog(target, "set-rule", {
+    title: `Roll out ${visible(flag.name)} in rule ${position}`,
+    label: "Roll out",
+    intro: h(
+      "p",
+      { class: "break" },
+      "This rule applies if ",
+      conditionWords(parseExact(rule.conditionJson)),
+      `. When you increase the percentage, users who already receive ${quoted(variant)} continue to receive it.${pauseNote(flag)}`,
+    ),
+    inputs: [
+      percentInput("percent", label, Number(percent.toFixed(3)), { id: "flag-percent", autofocus: true }),
+    ],
+    fields: (typed) => ({ rule: position, variant, percent: Number(typed.percent) }),
+  });
+}
 
 /** Adds a rule, or replaces `rule` at `position`, which counts from 1. */
 export function ruleDialog(target, rule, position) {
@@ -48,6 +78,14 @@ export function ruleDialog(target, rule, position) {
     value: valuesJson.map(valueText).join("\n"),
   });
   const isTyped = () => ["equals", "one_of"].includes(operator.value);
+  // A rule that serves a split or an expression keeps it.
+  const keepsResult = Boolean(rule) && !rule.variant;
+  const resultInputs = [
+    variantInput(flag, rule?.variant ?? flag.onVariant, "Variant to serve"),
+    percentInput("percent", "Percentage of matching users", 100, { id: "rule-percent" }),
+  ];
+  const servesAll = (typed) => Number(typed.percent) === 100;
+  const route = (typed) => (servesAll(typed) ? "add-rule" : "set-rule");
 
   function adapt() {
     const isList = operator.value === "one_of";
@@ -63,10 +101,12 @@ export function ruleDialog(target, rule, position) {
       throw invalid("this comparison accepts only one value", 'Choose "is one of" to match multiple values.');
     const json = lines.map((line) => jsonOf(isTyped() ? typed.kind : "text", line));
     const condition = { property: typed.property.trim(), operator: name, comparison, valuesJson: json };
-    return { condition, variant: typed.variant, position, replaces: position };
+    if (keepsResult) return { condition, rule: position };
+    if (servesAll(typed)) return { condition, variant: typed.variant, position, replaces: position };
+    return { condition, variant: typed.variant, percent: Number(typed.percent), rule: position };
   }
 
-  editDialog(target, "add-rule", {
+  editDialog(target, route, {
     title: rule ? `Edit rule ${position}` : "Add a rule",
     label: "Save",
     inputs: [
@@ -85,7 +125,7 @@ export function ruleDialog(target, rule, position) {
       { name: "operator", label: "Comparison", control: operator },
       { name: "values", label: "Value", control: values },
       { name: "kind", label: "Value type", control: kind },
-      variantInput(flag, rule?.variant ?? flag.onVariant, "Variant to serve"),
+      ...(keepsResult ? [] : resultInputs),
     ],
     check: (typed) =>
       typed.operator === "one_of" &&

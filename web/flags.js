@@ -5,6 +5,7 @@ import { fill, h } from "./dom.js";
 import { deleteFlag, newFlag, rollOut } from "./flag-dialogs.js";
 import { flagPage, flagSwitch, readFlag } from "./flag-page.js";
 import { preview } from "./flag-preview.js";
+import { rollOutRule, ruleShare } from "./flag-rule.js";
 import { serving } from "./flag-words.js";
 import { visible } from "./format.js";
 import { asFolder, invalid, loadPrefixes, rulesOf } from "./key-store.js";
@@ -61,6 +62,14 @@ function flagList(body, actions, set) {
   });
   const targetOf = (flag) => ({ set, flag, changed: () => void shown.reload() });
 
+  /** A flag with several percentages opens its page, where each has a button. */
+  function chooseRollout({ flag, rules = [] }) {
+    const splits = rules.filter((rule) => ruleShare(flag, rule));
+    if (splits.length === 0) return rollOut(targetOf(flag));
+    if (splits.length > 1 || flag.rollout) return location.assign(pageOf(set, flag.name));
+    rollOutRule(targetOf(flag), splits[0], rules.indexOf(splits[0]) + 1);
+  }
+
   function flagActions(name) {
     const flag = shown.rows().find((one) => one.name === name);
     const mayWrite = mayOn("write", flag.key);
@@ -68,7 +77,10 @@ function flagList(body, actions, set) {
     return [
       ["Open", pageOf(set, name)],
       !flag.problem && ["Preview for a user", look],
-      mayWrite && flag.enabled && flag.variants.length > 1 && ["Roll out", () => rollOut(targetOf(flag))],
+      mayWrite &&
+        flag.enabled &&
+        !flag.isOtherComputed &&
+        flag.variants.length > 1 && ["Roll out", () => readFlag(set, name).then(chooseRollout, toastProblem)],
       mayWrite &&
         flag.last && [
           "Undo last change",

@@ -2,8 +2,8 @@
 
 import { h } from "./dom.js";
 import { jsonTokens } from "./format.js";
-import { invalid } from "./key-store.js";
-import { checkbox, formDialog, mono } from "./parts.js";
+import { invalid, lacksSeparator } from "./key-store.js";
+import { checkbox, formDialog, mono, textInput } from "./parts.js";
 import { planDialog, secretsChoice } from "./plan.js";
 
 /** The keys and values of one plan have at most half as many bytes. */
@@ -118,30 +118,32 @@ export function importFolder(prefix, done) {
   const prunes = checkbox("Delete keys that are not in the document (except secrets)", false);
   prunes.box.id = "import-prune";
   const secrets = secretsChoice();
+  const ending = prefix === "" || lacksSeparator(prefix) ? "/" : [...prefix].at(-1);
+  const separator = textInput({ id: "import-separator", class: "mono", value: ending, required: true });
   formDialog({
     title: "Import",
     kind: "wide",
     label: "Review plan",
     intro: [
-      h(
-        "p",
-        {},
-        "Each property of the JSON object becomes a key under ",
-        mono(prefix || "the root"),
-        ". Nested objects become folders.",
-      ),
+      h("p", {}, "Each property of the JSON object becomes a key under ", mono(prefix || "the root"), "."),
       prefix !== "" && prunes.node,
       h("p", {}, secrets.node),
     ],
     inputs: [
       { name: "file", label: "File", control: file },
       { name: "text", label: "Or paste JSON", control: area },
+      {
+        name: "separator",
+        label: "Separator",
+        control: separator,
+        hint: "Joins the names of nested objects.",
+      },
     ],
     async act({ text }) {
       const [chosen] = file.files;
       if (Boolean(chosen) === (text.trim() !== ""))
         throw invalid("either select a file or paste JSON, but not both");
-      const values = flatten(chosen ? await readText(chosen) : text, prefix.endsWith(":") ? ":" : "/");
+      const values = flatten(chosen ? await readText(chosen) : text, separator.value);
       if (values.size === 0) throw invalid("the document has no keys");
       return [...values].map(([name, value]) => ({ key: prefix + name, text: value }));
     },

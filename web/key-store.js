@@ -25,8 +25,12 @@ export const foldersOf = (text) => [...text.matchAll(/[/:]/g)].map(({ index }) =
 
 export const folderOf = (key) => key.slice(0, Math.max(key.lastIndexOf("/"), key.lastIndexOf(":")) + 1);
 
-/** A typed prefix as a folder: `shop` would also cover `shopping/`. */
-export const asFolder = (text, delimiter = "/") => (/[/:]$/.test(text) ? text : text + delimiter);
+/** Whether a prefix ends with a letter or digit, as `lacks_separator` in vaylixctl decides. */
+export const lacksSeparator = (prefix) => /[\p{Alphabetic}\p{N}]$/u.test(prefix);
+
+/** A typed prefix with a separator: `shop` would also cover `shopping/`, and empty text would cover all keys. */
+export const asFolder = (text, delimiter = "/") =>
+  text === "" || lacksSeparator(text) ? text + delimiter : text;
 
 /** A key or a folder as it is shown below a prefix. */
 export const nameIn = (prefix, key) => visible(key.slice(folderOf(prefix).length) || key) || "(empty)";

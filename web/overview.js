@@ -231,7 +231,7 @@ export function overview(root) {
     "div",
     { class: "stack" },
     glance,
-    steps,
+    steps?.node,
     figures,
     cards,
     h("div", { class: "columns charts" }, requests.node, latency.node),
@@ -265,8 +265,7 @@ export function overview(root) {
         ...archive.troubles(),
       ]),
     );
-    if (steps)
-      steps.hidden = !status.ready || reports.length === 0 || reports.some((report) => report.keyCount > 0);
+    steps?.update(status.ready && reports.length > 0 && !reports.some((report) => report.keyCount > 0));
     redraw(figures, tiles(status, reports, known), archive.tiles());
     redraw(
       cards,

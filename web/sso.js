@@ -22,7 +22,7 @@ import { addRule, checkToken, RULE_COLUMNS, removeRule } from "./trust.js";
 
 const NEEDS = "the admin permission on *";
 const PAGE_SIZE = 100;
-const ISSUERS_EVERY_MS = 5000;
+const REFRESH_MS = 5000;
 
 function keyState({ fetchError, fetchedAtMs, keySource }) {
   if (fetchError) return ["Cannot fetch keys", "warn"];
@@ -187,8 +187,8 @@ export function sso(body, actions) {
   );
   const timer = setInterval(() => {
     if (!state.isConnected) clearInterval(timer);
-    else if (!document.hidden) void (sections.hidden ? load() : loadIssuers());
-  }, ISSUERS_EVERY_MS);
+    else if (!document.hidden) void (sections.hidden ? load() : refresh());
+  }, REFRESH_MS);
 
   async function loadIssuers() {
     try {
@@ -203,6 +203,11 @@ export function sso(body, actions) {
     }
     sections.hidden = issuers.length === 0;
     buttons.hidden = sections.hidden;
+  }
+
+  async function refresh() {
+    await loadIssuers();
+    if (!sections.hidden) await Promise.all([rules.refresh(), people.refresh()]);
   }
 
   async function load() {

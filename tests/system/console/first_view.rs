@@ -25,6 +25,11 @@ fn an_empty_server_offers_the_steps_that_the_user_may_take() {
     log_in(browser, ("writer", PASSWORD));
     browser.await_texts(steps, &["Add keys"]);
     node.set("app/key", b"1");
+    browser.reload();
+    browser.await_element("#first-steps-dismiss:not([hidden])");
+    browser.await_texts(steps, &["Add keys"]);
+    browser.await_text(".tiles", "Keys1");
+    browser.click("#first-steps-dismiss");
     browser.await_none(steps);
 }
 
@@ -36,7 +41,9 @@ fn the_audit_page_opens_on_changes_and_refusals() {
     let events = "td[data-label=Event]";
     node.user("reader", &[("read", "app/*")]);
     node.set("pool", b"5");
-    node.get("pool");
+    for _ in 0..1200 {
+        node.get("pool");
+    }
     let reader = http::basic("reader", PASSWORD);
     assert_eq!(http::exchange_json(node.admin, "GET", "/v1/keys/pool", Some(&reader), "").unwrap().0, 403);
     node.log_in();
@@ -47,6 +54,8 @@ fn the_audit_page_opens_on_changes_and_refusals() {
     let mut shown = browser.texts(events);
     shown.retain(|event| !event.starts_with("Rejected") || event.ends_with("pool"));
     assert_eq!(shown[..2], ["Rejected: Read pool", "Set pool"]);
+    let routine = node.call("POST", "/v1/audit/list", r#"{"filter":{"withoutRoutine":true}}"#);
+    assert!(routine["events"].as_array().unwrap().iter().any(|event| event["opcode"] == "GET"));
     browser.click("#audit-routine");
     browser.await_text("main tbody", "Logged out");
     browser.click("#audit-routine");

@@ -142,3 +142,30 @@ fn flag_get_adds_sentences_below_its_table() {
     assert!(shown.contains("on 0.0001 %, off 99.9999 %; default off"), "{shown}");
     assert!(shown.contains("Serve 0.0001 % on, 99.9999 % off."), "{shown}");
 }
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn shared_rules_and_a_single_condition_have_words() {
+    let node = SingleNode::logged_in(&[]);
+    let browser = &node.browser;
+    let share = |domain: &str| {
+        let rules =
+            json!({ "staff": { "ends_with": [{ "var": "email" }, domain] }, "unused": { "var": "x" } });
+        node.set("flags/$evaluators", rules.to_string().as_bytes());
+    };
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"flags/","flags":"shop"}"#);
+    share("@example.com");
+    let targeting = json!({ "if": [{ "$ref": "staff" }, "true", { ">=": [{ "var": "age" }, 18] }] });
+    let variants = json!({ "true": true, "false": false });
+    let flag = json!({ "state": "ENABLED", "variants": variants, "defaultVariant": "false", "targeting": targeting });
+    node.set("flags/pay", flag.to_string().as_bytes());
+
+    browser.route(PAGE);
+    browser.await_text("#flag-others", "serve true if age is at least 18, otherwise false");
+    browser.await_texts("#flag-shared :is(dt, dd)", &["staff", "email ends with @example.com"]);
+    check_every_appearance(browser, "shared rules");
+    share(MARKUP);
+    browser.await_text("#flag-shared", MARKUP);
+    browser.click("#flag-shared a");
+    browser.await_text("#key-value", "unused");
+}

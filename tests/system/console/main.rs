@@ -20,10 +20,12 @@ mod hostile;
 mod other_cluster;
 mod page_data;
 mod pages;
+mod prefixes;
 #[expect(dead_code, reason = "the tests of the control plane use the rest")]
 #[path = "../admin/identity/provider.rs"]
 mod provider;
 mod recovery;
+mod samples;
 mod slips;
 mod sso;
 mod timeline;

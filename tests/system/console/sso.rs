@@ -118,6 +118,13 @@ fn only_administrators_see_people_and_failing_issuers() {
     sign_on(&node, &provider);
     browser.route(TAB);
     browser.await_texts("#people td", &["ann@example.com", "admin"]);
+    // Another person's login appears without a reload.
+    let begun = node.call("POST", "/v1/login/begin", &json!({ "redirectUri": node.url() }).to_string());
+    let person = json!({ "sub": "bob", "email": "bob@example.com", "groups": ["ops"] });
+    let (code, _) = provider.authorize(begun["url"].as_str().unwrap(), &person);
+    let login = json!({ "code": code, "verifier": begun["verifier"], "redirectUri": node.url() });
+    node.call("POST", "/v1/login/finish", &login.to_string());
+    browser.await_text("#people", "bob@example.com");
     // A token with an unknown key makes the leader fetch the keys.
     provider.rotate();
     let token = provider.token(&json!({}));
