@@ -16,14 +16,14 @@ use vaylix_access::{
     Listener, network,
 };
 use vaylix_admin_proto::v1::ResponseHeader;
-use vaylix_http::{ClientCertificate, Forwarded, bearer_token};
+use vaylix_http::{Backlog, ClientCertificate, Forwarded, bearer_token};
 use vaylix_proto::Credential;
 
 use crate::conn_info::ConnInfo;
 use crate::cookie::{self, Reach, SessionCookies};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
-use crate::limits::{AUTHORIZATION_BYTES_MAX, REQUEST_TIME_MAX};
+use crate::limits::{AUTHORIZATION_BYTES_MAX, CONNECTION_WINDOW_BYTES, REQUEST_TIME_MAX};
 use crate::permits::PermitSlot;
 use crate::request_metrics::Protocol;
 use crate::stream_limits::StreamKind;
@@ -33,6 +33,7 @@ use crate::stream_limits::StreamKind;
 pub(crate) struct RequestAuth {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) connection: Connection,
+    pub(crate) backlog: Arc<Backlog>,
     pub(crate) request_id: Uuid,
     /// The span of the request; disabled if it is not traced.
     span: Span,
@@ -106,7 +107,7 @@ impl RequestAuth {
         protocol: Protocol,
         request: &Request<Body>,
     ) -> Self {
-        let ConnInfo { peer, id, is_encrypted, certificate, .. } = conn;
+        let ConnInfo { peer, id, backlog, is_encrypted, certificate, .. } = conn;
         let (method, headers) = (request.method(), request.headers());
         let is_https = is_encrypted || Forwarded::of(request).is_some_and(|forwarded| forwarded.is_https);
         let ids = if protocol == Protocol::Http { lifecycle.ids() } else { None };
@@ -126,6 +127,7 @@ impl RequestAuth {
         Self {
             lifecycle,
             connection: Listener::ControlPlane.connection(id, peer),
+            backlog,
             request_id,
             span,
             credentials,
@@ -143,6 +145,7 @@ impl RequestAuth {
         Self {
             lifecycle,
             connection: login.connection(),
+            backlog: Arc::new(Backlog::new(CONNECTION_WINDOW_BYTES)),
             request_id,
             span: Span::none(),
             credentials: Credentials::Forwarded(login),

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use vaylix_http::grpc;
 
 use crate::documents::Search;
-use crate::limits::{JSON_VALUES_MAX, LARGE_MESSAGE_BYTES, MESSAGE_TIME_MAX};
+use crate::limits::{JSON_VALUES_MAX, LARGE_MESSAGE_BYTES, MESSAGE_TIME_MAX, STREAM_WINDOW_BYTES};
 use crate::outgoing::Form;
 use crate::room::{Room, Taken, Use};
 use crate::status::{Code, Result, Status};
@@ -152,10 +152,18 @@ impl Incoming {
             return Err(too_large(self.bytes_max));
         }
         if self.buffer.len() > LARGE_MESSAGE_BYTES && self.permit.is_none() {
-            self.permit = self.room.for_message(Use::Request, self.bytes_max).await;
+            // Only large messages need the backlog. Boxing its futures keeps those of all other calls small.
+            Box::pin(self.reserve()).await?;
         }
         while !self.has_ended {
-            match self.body.frame().await.transpose().map_err(invalid)?.map(|frame| frame.into_data()) {
+            let frame = if self.permit.is_some() {
+                let connection = &self.room.connection;
+                Box::pin(connection.rooms.backlog.receive(connection.shared.client.peer, self.body.frame()))
+                    .await
+            } else {
+                self.body.frame().await
+            };
+            match frame.transpose().map_err(invalid)?.map(|frame| frame.into_data()) {
                 Some(Ok(data)) => {
                     self.room.shared.metrics.count_received(data.len());
                     self.buffer.extend_from_slice(&data);
@@ -166,6 +174,28 @@ impl Incoming {
             }
         }
         Ok(false)
+    }
+
+    /// Waits for room for the message that begins in the buffer.
+    async fn reserve(&mut self) -> Result<()> {
+        let len = self.announced_len().unwrap_or(usize::MAX).min(grpc::PREFIX_LEN + self.bytes_max);
+        let unread_bytes = len.saturating_sub(self.buffer.len()).min(STREAM_WINDOW_BYTES as usize);
+
+        let room = self.room.for_message(Use::Request, len);
+        let admitted = self.room.connection.rooms.backlog.wait(unread_bytes, room).await;
+        self.permit = admitted.ok_or(Status::TOO_MANY_REQUESTS)?;
+        Ok(())
+    }
+
+    /// The most bytes that the message in the buffer can have, according to its gRPC prefix or `Content-Length`.
+    fn announced_len(&self) -> Option<usize> {
+        match self.form {
+            Form::Grpc => grpc::message_len(self.buffer.first_chunk()?)?.checked_add(grpc::PREFIX_LEN),
+            Form::Json => {
+                let remaining = HttpBody::size_hint(&self.body).exact()?;
+                usize::try_from(remaining).ok()?.checked_add(self.buffer.len())
+            }
+        }
     }
 }
 

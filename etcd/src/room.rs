@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use vaylix_fairness::{Rooms, User};
+use vaylix_http::Backlog;
 
-use crate::limits::{LARGE_MESSAGE_BYTES, LONG_READS_MAX, SMALL_RESPONSE_BYTES};
+use crate::limits::{CONNECTION_WINDOW_BYTES, LARGE_MESSAGE_BYTES, LONG_READS_MAX, SMALL_RESPONSE_BYTES};
 use crate::listener::{Connection, Shared};
 
 /// What takes memory. A call takes room for its request, then for a long read, then for its response.
@@ -34,6 +35,8 @@ pub(crate) struct UserRooms {
 pub(crate) struct ConnectionRooms {
     messages: [Rooms; 3],
     long_reads: Rooms,
+    /// Calls that wait for room for their requests.
+    pub(crate) backlog: Backlog,
 }
 
 impl UserRooms {
@@ -44,7 +47,11 @@ impl UserRooms {
 
     pub(crate) fn for_connection(&self) -> ConnectionRooms {
         let messages = [self.bytes, self.bytes, self.bytes / 4].map(|bytes| Rooms::new(bytes as usize / 2));
-        ConnectionRooms { messages, long_reads: Rooms::new(LONG_READS_MAX) }
+        ConnectionRooms {
+            messages,
+            long_reads: Rooms::new(LONG_READS_MAX),
+            backlog: Backlog::new(CONNECTION_WINDOW_BYTES),
+        }
     }
 }
 

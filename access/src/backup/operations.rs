@@ -66,6 +66,8 @@ pub struct Upload {
     receiver: JoinSet<Result<Checked, ErrorReply>>,
     /// Takes the bytes of the document. Dropping the sender ends the document.
     pub chunks: mpsc::Sender<Vec<u8>>,
+    /// Completes when the limit on concurrent transfers admits the upload. Until then, nothing reads `chunks`.
+    pub admission: oneshot::Receiver<()>,
     /// The task asks here before it replaces the file, and does so if it gets an answer.
     question: oneshot::Receiver<oneshot::Sender<()>>,
     /// Whether the upload has begun with the right to transfer users.
@@ -77,7 +79,7 @@ impl Upload {
     /// Ends the document, and waits until it is checked and durable. It gets its name only if the caller still has
     /// the login and the rights with which the upload began.
     pub fn finish(self, caller: &mut Caller) -> CallFuture<'_, Checked> {
-        let Self { mut receiver, chunks, question, with_users, context } = self;
+        let Self { mut receiver, chunks, question, with_users, context, .. } = self;
         Box::pin(async move {
             let checked = async {
                 // Checked first too: a document cut off by a lost permission must not count as damaged.
@@ -301,14 +303,17 @@ impl Backups {
                 let (answer, answered) = oneshot::channel();
                 ask.send(answer).is_ok() && answered.blocking_recv().is_ok()
             };
+            let (admit, admission) = oneshot::channel();
             let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                // A short upload may have been received completely, and no longer listens.
+                _ = admit.send(());
                 check_replacement(dir, path, with_users, should_continue)?;
                 dir.receive(path, document, with_users, now_ms, should_continue, may_publish)
             };
             let mut receiver = JoinSet::new();
             receiver.spawn(async move { Ok(backups.with_file(&path, FileWork::Transfer, receive).await?) });
             caller.begin_stream();
-            Ok(Upload { chunks, receiver, question, with_users, context })
+            Ok(Upload { chunks, admission, receiver, question, with_users, context })
         })
     }
 

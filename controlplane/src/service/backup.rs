@@ -15,7 +15,7 @@ use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::{BODY_TIME_MAX, RESTORED_NAMES_LISTED_MAX, UPLOAD_STALL_MAX};
+use crate::limits::{BODY_TIME_MAX, RESTORED_NAMES_LISTED_MAX, STREAM_WINDOW_BYTES, UPLOAD_STALL_MAX};
 use crate::pagination::page;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Result<ListBackupsResponse> {
@@ -226,24 +226,40 @@ pub(crate) fn while_permitted<T>(
 }
 
 /// Starts an upload.
-pub(crate) async fn begin_upload(auth: RequestAuth, name: String) -> Result<(Caller, Upload)> {
+pub(crate) async fn begin_upload(auth: RequestAuth, name: String) -> Result<(Caller, UploadRequest)> {
     let path = path(name)?;
     let mut caller = auth.identify().await?;
     let upload = auth.access()?.backups.upload(&mut caller, path).await?;
-    Ok((caller, upload))
+    Ok((caller, UploadRequest { upload, auth }))
+}
+
+/// An upload that has begun, and the request that carries it.
+pub(crate) struct UploadRequest {
+    upload: Upload,
+    auth: RequestAuth,
 }
 
 /// Takes the chunks of an upload until they end, or until its client loses the login or the permission.
 pub(crate) async fn receive_upload<E: From<ApiError>>(
     mut caller: Caller,
-    upload: Upload,
+    UploadRequest { mut upload, auth }: UploadRequest,
     chunks: impl Stream<Item = Result<Vec<u8>, E>>,
 ) -> Result<UploadBackupResponse, E> {
     let pass_on = async {
         let mut chunks = pin!(chunks);
         loop {
-            let next = timeout(UPLOAD_STALL_MAX, chunks.try_next()).await;
+            let next =
+                timeout(UPLOAD_STALL_MAX, auth.backlog.receive(auth.connection.peer, chunks.try_next()))
+                    .await;
             let Some(chunk) = next.map_err(|_elapsed| ApiError::body_timed_out())?? else { break };
+
+            if upload.chunks.capacity() == 0 && !upload.admission.is_terminated() {
+                let admission = auth.backlog.wait(STREAM_WINDOW_BYTES as usize, &mut upload.admission).await;
+                if admission.is_none() {
+                    return Err(E::from(ApiError::busy()));
+                }
+            }
+
             // The receiver ends after an error, which `finish` returns.
             if !chunk.is_empty() && upload.chunks.send(chunk).await.is_err() {
                 break;
@@ -284,7 +300,8 @@ pub(crate) async fn upload(
     let upload =
         auth.access()?.backups.upload(&mut caller, path(first.name)?).await.map_err(ApiError::from)?;
     let later = messages.map(|message| message.map(|message| message.chunk));
-    receive_upload(caller, upload, tokio_stream::once(Ok(first.chunk)).chain(later)).await
+    receive_upload(caller, UploadRequest { upload, auth }, tokio_stream::once(Ok(first.chunk)).chain(later))
+        .await
 }
 
 fn path(name: String) -> Result<Text> {

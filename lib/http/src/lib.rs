@@ -3,9 +3,11 @@
 //!
 //! The listener limits connections, and a service tells it their users: see [`Place`]. Which requests count
 //! against which limit depends on the API, so a service applies [`ShareLimit`] and [`PendingBodies`] itself.
+//! A request that waits for a limit before its body has been read must wait in a [`Backlog`].
 
 mod activity;
 mod authority;
+mod backlog;
 mod bearer;
 mod client_certificate;
 mod connection;
@@ -24,6 +26,7 @@ mod share_limit;
 mod streams;
 mod write_timeout;
 
+pub use backlog::Backlog;
 pub use bearer::bearer_token;
 pub use client_certificate::ClientCertificate;
 pub use limits::Limits;

@@ -87,6 +87,11 @@ pub(crate) const REST_BYTES_MAX: usize = 4 << 20;
 pub(crate) const REST_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) const RESTS_MAX: usize = 16_384;
 
+/// A connection has stalled when this many consecutive checks find that no admitted request has received data. With
+/// a single long check, a pause of the server's own process would look like a stall.
+pub(crate) const STALL_CHECKS: u32 = 4;
+pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// A connection is closed so long before the certificate of its client expires. Its requests then finish in
 /// time, and none is refused.
 pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_secs(3);

@@ -1,12 +1,14 @@
 //! Backups through the control plane.
 
 use serde_json::json;
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tonic::Code;
 use tonic_types::StatusExt as _;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Server, http};
 
@@ -146,5 +148,41 @@ fn invalid_backups_and_paths_are_rejected() {
         let refused = client.download_backup(by_admin(missing)).await.unwrap_err();
         assert_ne!(refused.code(), Code::Unknown, "{refused}");
         assert!(refused.get_details_error_info().is_some_and(|info| !info.reason.is_empty()), "{refused}");
+    });
+}
+
+/// Four uploads run at once, and two waiting ones can fill the connection's window.
+#[test]
+fn waiting_uploads_do_not_block_the_running_ones_of_their_connection() {
+    let (server, value) = server_with_keys();
+    let mut connection = Connection::login(server.address()).unwrap();
+    for number in 0..40 {
+        connection.call(&set_command(&format!("more/{number}"), value.clone())).unwrap().unwrap();
+    }
+    assert_eq!(call(&server, "POST", "/v1/backups", r#"{"name":"one.json"}"#).0, 200);
+    let authorization = http::basic(ADMIN.0, ADMIN.1);
+    let headers = [("authorization", authorization.as_str())];
+    let address = admin_address(&server);
+    let document = http::request(address, "GET", "/v1/backups/one.json/content", &headers, b"").unwrap().body;
+
+    run(async {
+        let client = BackupServiceClient::new(channel(address).await);
+        let mut uploads = JoinSet::new();
+        for number in 0..8 {
+            let message =
+                |chunk: &[u8]| UploadBackupRequest { name: format!("{number}.json"), chunk: chunk.to_vec() };
+            let messages: Vec<_> = document.chunks(60_000).map(message).collect();
+            let mut client = client.clone();
+            uploads.spawn(async move { client.upload_backup(by_admin(tokio_stream::iter(messages))).await });
+        }
+        let results = tokio::time::timeout(TIMEOUT, uploads.join_all()).await.expect("the connection hangs");
+
+        for status in results.iter().filter_map(|result| result.as_ref().err()) {
+            assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        }
+        let succeeded = results.iter().flatten().count();
+        assert!(succeeded >= 5, "{results:?}");
+        let (_, listed) = call(&server, "GET", "/v1/backups", "");
+        assert_eq!(listed["backups"].as_array().unwrap().len(), 1 + succeeded, "{listed}");
     });
 }

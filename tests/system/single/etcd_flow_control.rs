@@ -1,15 +1,18 @@
-//! HTTP/2 flow control on the etcd listener. The tests write their own frames, because tonic merges small messages.
+//! HTTP/2 flow control on the etcd listener. Most tests write their own frames, because tonic merges small messages.
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
 use prost::Message;
+use tokio::task::JoinSet;
+use tonic::{Code, Request};
+use vaylix_etcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use vaylix_etcd_proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
+    Compare, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
-use vaylix_testkit::Server;
 use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::{Server, grpc};
 
 use crate::etcd_limits::{grant, start};
 
@@ -174,4 +177,46 @@ fn a_call_without_a_login_keeps_no_surplus_data_in_memory() {
         call.send(&[0; FRAME_BYTES_MAX]);
     }
     call.receive::<()>(1);
+}
+
+/// Sends `count` requests of 600 kB at once on one connection, which has room for 55 of them. Returns how many
+/// succeed. They write nothing, so the memory limit refuses none.
+async fn burst(count: usize) -> usize {
+    let (_server, address) = start(&["--memory-limit-bytes", "512MiB"]);
+    let channel = grpc::channel(address).await;
+    let compare = Compare {
+        key: "k".into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(TargetUnion::Value(vec![0; 600_000].into())),
+        ..Compare::default()
+    };
+
+    let mut calls = JoinSet::new();
+    for _ in 0..count {
+        let channel = channel.clone();
+        let request = Request::new(TxnRequest { compare: vec![compare.clone()], ..TxnRequest::default() });
+        calls.spawn(
+            async move { grpc::unary::<TxnResponse>(&channel, "/etcdserverpb.KV/Txn", request).await },
+        );
+    }
+    let results = tokio::time::timeout(TIMEOUT, calls.join_all()).await.expect("the connection hangs");
+
+    for status in results.iter().filter_map(|result| result.as_ref().err()) {
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::ResourceExhausted, "etcdserver: too many requests")
+        );
+    }
+    results.iter().flatten().count()
+}
+
+#[tokio::test]
+async fn large_requests_that_fit_into_memory_and_window_all_succeed() {
+    assert_eq!(burst(125).await, 125);
+}
+
+#[tokio::test]
+async fn excess_large_requests_are_refused_without_blocking_the_others() {
+    let succeeded = burst(400).await;
+    assert!(succeeded >= 125, "{succeeded}");
 }
