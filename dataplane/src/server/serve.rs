@@ -128,7 +128,7 @@ impl ConnectionContext<'_> {
                 Some(Err((error, mut stream))) => {
                     // The alert that says why must not be overtaken by a reset.
                     close(&mut stream, true).await;
-                    error.to_string()
+                    vaylix_tls::accept_error(&error)
                 }
                 None => "timed out".to_owned(),
             }

@@ -106,7 +106,7 @@ pub(crate) async fn serve_connection<S: Service>(
         }
         // A client that was held may have given up. It has done nothing wrong, and connects again.
         _ if was_held => {}
-        Ok(Err(error)) => service.report(Failure::Handshake(peer, &error)),
+        Ok(Err(error)) => service.report(Failure::Handshake(peer, &vaylix_tls::accept_error(&error))),
         Err(_elapsed) => service.report(Failure::Handshake(peer, &"not finished in time")),
     }
 }

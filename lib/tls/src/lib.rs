@@ -15,6 +15,7 @@
 //! | `named_authorities` | a client of Kubernetes or of an identity provider |
 //! | `user` | which user the certificate of a client stands for |
 //! | `error` | why files cannot be used |
+//! | `accept_error` | why a client's handshake failed |
 //!
 //! Certificate, key and client authorities belong together: they are read together, checked together and come into
 //! force together, or not at all. Code that accepts or opens connections holds a [`SharedTlsConfig`] and takes the current
@@ -32,6 +33,7 @@
 //! a symbolic link two directories up, and network file systems report nothing. Changed contents are tried when they
 //! have been the same twice, so that files which are replaced one after another are read when all of them are there.
 
+mod accept_error;
 mod automatic;
 mod certificate;
 mod client;
@@ -46,6 +48,7 @@ mod reloader;
 mod source;
 mod user;
 
+pub use accept_error::accept_error;
 pub use automatic::{Automatic, is_host_name};
 pub use certificate::{Certificate, fingerprint, host_names, not_after_ms};
 pub use client::{ClientFiles, certificates_in, clean_certificates};

@@ -1,0 +1,62 @@
+//! Why a listener's TLS handshake failed, for the server's log.
+
+use std::io;
+
+use rustls::CertificateError;
+
+/// Describes the error of an incoming handshake. rustls reports some unusable client certificates only by an
+/// internal name.
+#[must_use]
+pub fn accept_error(error: &io::Error) -> String {
+    let text = error.to_string();
+    let Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))) = crate::library_error(error)
+    else {
+        return text;
+    };
+
+    let problem = if text.contains("UnsupportedCertVersion") {
+        "uses the obsolete X.509 version 1: reissue it with an extension such as extendedKeyUsage=clientAuth \
+         (`openssl x509 -req -extfile FILE`)"
+    } else if text.contains("CaUsedAsEndEntity") {
+        "is a CA certificate: issue a separate certificate for the client"
+    } else {
+        return text;
+    };
+    format!("the client certificate {problem}")
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    use rustls::RootCertStore;
+    use rustls::pki_types::UnixTime;
+    use rustls::server::WebPkiClientVerifier;
+
+    use super::*;
+    use crate::config::provider;
+
+    /// The DER encoding of the field for X.509 version 3.
+    const VERSION_3: [u8; 5] = [0xa0, 3, 2, 1, 2];
+
+    #[test]
+    fn unusable_client_certificates_are_explained() {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.der().clone()).unwrap();
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider()).build().unwrap();
+
+        let mut version_1 = authority.der().to_vec();
+        let at = version_1.windows(VERSION_3.len()).position(|field| field == VERSION_3).unwrap();
+        version_1[at + VERSION_3.len() - 1] = 0;
+
+        for (der, expected) in
+            [(version_1, "X.509 version 1"), (authority.der().to_vec(), "is a CA certificate")]
+        {
+            let error = verifier.verify_client_cert(&der.into(), &[], UnixTime::now()).unwrap_err();
+            let message = accept_error(&io::Error::other(error));
+            assert!(message.contains(expected), "{message}");
+        }
+    }
+}
