@@ -67,7 +67,7 @@ pub use self::core::request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
 pub use self::core::request::caller::{CallError, CallFuture, Caller, ErrorDetail};
-pub use self::core::request::listener::{Connection, Listener, SharedConnection};
+pub use self::core::request::listener::{Connection, Listener, SharedConnection, claim_of};
 pub use self::core::request::{AuditedResponse, ClientContext, RequestContext};
 pub use self::core::server_info::ServerInfo;
 pub use self::core::settings::{Administrator, Authentication, Limits, Settings};

@@ -19,7 +19,7 @@ use tower::ServiceExt as _;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use uuid::Uuid;
-use vaylix_access::network;
+use vaylix_access::{claim_of, network};
 use vaylix_fairness::User;
 use vaylix_http::{Forwarded, PendingBodies, Permit, ShareLimit};
 use vaylix_telemetry::Trace;
@@ -150,7 +150,7 @@ impl Middleware {
         let time_max = time_max(&request, route.time_max);
         let peer = network(auth.connection.peer.ip());
         let login = if audience == Audience::Users { auth.known_login() } else { None };
-        let sender = login.as_ref().map_or(User::at(peer), |login| login.claim().user);
+        let sender = login.as_ref().map_or(User::at(peer), |login| claim_of(login).user);
         vaylix_fairness::work_for(sender);
         let pending_bodies =
             if login.is_some() { &self.authenticated_bodies } else { &self.unauthenticated_bodies };

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use vaylix_access::{Identity, errors};
+use vaylix_access::{Identity, claim_of, errors};
 use vaylix_fairness::User;
 use vaylix_http::{Exhausted, NoPlace, Permit, Place, ShareLimit};
 
@@ -82,7 +82,7 @@ impl PermitSlot {
 
     /// Counts the request and its connection for a user, unless that was done before.
     pub(crate) fn acquire_for_user(&self, identity: &Identity) -> Result<()> {
-        let claim = identity.claim();
+        let claim = claim_of(identity);
         self.place.claim(claim).map_err(|NoPlace(places)| {
             errors::busy(format_args!(
                 "the control plane allows {places} connections, and this user has used up its share"

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use tokio::sync::SemaphorePermit;
 use tracing::Span;
 use vaylix_access::etcd::{Answer, Listing, Range, Txn};
-use vaylix_access::{Caller, ClientContext, Gateway};
+use vaylix_access::{Caller, ClientContext, Gateway, claim_of};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_fairness::User;
 use vaylix_http::{ClientCertificate, Forwarded, NoPlace, bearer_token};
@@ -174,7 +174,7 @@ impl Request {
 
     /// Counts the connection for the user of this request, and returns that user.
     pub(crate) fn claim_connection(&self) -> Result<User> {
-        let claim = self.caller.client().identity().ok_or(Status::NO_USER)?.claim();
+        let claim = claim_of(self.caller.client().identity().ok_or(Status::NO_USER)?);
         self.origin.connection.place.claim(claim).map_err(|NoPlace(places)| {
             // With this code, clients try another node.
             let reason =

@@ -10,7 +10,7 @@ use http::header::AUTHORIZATION;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
 use vaylix_access::errors::{busy, invalid};
-use vaylix_access::{Caller, ClientContext, errors};
+use vaylix_access::{Caller, ClientContext, claim_of, errors};
 use vaylix_http::{Permit, ShareLimit, bearer_token};
 use vaylix_proto::{Code, Credential, ErrorReply, Text};
 
@@ -40,7 +40,7 @@ pub(crate) fn permit(
 impl Connection {
     /// Counts the connection for the user of a client.
     pub(crate) fn claim(&self, client: &ClientContext) -> Result<(), ErrorReply> {
-        let claim = client.identity().ok_or_else(errors::login_required)?.claim();
+        let claim = claim_of(client.identity().ok_or_else(errors::login_required)?);
         self.place.claim(claim).map_err(|_| busy("too many connections; see --flags-max-connections"))
     }
 }

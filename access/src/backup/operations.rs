@@ -342,7 +342,7 @@ fn plan_users(caller: &Caller, access: &Access) -> Result<AccessChanges, ErrorRe
 /// Whether the caller may transfer backups with users. With their hashes it could guess passwords, and
 /// with a forged backup become an administrator.
 fn may_transfer_users(caller: &mut Caller) -> Result<bool, ErrorReply> {
-    caller.client.renew(&*caller.gateway.policy()?);
+    caller.gateway.revalidate(&*caller.gateway.policy()?, &mut caller.client);
     Ok(caller.client.identity().is_some_and(|own| own.is_admin()))
 }
 

@@ -42,7 +42,7 @@ enum Failure {
 
 impl Etcd {
     pub(crate) async fn forward_call(&self, caller: &mut Caller, call: &LeaderCall) -> Outcome {
-        caller.client.renew(&*self.gateway.policy()?);
+        self.gateway.revalidate(&*self.gateway.policy()?, &mut caller.client);
         let login = self.gateway.forwarded_login(&caller.client)?.ok_or_else(errors::login_required)?;
         let message = caller.client.message.as_deref().map(str::to_owned);
         self.ask_leader(&Request::Call { login, id: caller.request_id, call: Cow::Borrowed(call), message })

@@ -76,7 +76,7 @@ pub fn list(
         let listed = async {
             let mut locks: Vec<LockView> = read_leases(&caller.gateway, read).await?;
             // The state that the read waited for may have revoked a permission.
-            caller.client.renew(&*caller.gateway.policy()?);
+            caller.gateway.revalidate(&*caller.gateway.policy()?, &mut caller.client);
             let rights = caller.logged_in()?.rights();
             for lock in &mut locks {
                 lock.value.take_if(|_| !rights.allow_key(Permission::Read.into(), &lock.key));

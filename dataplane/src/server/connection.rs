@@ -31,8 +31,8 @@ use tokio::time::{Sleep, timeout};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::{
-    AuditedResponse, AuthorizedRequest, BoxFuture, ForwardedRequests, Gateway, Identity, Login, MemoryLevel,
-    Metric, PREFETCH_KEYS_MAX, RequestContext, Watches, errors,
+    AuditedResponse, AuthorizedRequest, BoxFuture, ForwardedRequests, Gateway, Login, MemoryLevel, Metric,
+    PREFETCH_KEYS_MAX, RequestContext, Watches, claim_of, errors,
 };
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
@@ -166,7 +166,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let forwards = capabilities.contains(Capabilities::FORWARDING);
         let mut session = Session::new(&server, slot.id().0, peer, now, answer_bytes_max, forwards);
         // A server without logins has no guests, so the claim succeeds.
-        let is_refused = session.client().identity().is_some_and(|login| slot.claim(login.claim()).is_err());
+        let is_refused =
+            session.client().identity().is_some_and(|login| slot.claim(claim_of(login)).is_err());
         if capabilities.contains(Capabilities::LINEARIZABLE_FOLLOWER_READS) {
             session.client().set_linearizable_reads();
         }
@@ -654,7 +655,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let login = self.server.gateway.login(self.session.client(), login);
         let mut answer = flush_while(self.stream, self.replies.outbox(), login).await;
         self.session.on_login();
-        let claim = self.session.client().identity().map(Identity::claim);
+        let claim = self.session.client().identity().map(claim_of);
         if let Some(Err(Full)) = claim.map(|claim| self.slot.claim(claim)) {
             let sessions_max = self.server.settings.sessions_max;
             // Clients try again after this code. They give up after `SRV-013` in the answer to a login.

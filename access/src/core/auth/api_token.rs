@@ -23,7 +23,7 @@ use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
 use crate::core::{
-    AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, RequestContext, errors,
+    AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, Policy, RequestContext, errors,
 };
 
 /// The id and the text of a new token.
@@ -141,6 +141,12 @@ impl Gateway {
                 identity.expires_at_ms().is_some_and(|at| at <= self.now_ms())
             }
         }
+    }
+
+    /// Updates a client's identity to these rules, or removes it if the login has ended.
+    pub(crate) fn revalidate(&self, policy: &Policy, client: &mut ClientContext) {
+        client.renew(policy);
+        self.apply_expiry(client);
     }
 
     /// Removes the identity of a client whose API token has expired.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vaylix_engine::state::ScanCursors;
-use vaylix_fairness::{Claim, User};
 use vaylix_proto::{Permission, Text};
 
 use super::jwt::JwtProof;
@@ -78,13 +77,6 @@ impl Identity {
     #[must_use]
     pub fn user(&self) -> &Text {
         &self.0.login.user
-    }
-
-    /// What this login may claim of a listener's connections.
-    #[must_use]
-    pub fn claim(&self) -> Claim {
-        let is_administrator = self.is_admin();
-        Claim { user: User::named(self.user()), is_administrator }
     }
 
     /// Whether both are logins of one user. A user who was dropped and created again is a different one.

@@ -146,7 +146,7 @@ impl Gateway {
             let leader = self.forward_target().await.filter(|leader| leader.takes_commands())?;
             client.apply_revocation();
             // A login that has ended must not reach the leader as one of the present user and password.
-            client.renew(&*self.policy().ok()?);
+            self.revalidate(&*self.policy().ok()?, client);
             let request = WireRequest {
                 login: self.forwarded_login(client).ok()??,
                 commands: commands.iter().map(WireCommand::of).collect::<Option<_>>()?,

@@ -281,8 +281,7 @@ impl Gateway {
         operation: &Operation,
     ) -> Result<(), ErrorReply> {
         let policy = self.policy()?;
-        client.renew(&policy);
-        self.apply_expiry(client);
+        self.revalidate(&policy, client);
         client.check_not_terminated()?;
         let Some(identity) = client.identity() else {
             self.counters().increment(Metric::LoginsFailed);

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use vaylix_fairness::Bucket;
+use vaylix_fairness::{Bucket, Claim, User};
 
-use crate::core::Gateway;
+use crate::core::{Gateway, Identity};
 
 /// A listener of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,4 +77,10 @@ impl SharedConnection {
     pub fn count_request(&self) -> bool {
         self.rate.lock().take(Instant::now())
     }
+}
+
+/// What a login may claim of a listener's connections.
+#[must_use]
+pub fn claim_of(login: &Identity) -> Claim {
+    Claim { user: User::named(login.user()), is_administrator: login.is_admin() }
 }
