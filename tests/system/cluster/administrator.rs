@@ -9,6 +9,7 @@ use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{Server, ctl, etcd, scratch};
 
 use crate::support::{Cluster, until};
+use crate::upstream::await_log;
 
 /// A user and a password.
 type Login<'a> = (&'a str, &'a str);
@@ -117,4 +118,49 @@ fn a_rolling_restart_removes_the_previous_password_on_every_node() {
         until("the new administrator", || (accepts(server, OPS) == [true; 3]).then_some(()));
         assert_eq!(accepts(server, DEFAULT_LOGIN), [false; 3]);
     }
+}
+
+#[test]
+fn correcting_a_mistyped_user_restores_the_administrator() {
+    let flags =
+        ["--etcd-port", "0", "--auth-failure-limit", "100000", "--user", "vaylix", "--password", "vaylix"];
+    let mut cluster = Cluster::start(3, &flags);
+    let (leader, followers) = cluster.roles();
+    let changed = followers[0];
+    let restart_as = |cluster: &mut Cluster, user| {
+        cluster.nodes[changed].stop();
+        cluster.nodes[changed].replace_flag("--user", user);
+        cluster.nodes[changed].start();
+    };
+    cluster.set("k", b"v");
+    cluster.expect_everywhere("k", b"v");
+
+    restart_as(&mut cluster, "vaylxi");
+    let transfer = format!("leader transfer {}", cluster.nodes[changed].name);
+    await_log(cluster.server(changed).unwrap(), &transfer);
+    assert_eq!(accepts(cluster.server(changed).unwrap(), DEFAULT_LOGIN), [true; 3], "the mistake waits");
+
+    let record = cluster.data_dir(changed).join("administrator.bin");
+    let original = std::fs::read(&record).unwrap();
+    until("the mistake takes effect", || {
+        ctl::run(cluster.server(leader)?, &format!("{transfer} --yes"));
+        (std::fs::read(&record).ok()? != original).then_some(())
+    });
+    assert_eq!(accepts(cluster.server(changed).unwrap(), DEFAULT_LOGIN), [false; 3]);
+
+    restart_as(&mut cluster, "vaylix");
+    for node in 0..3 {
+        let server = cluster.server(node).unwrap();
+        until("the restored password", || (accepts(server, DEFAULT_LOGIN) == [true; 3]).then_some(()));
+    }
+}
+
+#[test]
+fn a_start_without_credentials_names_the_administrator_that_replaced_the_default() {
+    let dir = scratch::directory().unwrap();
+    let mut server = restart(Server::start_in(dir.path(), &[]).unwrap(), OPS);
+    assert!(server.stop("TERM").unwrap().success());
+
+    let server = Server::start_in(dir.path(), &[]).unwrap();
+    assert_logged(&server, "an earlier start configured the administrator ops");
 }

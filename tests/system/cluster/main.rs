@@ -5,6 +5,7 @@
 
 mod administrator;
 mod archive;
+mod bootstrap_delay;
 mod coordination;
 mod current_reads;
 mod disks;
@@ -19,6 +20,7 @@ mod forwarding;
 mod healing;
 mod hosts;
 mod membership;
+mod outdated_seed;
 mod programming;
 mod readiness;
 mod setup;

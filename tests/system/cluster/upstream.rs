@@ -9,7 +9,7 @@ use vaylix_testkit::{Server, ctl, scratch};
 
 use crate::support::{free_port, until};
 
-const SECRET: &str = "VAYLIX_CLUSTER_SECRET=3f9a61c07be2d845a0c1e7b2946d58f3";
+pub(crate) const SECRET: &str = "VAYLIX_CLUSTER_SECRET=3f9a61c07be2d845a0c1e7b2946d58f3";
 
 /// A cluster of one node, in which `k` is `first`.
 fn leader(address: SocketAddr) -> Server {
@@ -31,21 +31,21 @@ fn leader(address: SocketAddr) -> Server {
     server
 }
 
-fn follower(parent: &Path, name: &str, upstream: impl ToString) -> Server {
+pub(crate) fn follower(parent: &Path, name: &str, upstream: impl ToString) -> Server {
     let upstream = upstream.to_string();
     let flags =
         [SECRET, "--replication-role", "follower", "--node-id", name, "--replication-upstream", &upstream];
     Server::start_in(&parent.join(name), &flags).unwrap()
 }
 
-fn await_value(server: &Server, value: &str) {
+pub(crate) fn await_value(server: &Server, value: &str) {
     until(value, || {
         let reply = Connection::login(server.address()).ok()?.call(&Command::Get { key: "k".into() }).ok()?;
         matches!(reply, Ok(Reply::Value(found)) if found == value).then_some(())
     });
 }
 
-fn await_log(server: &Server, text: &str) {
+pub(crate) fn await_log(server: &Server, text: &str) {
     if !server.startup_log().iter().any(|line| line.contains(text)) {
         until(text, || server.take_log().into_iter().find(|line| line.contains(text)));
     }

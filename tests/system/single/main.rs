@@ -42,6 +42,7 @@ mod quotas;
 mod readme;
 mod recovery;
 mod reference;
+mod repeated_procedures;
 mod secrets;
 mod seeds;
 mod settings;
