@@ -31,7 +31,7 @@
 //! | Calls of the etcd API are linearizable with native ones, and its watches keep their nine guarantees | [`etcd`] |
 //! | A lock stays with its holder, and a late holder writes nothing | [`locks`] |
 //! | A lease ends neither before its TTL nor later than documented | [`locks`], judged by [`lease_times`] |
-//! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`] |
+//! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`], [`previous_release`] |
 //! | Distant nodes with a full window lose nothing while rights, members and leaders change | [`window`] |
 //! | Five nodes report unknown outcomes after the loss of three | [`members`]`::five_nodes_…` |
 //!
@@ -62,6 +62,7 @@ mod locks;
 mod long;
 mod members;
 mod planned;
+mod previous_release;
 mod retries;
 mod revisions;
 mod single_node;

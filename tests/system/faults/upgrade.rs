@@ -16,7 +16,7 @@ const EARLIER_PROGRAMS: &str = "VAYLIX_EARLIER_PROGRAMS";
 
 impl Trial {
     /// Kills a node and starts another release in its place, or this one.
-    fn replace(&mut self, node: usize, program: Option<&PathBuf>) {
+    pub(crate) fn replace(&mut self, node: usize, program: Option<&PathBuf>) {
         self.interrupt(|cluster| {
             cluster.kill(node).unwrap();
             cluster.use_program(node, program.map(PathBuf::as_path));
@@ -26,7 +26,7 @@ impl Trial {
     }
 
     /// A request to the control plane of a node of this release, as soon as one accepts it. Followers forward changes.
-    fn upgrade(&self, method: &str, body: &[u8]) -> Value {
+    pub(crate) fn upgrade(&self, method: &str, body: &[u8]) -> Value {
         let login = http::basic("vaylix", "vaylix");
         let headers = [("authorization", &*login), ("content-type", "application/json")];
         let ask = |node| {

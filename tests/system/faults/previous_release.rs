@@ -1,0 +1,103 @@
+//! The previous release shares a cluster with this one, and its tools work with this server.
+
+use std::path::{Path, PathBuf};
+
+use vaylix_testkit::cluster::steady::Cluster;
+use vaylix_testkit::outcome::outcome;
+use vaylix_testkit::process::isolated;
+use vaylix_testkit::server::PROGRAM;
+use vaylix_testkit::{ctl, scratch};
+
+use crate::trial::{STABLE_ELECTIONS, TIMEOUT, Trial};
+
+/// Names the directory with the binaries of the previous release.
+const PROGRAMS: &str = "VAYLIX_LAST_RELEASE";
+
+/// Shell commands, each with its exit status and a part of its output.
+const SCRIPT: &[(&str, i32, &str)] = &[
+    ("vaylix-client set city paris", 0, "OK"),
+    ("vaylixctl key get city", 0, "paris"),
+    ("vaylix-client mget city missing", 0, "paris, (nil)"),
+    ("vaylix-client lock jobs/report --ttl 60s -- sh -c 'vaylixctl lock list; exit 7'", 7, "jobs/report"),
+    ("vaylixctl prefix set shop/", 0, "shop/"),
+    ("vaylixctl key apply examples/shop/config.yaml --prefix shop/ --yes", 0, "db/pool"),
+    ("vaylix-client run --prefix shop/ -- env", 0, "DB_POOL=10"),
+    ("vaylixctl key export --prefix shop/ --to shop.yaml --skip-secrets && cat shop.yaml", 0, "pool"),
+    ("vaylix-client incr shop/db/pool", 0, "11"),
+    ("vaylixctl key diff shop.yaml --prefix shop/", 1, "11 -> 10"),
+    ("vaylixctl key history shop/db/pool", 0, "10 -> 11"),
+    ("vaylixctl prefix set flags/shop/ --flags shop", 0, "flags/shop/"),
+    ("vaylixctl flag create checkout && vaylixctl flag on checkout", 0, "checkout"),
+    ("vaylixctl flag eval checkout --json", 0, r#""valueJson": "true""#),
+    ("vaylixctl app create shop --read shop/ >url && vaylixctl token list shop", 0, "shop"),
+    ("unset VAYLIX_PASSWORD; VAYLIX_URL=$(cat url) vaylix-client get shop/db/pool", 0, "11"),
+    ("unset VAYLIX_PASSWORD; VAYLIX_URL=$(cat url) vaylix-client get city", 1, "SRV-017"),
+    ("vaylixctl audit list --of-user shop --json", 0, "SRV-017"),
+    ("vaylixctl backup save all.json && vaylix-client set city rome", 0, "OK"),
+    ("vaylixctl backup restore --file all.json --yes && vaylix-client get city", 0, "paris"),
+    ("vaylixctl status", 0, env!("CARGO_PKG_VERSION")),
+    ("vaylixctl members", 0, "n3"),
+];
+
+fn programs() -> PathBuf {
+    std::path::absolute(std::env::var_os(PROGRAMS).expect(PROGRAMS)).unwrap()
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn a_rolling_upgrade_with_a_downgrade_loses_no_write() {
+    let previous = programs().join("vaylix");
+    let mut trial = Trial::start_each("upgrade from the previous release", 3, &|_| {
+        let program = format!("{PROGRAM}{}", previous.display());
+        STABLE_ELECTIONS.map(str::to_owned).into_iter().chain([program]).collect()
+    });
+
+    // Each release leads while it is the minority, so it needs the votes and acknowledgements of the other.
+    trial.replace(0, None);
+    lead(&trial, 0);
+    trial.replace(1, None);
+    lead(&trial, 2);
+
+    // The previous release opens the files that this one wrote as the leader.
+    trial.replace(0, Some(&previous));
+    trial.replace(0, None);
+    trial.replace(2, None);
+
+    let finalized = trial.upgrade("POST", b"{}");
+    assert_eq!(finalized["featureLevel"], finalized["nextFeatureLevel"], "{finalized}");
+    trial.wait_until_recovered();
+    trial.finish_and_check();
+}
+
+fn lead(trial: &Trial, node: usize) {
+    trial.cluster.promote(node, TIMEOUT).unwrap();
+    trial.wait_until_recovered();
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn its_tools_work_through_a_follower_of_this_release() {
+    let cluster = Cluster::start(3, &STABLE_ELECTIONS);
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    let (leader, followers) = cluster.roles();
+    // The tools try the follower first. Restores and data plane writes continue at the leader.
+    let servers = [followers[0], leader].map(|node| cluster.server(node).unwrap());
+
+    let home = scratch::directory().unwrap();
+    let examples = Path::new(vaylix_testkit::workspace::ROOT).join("examples");
+    std::os::unix::fs::symlink(examples, home.path().join("examples")).unwrap();
+    let variables = [
+        ("PATH", format!("{}:/usr/bin:/bin", programs().display())),
+        ("VAYLIXCTL_ENDPOINTS", servers.map(ctl::admin_address).join(",")),
+        ("VAYLIX_URL", format!("vaylix://{},{}", servers[0].address(), servers[1].address())),
+        ("VAYLIX_PASSWORD", "vaylix".to_owned()),
+    ];
+
+    for &(line, status, expected) in SCRIPT {
+        let mut shell = isolated("sh");
+        shell.args(["-c", line]).envs(variables.clone()).current_dir(home.path());
+        let result = outcome(shell);
+        assert_eq!(result.status, status, "{line}: {result:?}");
+        assert!(result.stdout.contains(expected) || result.stderr.contains(expected), "{line}: {result:?}");
+    }
+}
