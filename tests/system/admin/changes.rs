@@ -6,7 +6,7 @@ use vaylix_testkit::Server;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
 
-use crate::support::{call, caught_up_leader, stable_cluster};
+use crate::support::{call, caught_up_leader, cluster_without_failover};
 use crate::tokens::{body_of, by_token, change, create_application};
 
 const VALUE: &str = "a value that no audit log has";
@@ -22,7 +22,7 @@ fn changes(server: &Server, key: &str) -> Vec<(String, Value)> {
 
 #[test]
 fn the_leader_names_the_keys_of_changes_through_any_control_plane() {
-    let cluster = stable_cluster();
+    let cluster = cluster_without_failover();
     let at = caught_up_leader(&cluster);
     let [leader, follower] = [at, (at + 1) % 3].map(|node| cluster.server(node).unwrap());
     let (id, token) = create_application(leader, "shop", &[("read", "*"), ("write", "k*")]);

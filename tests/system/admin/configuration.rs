@@ -8,7 +8,9 @@ use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set, set_command};
 use vaylix_testkit::{Server, wait};
 
-use crate::support::{ADMIN, admin_address, call, call_as, caught_up_leader, log_in, stable_cluster};
+use crate::support::{
+    ADMIN, admin_address, call, call_as, caught_up_leader, cluster_without_failover, log_in,
+};
 use crate::tokens::{body_of, by_token, change, create_application};
 
 fn managed(flags: &[&str]) -> Server {
@@ -91,7 +93,7 @@ fn a_plan_is_executed_as_it_was_seen_or_not_at_all() {
 
 #[test]
 fn ten_thousand_keys_take_one_revision_through_a_follower_and_a_watcher_sees_them_together() {
-    let cluster = stable_cluster();
+    let cluster = cluster_without_failover();
     let follower = cluster.server((caught_up_leader(&cluster) + 1) % 3).unwrap();
     let authorization = log_in(follower, ADMIN);
     let path = "/v1/watch?pattern=big/*&keysOnly";
@@ -120,7 +122,7 @@ fn ten_thousand_keys_take_one_revision_through_a_follower_and_a_watcher_sees_the
 
 #[test]
 fn every_listener_records_its_author_also_through_a_follower() {
-    let cluster = stable_cluster();
+    let cluster = cluster_without_failover();
     let leader = caught_up_leader(&cluster);
     let follower = cluster.server((leader + 1) % 3).unwrap();
     change(follower, "POST", "/v1/prefixes", json!({ "prefix": "shop/" }));

@@ -6,13 +6,12 @@ use std::sync::{Mutex, OnceLock};
 use serde_json::{Value, json};
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Server, http, wait};
+use vaylix_testkit::{Cluster, Server, ctl, http, wait};
 
-use crate::support::{
-    SetOnDrop, admin_address, call, call_as, call_with, caught_up_leader, log_in, stable_cluster,
-};
+use crate::support::{SetOnDrop, admin_address, call, call_as, call_with, cluster_without_failover, log_in};
 
 pub(crate) const PASSWORD: &str = "correct horse 7 battery";
 
@@ -86,27 +85,66 @@ impl Open {
     }
 }
 
+/// The errors that a change of leader can cause. A rejected token is not among them.
+const ELECTION_ERRORS: [&str; 3] = ["SRV-005", "SRV-036", "SRV-037"];
+
+#[derive(Clone, Copy)]
+struct Leader {
+    node: usize,
+    term: u64,
+}
+
+impl Leader {
+    /// Waits until all nodes follow a leader of a later term. Returns `None` if there is no election.
+    fn elected_after(cluster: &Cluster, earlier_term: u64) -> Option<Self> {
+        let elected = wait::within("an election", TIMEOUT / 2, || {
+            let node = cluster.leader()?;
+            let status = cluster.status(node)?;
+            let term = status.get("current_term").parse().ok()?;
+            (status.get("role") == "leader" && term > earlier_term).then_some(Self { node, term })
+        });
+        cluster.await_caught_up(TIMEOUT).unwrap();
+        elected.ok()
+    }
+
+    /// Returns the next leader if an election explains `error`.
+    fn after_error(self, cluster: &Cluster, error: &str) -> Option<Self> {
+        if !ELECTION_ERRORS.iter().any(|code| error.contains(code)) {
+            return None;
+        }
+        Self::elected_after(cluster, self.term)
+    }
+}
+
 const SHOP: [(&str, &str); 2] = [("read", "shop/*"), ("write", "shop/*")];
 
 #[test]
 fn clients_under_load_move_to_a_second_token_and_the_first_ends_on_all_nodes() {
-    let cluster = stable_cluster();
-    let leader = caught_up_leader(&cluster);
+    let cluster = cluster_without_failover();
+    cluster.await_leader(TIMEOUT).unwrap();
+    let leader = Leader::elected_after(&cluster, 0).unwrap();
+    let follower = (leader.node + 1) % 3;
     let servers = [0, 1, 2].map(|node| cluster.server(node).unwrap());
-    let (first_id, first) = create_application(servers[(leader + 1) % 3], "shop", &SHOP);
+    let (first_id, first) = create_application(servers[follower], "shop", &SHOP);
     let open = servers.map(|server| Open::new(server, &first).unwrap());
     let (second, is_done) = (OnceLock::<String>::new(), AtomicBool::new(false));
     // For each node: the rounds of its client with the first token, and with the second.
     let rounds = [0, 1, 2].map(|_| [0, 0].map(AtomicUsize::new));
     let failure = Mutex::new(None);
-    let round = |node: usize, token: &str| -> Result<(), String> {
+    let round = |node: usize, leader: usize, token: &str| -> Result<(), String> {
         let key = format!("shop/{node}");
         let (status, answer) =
             by_token(servers[node], token, "PUT", &format!("/v1/keys/{key}"), r#"{"text":"1"}"#);
-        let written = session(servers[leader], "shop", token)?.call(&set_command(&key, "1")).unwrap();
-        let read = session(servers[node], "shop", token)?.call(&Command::Get { key: key.into() }).unwrap();
-        let is_right = status == 200 && written.is_ok() && read.is_ok();
-        if is_right { Ok(()) } else { Err(format!("{answer} {written:?} {read:?}")) }
+        if status != 200 {
+            return Err(answer.to_string());
+        }
+        for (at, command) in [(leader, set_command(&key, "1")), (node, Command::Get { key: key.into() })] {
+            session(servers[at], "shop", token)?
+                .call(&command)
+                .unwrap()
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(())
     };
     let await_rounds = |token: usize| {
         let goals = rounds.each_ref().map(|rounds| rounds[token].load(Ordering::SeqCst) + 3);
@@ -123,21 +161,29 @@ fn clients_under_load_move_to_a_second_token_and_the_first_ends_on_all_nodes() {
         let _stop = SetOnDrop(&is_done);
         for (node, rounds) in rounds.iter().enumerate() {
             let (round, first, second, is_done, failure) = (&round, &first, &second, &is_done, &failure);
+            let cluster = &cluster;
             scope.spawn(move || {
+                let mut leader = leader;
                 while !is_done.load(Ordering::Relaxed) {
                     let token = second.get();
-                    match round(node, token.unwrap_or(first)) {
+                    match round(node, leader.node, token.unwrap_or(first)) {
                         Ok(()) => drop(rounds[usize::from(token.is_some())].fetch_add(1, Ordering::SeqCst)),
-                        Err(error) => return *failure.lock().unwrap() = Some(error),
+                        Err(error) => match leader.after_error(cluster, &error) {
+                            Some(next) => leader = next,
+                            None => return *failure.lock().unwrap() = Some(error),
+                        },
                     }
                 }
             });
         }
         await_rounds(0);
         // From the leader, so that followers get the token from clients before they may have applied it.
-        second.set(create_token(servers[leader], "shop", 0).1).unwrap();
+        second.set(create_token(servers[leader.node], "shop", 0).1).unwrap();
         await_rounds(1);
-        change(servers[(leader + 2) % 3], "DELETE", &format!("/v1/tokens/{first_id}"), Value::Null);
+        // Sessions and watches from an earlier term must end with their token too.
+        ctl::run(servers[leader.node], &format!("leader transfer {} --yes", node_name(follower))).ok();
+        await_rounds(1);
+        change(servers[leader.node], "DELETE", &format!("/v1/tokens/{first_id}"), Value::Null);
         open.into_iter().for_each(Open::expect_end);
         await_rounds(1);
     });

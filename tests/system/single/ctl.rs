@@ -652,7 +652,7 @@ fn damage_on_disk_is_reported_and_is_a_failure() {
 
 #[test]
 fn a_cluster_is_changed_as_planned_at_its_leader() {
-    let mut cluster = Cluster::start(3, &[]).unwrap();
+    let mut cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     cluster.await_caught_up(TIMEOUT).unwrap();
     let at = |node: usize| cluster.admin_address(node).unwrap().to_string();

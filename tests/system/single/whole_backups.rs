@@ -275,7 +275,7 @@ fn a_restore_by_name_takes_no_other_backup_than_the_one_just_made() {
 
 #[test]
 fn a_node_that_is_cut_off_or_removed_makes_no_backup() {
-    let cluster = Cluster::start(3, &[]).unwrap();
+    let cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     cluster.await_caught_up(TIMEOUT).unwrap();
     let [cut_off, other] = [1, 2].map(|step| (leader + step) % 3);
@@ -501,7 +501,7 @@ fn a_restore_by_another_user_keeps_the_configured_administrator() {
 
 #[test]
 fn a_node_that_has_not_applied_its_log_after_a_crash_saves_no_stale_backup() {
-    let mut cluster = Cluster::start(3, &[]).unwrap();
+    let mut cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     let at = cluster.admin_address(leader).unwrap().to_string();
     run(&at, "key put acknowledged 1").ok();
