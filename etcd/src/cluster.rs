@@ -8,7 +8,7 @@ use vaylix_access::etcd::Standing;
 use vaylix_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use vaylix_etcd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusRequest, AuthStatusResponse,
-    AuthenticateRequest, AuthenticateResponse, DefragmentRequest, DefragmentResponse, Member,
+    AuthenticateRequest, AuthenticateResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, Member,
     MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 
@@ -17,13 +17,15 @@ use crate::outgoing::Form;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
-/// The release of etcd whose behaviour is served. Kubernetes sends progress requests only from 3.5.13 on,
-/// kubeadm 1.34 takes none before 3.5.24, and Patroni reads nothing but digits.
-pub(crate) const VERSION: &str = "3.5.30";
-const CLUSTER_VERSION: &str = "3.5.0";
+/// The release of etcd whose behaviour is served. With `RejectOldCluster`, etcd's Go client refuses a server that
+/// is more than one minor release older than itself. Patroni cannot parse a suffix.
+pub(crate) const VERSION: &str = "3.7.4";
+const CLUSTER_VERSION: &str = "3.7.0";
 
 pub(crate) fn version() -> Response<Body> {
-    Form::Json.answer(json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION }).to_string().into())
+    let versions =
+        json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION, "storage": CLUSTER_VERSION });
+    Form::Json.answer(versions.to_string().into())
 }
 
 /// `etcdctl --cluster` asks without its login. Such a client is not told the addresses between the nodes.
@@ -74,6 +76,9 @@ pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<St
         raft_applied_index: standing.applied_index,
         errors: no_leader.into_iter().chain(no_space).collect(),
         is_learner: standing.members.iter().any(|member| member.id == standing.node && !member.is_voter),
+        storage_version: CLUSTER_VERSION.to_owned(),
+        db_size_quota: standing.quota_bytes.map_or(0, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+        downgrade_info: Some(DowngradeInfo::default()),
     })
 }
 

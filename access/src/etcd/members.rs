@@ -39,6 +39,8 @@ pub struct Standing {
     pub is_full: bool,
     /// Whether that holds for all users.
     pub is_full_for_all: bool,
+    /// The memory usage at which the leader may start to refuse writes, if it has a limit.
+    pub quota_bytes: Option<u64>,
     /// The members, by name.
     pub members: Vec<Member>,
 }
@@ -94,6 +96,7 @@ impl Etcd {
             applied_index: status.applied_index,
             is_full: fill.lacks_disk || fill.lacks_memory,
             is_full_for_all: fill.lacks_disk || lacks_memory_for_all(fill),
+            quota_bytes: fill.quota_bytes,
             members: members.collect(),
         }
     }

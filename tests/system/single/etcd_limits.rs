@@ -160,3 +160,12 @@ fn a_user_whose_watches_have_taken_its_share_still_writes() {
         assert_eq!(post("kv/put", r#"{"key":"Yg=="}"#).await.unwrap().status(), 200);
     });
 }
+
+#[test]
+fn status_has_the_versions_of_etcd_3_7_and_the_memory_limit_as_its_quota() {
+    let (_server, address) = start(&["--memory-limit-bytes", "1GiB"]);
+    let status = call(address, "maintenance/status", &json!({}));
+    assert_eq!(status["version"], "3.7.4");
+    assert_eq!(status["storageVersion"], "3.7.0");
+    assert_eq!(status["dbSizeQuota"], "1073741824");
+}

@@ -39,7 +39,7 @@ def find_plant(options: Options, plant: str) -> None:
 
 
 def record(options: Options) -> None:
-    expect(options.reference == ETCD_3_5, "the recording is of etcd 3.5, the version that Vaylix reports")
+    expect(options.reference == ETCD_3_5, "the recording is of etcd 3.5: 3.7 hides leases with keys_only")
     recorder = Recorder(options)
     beginning(recorder)
     run_seeds(recorder, options.seeds or RECORDED_SEEDS, options.calls)

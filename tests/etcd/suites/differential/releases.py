@@ -101,14 +101,14 @@ DIFFERENCES = (
         versions,
         of_3_5=dict.fromkeys(("etcdserver", "etcdcluster", "Status"), "3.5"),
         of_3_7=dict.fromkeys(("etcdserver", "etcdcluster", "storage", "Status"), "3.7"),
-        vaylix_follows=ETCD_3_5,
+        vaylix_follows=ETCD_3_7,
     ),
     Difference(
         "the fields of Status about etcd's file and its downgrade",
         lambda subject: STATUS_OF_3_7 & set(subject.json("maintenance/status")),
         of_3_5=set(),
         of_3_7=STATUS_OF_3_7,
-        vaylix_follows=ETCD_3_5,
+        vaylix_follows=ETCD_3_7,
     ),
     Difference(
         "the version that Snapshot names",
