@@ -41,6 +41,16 @@ impl Credentials {
         matches!(self, Self::Container | Self::Instance)
     }
 
+    /// The source, for error messages.
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Static(_) => "the settings",
+            Self::WebIdentity => "AWS STS",
+            Self::Container => "the container's credentials agent",
+            Self::Instance => "the instance metadata service",
+        }
+    }
+
     pub(super) fn apply(
         &self,
         builder: AmazonS3Builder,

@@ -3,6 +3,7 @@
 mod answer;
 mod renewed;
 mod settings;
+mod source;
 #[cfg(test)]
 mod tests;
 
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use http::{HeaderMap, HeaderValue};
 use md5::{Digest as _, Md5};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::HttpClient;
 use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
@@ -26,6 +27,7 @@ use vaylix_settings::clean;
 use self::answer::{Judged, Kind};
 pub(super) use self::renewed::Renewed;
 pub use self::settings::S3Settings;
+use self::source::Source;
 use super::credentials::Variables;
 use super::http::{Shared, client};
 use super::{Listed, Store, Upload};
@@ -74,10 +76,11 @@ impl S3 {
         if settings.credentials.are_from_agent() {
             to_source.proxies = Arc::new(Proxies::none());
         }
+        let token_file = source.get_config_value(&AmazonS3ConfigKey::ContainerAuthorizationTokenFile);
         // `object_store` makes its providers of credentials only as parts of a client.
-        let source = build(source.with_http_connector(Shared(client(to_source))))?;
+        let provider = build(source.with_http_connector(Shared(client(to_source))))?.credentials().clone();
         let builder = builder
-            .with_credentials(source.credentials().clone())
+            .with_credentials(Arc::new(Source { name: settings.credentials.name(), provider, token_file }))
             .with_http_connector(Shared(HttpClient::new(Judged(client(to_store)))));
         let client = build(builder.clone())?;
         let runtime =

@@ -16,6 +16,7 @@ use object_store::client::{
 };
 use quick_xml::events::Event;
 
+use super::source::SourceError;
 use crate::error::{Error, one_line};
 use crate::store::http::Route;
 
@@ -276,7 +277,10 @@ pub(super) fn kind(error: &object_store::Error) -> Option<Kind> {
 /// The error of the archive for one of `object_store`. `failure` begins its message.
 pub(super) fn error(failure: &str, error: &object_store::Error) -> Error {
     let reason = cause::<Refusal>(error).map_or_else(|| reason(&error.to_string()), ToString::to_string);
-    let message = format!("{failure}: {reason}");
+    let message = match cause::<SourceError>(error) {
+        Some(source) => format!("{failure}: cannot get credentials from {}: {reason}", source.name),
+        None => format!("{failure}: {reason}"),
+    };
     match kind(error) {
         Some(Kind::TooLarge) => Error::TooLarge(message),
         Some(Kind::Lasting) => Error::Denied(message),

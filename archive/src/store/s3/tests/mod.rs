@@ -332,3 +332,27 @@ fn an_agent_for_credentials_is_asked_without_the_proxy() {
     assert!(requests.iter().all(|request| request.header("authorization").contains("=agent/")));
     assert!(Credentials::Instance.are_from_agent());
 }
+
+#[test]
+fn a_failure_to_get_credentials_names_their_source() {
+    let agent = Mock::always(answer(403, "", ""));
+    let bucket = Mock::start(willing);
+    let token = tempfile::NamedTempFile::new().unwrap();
+    let path = token.path().to_str().unwrap();
+    let variables = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*agent.url()),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path),
+    ];
+    let settings = S3Settings { credentials: Credentials::Container, ..at(&bucket.url()) };
+    let store = open_with(&settings, &variables);
+
+    for (content, reason) in [("token", "403"), ("token\n", &*format!("{path} contains a newline"))] {
+        fs::write(&token, content).unwrap();
+        for error in [store.folders().unwrap_err(), create(&store).unwrap_err()] {
+            let message = error.to_string();
+            assert!(message.contains("from the container's credentials agent"), "{message}");
+            assert!(message.contains(reason), "{message}");
+        }
+    }
+    assert!(bucket.take().is_empty());
+}
