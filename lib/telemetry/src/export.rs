@@ -131,9 +131,18 @@ impl Settings {
         otlp("PROTOCOL").word().parse(advice, |name| (name == "grpc").then_some(()))?;
         let endpoint = endpoint.parse("expected http://HOST:PORT or https://HOST:PORT", parse_endpoint)?;
         let headers = otlp("HEADERS").parse("expected NAME=VALUE, separated by commas", parse_headers);
+
+        let mut warnings = Vec::new();
         let Variable { name, value: compression } = otlp("COMPRESSION").word();
-        let uncompressed =
-            |value: String| format!("{name}={}: spans are sent without compression", shown(&value));
+        if let Some(value) = compression.filter(|value| value != "none") {
+            warnings.push(format!("{name}={}: spans are sent without compression", shown(&value)));
+        }
+        for Variable { name, value } in [otlp("CLIENT_CERTIFICATE"), otlp("CLIENT_KEY")] {
+            if value.is_some() {
+                warnings.push(format!("{name} is ignored: spans are sent without a client certificate"));
+            }
+        }
+
         Ok(Some(Self {
             endpoint: endpoint.unwrap_or_default(),
             // They may hold a password, which must not get into a log.
@@ -147,7 +156,7 @@ impl Settings {
             sampler: sampler(single("OTEL_TRACES_SAMPLER").word(), single("OTEL_TRACES_SAMPLER_ARG"))?,
             service_name: read("OTEL_SERVICE_NAME"),
             authorities: otlp("CERTIFICATE").value.map(PathBuf::from),
-            warning: compression.filter(|value| value != "none").map(uncompressed),
+            warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         }))
     }
 
@@ -494,6 +503,9 @@ mod tests {
         for name in ["OTEL_EXPORTER_OTLP_COMPRESSION", "OTEL_EXPORTER_OTLP_TRACES_COMPRESSION"] {
             let warning = warning(name, "gzip").unwrap();
             assert!(warning.starts_with(name) && warning.contains("gzip"), "{warning}");
+        }
+        for name in ["OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY"] {
+            assert!(warning(name, "client.pem").unwrap().starts_with(name));
         }
     }
 
