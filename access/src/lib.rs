@@ -22,7 +22,7 @@
 //! 10. the user's share of the memory reserve (`SRV-101`).
 //!
 //! # Access rules are data
-//! Users, roles and grants are system records of the replicated state (`core::rbac::record`). Every change
+//! Users, roles and grants are system records of the replicated state ([`vaylix_policy::record`]). Every change
 //! carries their revision. The state refuses a change authorized at an older revision, and the gateway then
 //! authorizes it again. So a revoked permission is gone everywhere at once, and rules and keys have one
 //! history. Maintenance mode is such a record too: no command authorized before it is applied after it.
@@ -46,7 +46,6 @@ mod tests;
 mod users;
 
 pub use self::core::audit::token_uses::{ExpiringToken, token_uses_known_since_ms};
-pub use self::core::auth::identity::Identity;
 pub use self::core::auth::lockout::Lockout;
 pub use self::core::auth::secret::Secret;
 pub use self::core::auth::session::{SessionChoice, SessionView};
@@ -117,4 +116,5 @@ pub use vaylix_engine::prefixes::{Bucketing, FlagSet, ManagedPrefixes};
 pub use vaylix_engine::state::key_history::{At, Origin, Record};
 pub use vaylix_engine::state::{KeyRecord, PREFETCH_KEYS_MAX, Usage};
 pub use vaylix_fairness::{Bucket, Rate, network};
+pub use vaylix_policy::Identity;
 pub use vaylix_proto::{Permission, Permissions};

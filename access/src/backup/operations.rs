@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 use vaylix_engine::backups::{BackupDir, BackupError, BackupFile, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
+use vaylix_policy::check_not_by_token;
 use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Reply, Text};
 
 use super::files::{FileWork, check_replacement};
@@ -14,7 +15,6 @@ use super::{Backups, Scope};
 use crate::configuration::backup::{PrefixPlan, plan_without_prefixes, restore_prefixes};
 use crate::core::limits::memory;
 use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
-use crate::core::request::authorization::check_not_by_token;
 use crate::core::{AuditDetails, CallError, CallFuture, Caller, Operation, RequestContext, errors};
 use crate::users::backup::{AccessChanges, NameChanges};
 use crate::users::change::PolicyUpdate;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use vaylix_consensus::{LeaderHint, ProposeError};
 use vaylix_engine::key::Shown;
+pub use vaylix_policy::errors::denied;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
 
@@ -42,10 +43,7 @@ fixed! {
     /// The API token of a login is not valid, or belongs to another user.
     token_login_failed, AuthenticationFailed,
         "client authentication failed: the API token is unknown, revoked, expired or belongs to another user";
-    /// A login by an API token must not get credentials that outlive the token.
-    by_token, PermissionDenied,
-        "permission denied: an API token cannot create tokens or change passwords; log in with a password";
-    /// The same for issuers and trust rules.
+    /// A login by an API token or a JWT must not create trust that outlives it.
     trust_by_token, PermissionDenied,
         "permission denied: an API token or a JWT cannot set issuers or add trust rules; log in with a password or \
          through single sign-on";
@@ -118,8 +116,6 @@ fixed! {
         "memory limit reached: writes that add data are refused until keys are deleted or expire. The history of a \
          managed prefix keeps deleted values: `vaylixctl prefix list` shows its size, and `prefix set --history-bytes` \
          or `--history off` frees it";
-    /// The user lacks a permission.
-    denied, PermissionDenied, "permission denied";
     /// The role `admin` keeps its name and its permission.
     protected_role, ProtectedRole, "role is protected: admin";
     /// At least one user must be able to administer the server.
@@ -350,10 +346,6 @@ named! {
     no_room_for_backup, ServerFilesystemIoFailure,
         "filesystem I/O failed: the disk is nearly full, and backups must leave {} bytes free for the \
          log and snapshots; delete backups, or use `vaylixctl backup save`";
-    /// An access record cannot be written.
-    record_unwritable, AuthStoreSerializationFailure, "auth store serialization failed: {}";
-    /// An access record cannot be read.
-    record_unreadable, AuthStoreDeserializationFailure, "auth store deserialization failed: {}";
     /// An answer that takes more than this many bytes.
     answer_too_large, FrameTooLarge, "frame too large: the response exceeds maximum {} bytes";
     /// A write has reached a majority, but not every node in time. The argument is its log index.

@@ -23,14 +23,13 @@ pub(crate) mod settings;
 pub(crate) mod watch;
 pub(crate) mod write;
 
+pub(crate) use vaylix_policy::{Identity, Keys, Policy};
+
 pub(crate) use self::audit::audit_details::AuditDetails;
-pub(crate) use self::audit::named_keys::Keys;
-pub(crate) use self::auth::identity::Identity;
 pub(crate) use self::counters::Metric;
 pub(crate) use self::gateway::Gateway;
 pub(crate) use self::limits::concurrency_limit::ConcurrencyLimit;
 pub(crate) use self::limits::size_limits;
-pub(crate) use self::rbac::policy::Policy;
 pub(crate) use self::request::caller::{CallError, CallFuture, Caller};
 pub(crate) use self::request::listener::{Connection, Listener};
 pub(crate) use self::request::operation::Operation;

@@ -8,7 +8,7 @@ use vaylix_engine::etcd::{Answer, Change, Refusal, Step, Txn, Write};
 use vaylix_engine::state::Lease;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use super::rights::{check_txn, denied_keys, read_keys};
+use super::rights::{authorize, check_txn, read_keys};
 use super::{Error, LeaderCall, Outcome, conclude, locks};
 use crate::core::convert::millis;
 use crate::core::execute::{proposal_error, read_error};
@@ -45,7 +45,8 @@ pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
             }
             let outcome = write(caller, &operation, &mut context, change).await;
             if let (Change::Txn(txn), Err(Error::Failed(refusal))) = (change, &outcome) {
-                context.name_denial(Some(refusal), || denied_keys(caller.client.identity()?, txn));
+                context
+                    .name_denial(Some(refusal), || authorize(caller.client.identity()?, txn).err()?.keys());
             }
             outcome
         }

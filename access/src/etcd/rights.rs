@@ -1,50 +1,19 @@
-//! Which permissions the calls of etcd's data model need on keys.
+//! Applies the permissions of [`vaylix_policy::etcd`] to requests, including reads of old revisions.
 
 use vaylix_engine::etcd::{Refusal, Span, Step, Txn};
+pub(super) use vaylix_policy::etcd::{authorize, read_keys};
 use vaylix_proto::{ErrorReply, Permission};
 
-use crate::core::{Caller, Gateway, Identity, Keys, Policy, RequestContext, errors};
+use crate::core::{Caller, Gateway, Identity, Keys, Policy, RequestContext};
 
 /// Whether the user has the permission on all keys of a span. For a range, one grant must cover it.
 pub(crate) fn allows(identity: &Identity, permission: Permission, span: &Span) -> bool {
-    if span.is_one() {
-        identity.rights().allow_key(permission.into(), &span.key)
-    } else {
-        identity.rights().allow_prefix(permission, span.prefix())
-    }
+    identity.rights().allow(permission, Keys::Span(span))
 }
 
 /// Checks the rights for all conditions and both branches.
 pub(super) fn check_txn(identity: &Identity, txn: &Txn) -> Result<(), ErrorReply> {
-    denied_keys(identity, txn).map_or(Ok(()), |_keys| Err(errors::denied()))
-}
-
-/// The first keys of a transaction on which the user lacks a permission.
-pub(super) fn denied_keys<'a>(identity: &Identity, txn: &'a Txn) -> Option<Keys<'a>> {
-    let lacks = |permission: Permission, keys: Keys<'_>| match keys {
-        Keys::One(key) => !identity.rights().allow_key(permission.into(), key),
-        Keys::Span(span) => !allows(identity, permission, span),
-        Keys::Matching(pattern) => !identity.rights().allow_pattern(permission.into(), pattern),
-        Keys::Under(prefix) => !identity.rights().allow_prefix(permission, prefix.as_bytes()),
-    };
-    let mut written = txn.steps().filter_map(|step| match step {
-        Step::Put(put) => Some(Keys::One(&put.key)),
-        Step::Delete { span, .. } => Some(Keys::Span(span)),
-        Step::Range(_) | Step::Txn(_) => None,
-    });
-    let unread = read_keys(txn).find(|keys| lacks(Permission::Read, *keys));
-    unread.or_else(|| written.find(|keys| lacks(Permission::Write, *keys)))
-}
-
-/// What a transaction compares or returns, in both branches.
-pub(super) fn read_keys(txn: &Txn) -> impl Iterator<Item = Keys<'_>> {
-    let returned = txn.steps().filter_map(|step| match step {
-        Step::Range(range) => Some(Keys::Span(&range.span)),
-        Step::Put(put) => put.returns_previous.then_some(Keys::One(&put.key)),
-        Step::Delete { span, returns_previous } => returns_previous.then_some(Keys::Span(span)),
-        Step::Txn(_) => None,
-    });
-    txn.all_compares().map(|compare| Keys::Span(&compare.span)).chain(returned)
+    Ok(authorize(identity, txn)?)
 }
 
 /// Checks the rights for a transaction. The audit event of a denial names the keys.
@@ -53,10 +22,11 @@ pub(super) fn authorize_txn(
     txn: &Txn,
     context: &mut RequestContext,
 ) -> Result<(), ErrorReply> {
-    let identity = caller.logged_in()?;
-    let checked = check_txn(identity, txn);
-    context.name_denial(checked.as_ref().err(), || denied_keys(identity, txn));
-    checked
+    let Err(denial) = authorize(caller.logged_in()?, txn) else { return Ok(()) };
+
+    let refusal = ErrorReply::from(denial);
+    context.name_denial(Some(&refusal), || denial.keys());
+    Err(refusal)
 }
 
 /// Refuses reads of revisions from before the user's right to read these keys.

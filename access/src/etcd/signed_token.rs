@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use vaylix_consensus::BoxFuture;
+use vaylix_policy::Proof;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Credential, ErrorReply};
 
 use super::Etcd;
-use crate::core::auth::identity::Proof;
 use crate::core::auth::token_key::{Mac, TokenKey, split, unhex};
 use crate::core::convert::{hex, millis};
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};

@@ -15,12 +15,11 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use vaylix_consensus::BoxFuture;
 use vaylix_flags::Change;
+use vaylix_policy::{JwtProof, Proof};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, RequestId};
 
 use super::{FlagStream, Flags, Snapshot};
 use crate::core::auth::api_token::digest;
-use crate::core::auth::identity::Proof;
-use crate::core::auth::jwt::JwtProof;
 use crate::core::auth::token_key::{TokenKey, split, unhex};
 use crate::core::convert::hex;
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Metric, Policy, errors};
@@ -119,7 +118,7 @@ impl Flags {
         let login = unhex(claims.strip_prefix(JWT_TICKET_PREFIX)?)?;
         let (user, proof): (String, JwtProof) = rmp_serde::from_slice(&login).ok()?;
         let identity = policy.identify_with(&user, Proof::Jwt(Arc::new(proof)));
-        identity.filter(|identity| !self.gateway.has_expired(identity))
+        identity.filter(|identity| self.gateway.validate(policy, identity).is_valid())
     }
 
     fn ticket_of(&self, token_id: &str) -> Option<String> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use vaylix_engine::dump::identity::{Rule, Target};
+use vaylix_policy::record::{Person, Token, User};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::leader::{Request, Response};
@@ -13,7 +14,6 @@ use crate::core::auth::api_token::digest;
 use crate::core::auth::jwt::Rejection;
 use crate::core::auth::secret::Secret;
 use crate::core::auth::session::{self, SessionChoice};
-use crate::core::rbac::record::{Person, Token, User};
 use crate::core::{CallFuture, Caller, Identity, Policy};
 use crate::users::change::{API_TOKENS_PER_USER_MAX, PolicyUpdate, check_user_name};
 

@@ -5,6 +5,8 @@ use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, Ke
 use serde_json::{Value, json};
 use vaylix_engine::dump::access::Access;
 use vaylix_engine::dump::identity::{Issuer, Login, Rule, Target};
+use vaylix_policy::Proof;
+use vaylix_policy::record::User;
 
 use super::administration::{IssuerSettings, put_issuer, put_rule};
 use super::explanation::explain;
@@ -12,9 +14,7 @@ use super::verification::{self, Purpose};
 use super::{keys, people};
 use crate::core::Policy;
 use crate::core::auth::api_token;
-use crate::core::auth::identity::Proof;
 use crate::core::convert::now_ms;
-use crate::core::rbac::record::User;
 use crate::users::change::PolicyUpdate;
 
 const URL: &str = "https://issuer.test";
@@ -178,12 +178,11 @@ fn a_login_ends_with_its_rule_key_audience_or_user() {
     let signer = Signer::new();
     let policy = policy_for(&signer, ("sub", "pod"));
     let accepted = verification::of_program(&policy, &signer.token(&json!({})), None).ok().unwrap();
-    let login = policy.identify_with("shop", Proof::Jwt(accepted.proof)).unwrap();
     let holds_after = |change: &dyn Fn(&mut Policy)| {
         let mut next = policy.clone();
         change(&mut next);
         next.settle_trust();
-        next.renew(&login).is_some()
+        next.identify_with("shop", Proof::Jwt(accepted.proof.clone())).is_some()
     };
     let set = |issuer: Issuer| move |next: &mut Policy| put_issuer(next, &"k8s".into(), &issuer).unwrap();
     assert!(holds_after(&set(signer.issuer("db"))));

@@ -10,13 +10,13 @@ use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::{Key, is_binary, text_len_max};
 use vaylix_engine::state::key_history::{At, Origin};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
+use vaylix_policy::EVERYWHERE;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
 use self::folders::Grouping;
 use crate::configuration::history::check_reached;
 use crate::configuration::{check_key, name_some, unavailable};
-use crate::core::rbac::grant::EVERYWHERE;
 use crate::core::request::admission::AuthorizedRequest;
 use crate::core::{
     CallFuture, Caller, ClientContext, Gateway, Identity, Keys, Metric, Operation, errors, size_limits,

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use vaylix_consensus::{BoxFuture, Repair, SnapshotError};
+use vaylix_policy::record::{self, MAINTENANCE_KEY};
 use vaylix_proto::{ErrorReply, OperationKind, Reply};
 
 use self::scrub::ScrubSummary;
 use crate::cluster::membership_error;
 use crate::core::audit::{self, AuditCursor, AuditEvent, AuditPage};
 use crate::core::rbac::edit::Edit;
-use crate::core::rbac::record::{self, MAINTENANCE_KEY};
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::{Authority, CallFuture, Caller, ConcurrencyLimit, Gateway, Operation, errors};
 

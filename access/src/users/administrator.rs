@@ -14,6 +14,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vaylix_consensus::{BoxFuture, Node, host};
 use vaylix_engine::{FeatureLevel, StorageError};
+use vaylix_policy::ADMIN_ROLE;
+use vaylix_policy::record::{self, Bootstrap, USER_PREFIX, User};
 use vaylix_proto::ErrorReply;
 
 use super::Users;
@@ -23,8 +25,6 @@ use crate::core::auth::api_token;
 use crate::core::convert::now_ms;
 use crate::core::gateway::OpenError;
 use crate::core::rbac::edit::edit_payload;
-use crate::core::rbac::policy::ADMIN_ROLE;
-use crate::core::rbac::record::{self, Bootstrap, USER_PREFIX, User};
 use crate::core::settings::Administrator;
 use crate::core::write::WriteError;
 use crate::core::{Attempt, Authority, errors, leases};

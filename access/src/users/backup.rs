@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use vaylix_engine::dump::access::{self, Access};
 use vaylix_engine::dump::identity::{Identity, Issuer, Login, Target};
 use vaylix_engine::state::StateView;
+use vaylix_policy::record::{self, Role, Token, User};
+use vaylix_policy::{ADMIN_ROLE, EVERYWHERE, Grant, grants_of, role_record};
 use vaylix_proto::{Code, ErrorReply, Permission, Text};
 
 use super::change::{PolicyUpdate, check_name, check_user_name};
 use crate::core::auth::password::is_usable_hash;
-use crate::core::rbac::grant::{EVERYWHERE, Grant};
-use crate::core::rbac::policy::{ADMIN_ROLE, grants_of, role_record};
-use crate::core::rbac::record::{self, Role, Token, User};
 use crate::core::{Policy, errors};
 
 /// How much of an invalid name an error repeats.

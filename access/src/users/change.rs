@@ -7,17 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use vaylix_engine::state::STAMP_PREFIX;
-use vaylix_proto::permission::{Permission, Permissions};
-use vaylix_proto::{Command, ErrorReply, Text, api_token};
-
-use crate::core::auth::identity::ANONYMOUS;
-use crate::core::rbac::edit::Edit;
-use crate::core::rbac::grant::{EVERYWHERE, Grant, Rights};
-use crate::core::rbac::policy::{ADMIN_ROLE, role_record};
-use crate::core::rbac::record::{
+use vaylix_policy::record::{
     self, BOOTSTRAP_KEY, Bootstrap, ISSUER_PREFIX, ROLE_PREFIX, TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX,
     Token, TokenLimit, USER_PREFIX, User,
 };
+use vaylix_policy::{ADMIN_ROLE, ANONYMOUS, EVERYWHERE, Grant, Rights, role_record};
+use vaylix_proto::permission::{Permission, Permissions};
+use vaylix_proto::{Command, ErrorReply, Text, api_token};
+
+use crate::core::rbac::edit::Edit;
 use crate::core::{Policy, errors};
 
 pub(crate) const API_TOKENS_PER_USER_MAX: usize = 32;

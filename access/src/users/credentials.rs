@@ -1,5 +1,7 @@
 //! Credentials for applications: creates, lists and revokes API tokens, and makes users without a password.
 
+use vaylix_policy::check_not_by_token;
+use vaylix_policy::record::Token;
 use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use super::Users;
@@ -7,8 +9,6 @@ use super::change::PolicyUpdate;
 use crate::core::auth::api_token;
 use crate::core::auth::secret::Secret;
 use crate::core::entries::comma_list;
-use crate::core::rbac::record::Token;
-use crate::core::request::authorization::check_not_by_token;
 use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, errors, size_limits};
 
 /// An API token, without its secret.

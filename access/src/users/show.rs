@@ -1,11 +1,11 @@
 //! The answers about users, roles and grants.
 
+use vaylix_policy::record::User;
+use vaylix_policy::{Grant, Rights};
 use vaylix_proto::{ErrorReply, Reply, Text};
 
 use super::Users;
 use crate::core::entries::{Entries, comma_list};
-use crate::core::rbac::grant::{Grant, Rights};
-use crate::core::rbac::record::User;
 use crate::core::{Identity, Policy, errors};
 
 impl Users {

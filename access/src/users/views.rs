@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use vaylix_policy::record::User;
+use vaylix_policy::{EVERYWHERE, Grant, role_record};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, Text};
 
 use super::Users;
 use super::show::grants_by_role;
-use crate::core::rbac::grant::{EVERYWHERE, Grant};
-use crate::core::rbac::policy::role_record;
-use crate::core::rbac::record::User;
 use crate::core::{CallFuture, Caller, Identity, Policy, errors};
 
 /// A user, as in SHOW USERS.

@@ -159,6 +159,26 @@ EXEC error SRV-015 root command {}"#;
 }
 
 #[test]
+fn a_denied_transaction_names_the_key_of_the_denied_step() {
+    run(async |dir| {
+        let server = Server::start(&dir, required(root(true))).await;
+        let mut main = server.login("root", "rootpw").await;
+        let mut ann = server.user_with(&mut main, "ann", &[("write", "a/*")]).await;
+        ann.client.set_explained_denials();
+
+        // The rename is allowed without `read`, because its destination is unreadable too.
+        let then = vec![parse("rename a/1 a/2"), parse("set b 1")];
+        let txn = Command::Txn { compares: Vec::new(), then, otherwise: Vec::new() };
+        let refusal = ann.call(txn).await.unwrap_err();
+        assert!(refusal.message.ends_with(r#"`write` permission on the key "b""#), "{refusal}");
+
+        server.stop().await;
+        let denial = events(&dir).into_iter().find(|event| event["error_code"] == "SRV-017").unwrap();
+        assert_eq!(denial["details"]["key"], "b");
+    });
+}
+
+#[test]
 fn refusals_before_admission_are_audited() {
     run(async |dir| {
         let server = Server::start(&dir, required(root(true))).await;

@@ -66,7 +66,6 @@ mod log;
 pub(crate) mod membership;
 mod mirror;
 pub(crate) mod named_keys;
-pub(crate) mod prefixes;
 mod rate_limit;
 mod read;
 pub(crate) mod token_addresses;

@@ -6,15 +6,12 @@
 
 use vaylix_engine::etcd::Span;
 use vaylix_engine::key::Key;
-use vaylix_proto::permission::Permission;
-use vaylix_proto::table::Needs;
-use vaylix_proto::{Command, Text};
+use vaylix_proto::Text;
 use vaylix_settings::escape;
 
 use super::event::DETAIL_BYTES_MAX;
-use crate::core::Effects;
-use crate::core::rbac::grant::EVERYWHERE;
 use crate::core::write::effects::Effect;
+use crate::core::{Effects, Keys};
 
 /// Bytes of details at which an event is full. Even escaped, its line stays well below the length limit.
 const EVENT_BYTES: usize = 32 * 1024;
@@ -23,58 +20,27 @@ const NAME_BYTES: usize = 24;
 /// The most names in the event of a refusal. Refusals are cheap to cause, so their events stay short.
 const REFUSAL_NAMES_MAX: usize = 8;
 
-/// Keys that a request reads or changes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Keys<'a> {
-    One(&'a [u8]),
-    Matching(&'a str),
-    /// The keys with this literal prefix.
-    Under(&'a str),
-    Span(&'a Span),
+/// What an effect changes; none for leases, and for effects on all keys, which have events of their own.
+pub(crate) fn changed_by(effect: Effect<'_>) -> Option<Keys<'_>> {
+    match effect {
+        Effect::Put(key, _) | Effect::Expire(key) | Effect::Delete(key) => Some(Keys::One(key)),
+        Effect::DeleteMatching(pattern) => Some(Keys::Matching(pattern)),
+        Effect::DeleteSpan(span) => Some(Keys::Span(span)),
+        Effect::Clear | Effect::Restore | Effect::GrantLease | Effect::EndLease(_) => None,
+    }
 }
 
-impl<'a> Keys<'a> {
-    /// What an effect changes; none for leases, and for effects on all keys, which have events of their own.
-    pub(crate) fn changed_by(effect: Effect<'a>) -> Option<Self> {
-        match effect {
-            Effect::Put(key, _) | Effect::Expire(key) | Effect::Delete(key) => Some(Self::One(key)),
-            Effect::DeleteMatching(pattern) => Some(Self::Matching(pattern)),
-            Effect::DeleteSpan(span) => Some(Self::Span(span)),
-            Effect::Clear | Effect::Restore | Effect::GrantLease | Effect::EndLease(_) => None,
-        }
-    }
-
-    /// What a command needs the permission `read` for, with its conditions and the steps of both branches.
-    pub(crate) fn read_by(command: &'a Command) -> impl Iterator<Item = Self> {
-        let compares = if let Command::Txn { compares, .. } = command { &compares[..] } else { &[] };
-        let of_step = |step: &'a Command| {
-            let (reads_keys, reads_pattern) = match step.rules().needs {
-                Needs::Keys(needed) => (needed.iter().any(|one| one == Permission::Read), false),
-                Needs::Pattern(needed) => (false, needed.iter().any(|one| one == Permission::Read)),
-                Needs::Everywhere(needed) => (false, needed == Permission::Read),
-                Needs::Nothing | Needs::Login => (false, false),
-            };
-            let keys =
-                reads_keys.then(|| step.keys()).into_iter().flatten().map(|key| Self::One(key.as_bytes()));
-            let pattern = step.pattern().map_or(EVERYWHERE, |pattern| pattern);
-            keys.chain(reads_pattern.then_some(Self::Matching(pattern)))
-        };
-        let steps = std::iter::once(command).chain(command.steps());
-        compares.iter().map(|compare| Self::One(compare.key.as_bytes())).chain(steps.flat_map(of_step))
-    }
-
-    fn name(self) -> (Kind, Text) {
-        match self {
-            Self::One(key) => match str::from_utf8(key) {
-                Ok(text) => (Kind::Key, text.into()),
-                Err(_) => (Kind::EscapedKey, escape(key).into()),
-            },
-            Self::Matching(pattern) => (Kind::Pattern, pattern.into()),
-            Self::Under(prefix) => (Kind::Pattern, format!("{prefix}*").into()),
-            Self::Span(span) if span.is_one() => Self::One(&span.key).name(),
-            Self::Span(span) if span.is_binary() => (Kind::EscapedRange, span.written(escape).into()),
-            Self::Span(span) => (Kind::Range, span.written(as_text).into()),
-        }
+fn name_of(keys: Keys<'_>) -> (Kind, Text) {
+    match keys {
+        Keys::One(key) => match str::from_utf8(key) {
+            Ok(text) => (Kind::Key, text.into()),
+            Err(_) => (Kind::EscapedKey, escape(key).into()),
+        },
+        Keys::Matching(pattern) => (Kind::Pattern, pattern.into()),
+        Keys::Under(prefix) => (Kind::Pattern, format!("{prefix}*").into()),
+        Keys::Span(span) if span.is_one() => name_of(Keys::One(&span.key)),
+        Keys::Span(span) if span.is_binary() => (Kind::EscapedRange, span.written(escape).into()),
+        Keys::Span(span) => (Kind::Range, span.written(as_text).into()),
     }
 }
 
@@ -95,7 +61,7 @@ impl Kind {
 
 /// The name and the value of the detail that names one key.
 pub(crate) fn detail_of(key: &[u8]) -> (&'static str, Text) {
-    let (kind, text) = Keys::One(key).name();
+    let (kind, text) = name_of(Keys::One(key));
     (Kind::NAMES[kind as usize], text)
 }
 
@@ -122,7 +88,7 @@ pub(crate) struct NamedKeys {
 
 impl<'a> FromIterator<Keys<'a>> for NamedKeys {
     fn from_iter<I: IntoIterator<Item = Keys<'a>>>(keys: I) -> Self {
-        Self { named: keys.into_iter().map(Keys::name).collect(), ended: Vec::new() }
+        Self { named: keys.into_iter().map(name_of).collect(), ended: Vec::new() }
     }
 }
 
@@ -135,7 +101,7 @@ impl NamedKeys {
     pub(crate) fn set_effects(&mut self, effects: &Effects<'_>) {
         let name = |effect| match effect {
             Effect::EndLease(lease) => Some((Kind::Lease, lease.to_string().into())),
-            other => Keys::changed_by(other).map(Keys::name),
+            other => changed_by(other).map(name_of),
         };
         self.named = effects.iter().filter_map(name).collect();
     }
@@ -145,12 +111,12 @@ impl NamedKeys {
     }
 
     pub(crate) fn set_ended_keys(&mut self, keys: Vec<Key>) {
-        self.ended = keys.into_iter().map(|key| Keys::One(&key).name()).collect();
+        self.ended = keys.into_iter().map(|key| name_of(Keys::One(&key))).collect();
     }
 
     /// Names these keys before all others, so that the event of a refusal has them.
     pub(crate) fn put_first(&mut self, keys: Keys<'_>) {
-        let first = keys.name();
+        let first = name_of(keys);
         self.named.retain(|named| *named != first);
         self.named.insert(0, first);
     }

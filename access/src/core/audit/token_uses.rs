@@ -16,12 +16,12 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use vaylix_consensus::host;
 use vaylix_engine::FeatureLevel;
+use vaylix_policy::record::Token;
 use vaylix_proto::Text;
 
 use super::files;
 use crate::core::Gateway;
 use crate::core::convert::{millis, now_ms};
-use crate::core::rbac::record::Token;
 
 /// A crash loses the uses of up to one interval. The first use of a token triggers a save of its own.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);

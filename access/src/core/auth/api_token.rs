@@ -1,6 +1,6 @@
 //! Logins with API tokens: long-lived credentials that are valid on every node.
 //!
-//! The replicated [record](crate::core::rbac::record::Token) has the SHA-256 of a token. A token cannot be guessed,
+//! The replicated [record](vaylix_policy::record::Token) has the SHA-256 of a token. A token cannot be guessed,
 //! so a login needs neither a password hash nor the lockout. A login ends when its node applies the
 //! revocation, or when the time of the log reaches the expiry.
 
@@ -14,7 +14,6 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::{Credential, ErrorReply, Opcode, Reply, Text};
 use zeroize::Zeroizing;
 
-use super::identity::Proof;
 use super::secret::Secret;
 use super::{claimed_name, token};
 use crate::core::audit::SuppressionKind;
@@ -23,7 +22,7 @@ use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
 use crate::core::{
-    AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, Policy, RequestContext, errors,
+    AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, RequestContext, errors,
 };
 
 /// The id and the text of a new token.
@@ -131,29 +130,6 @@ impl Gateway {
             None => self.recorder.audit.suppress(SuppressionKind::TokenLogin, None),
         }
         refusal
-    }
-
-    /// Whether the token of a login has expired. An expiry changes no rule, so each request checks.
-    pub(crate) fn has_expired(&self, identity: &Identity) -> bool {
-        match identity.proof() {
-            Proof::Jwt(proof) => self.auth.jwts.has_expired(proof),
-            Proof::Lasting | Proof::Password(_) | Proof::Token { .. } => {
-                identity.expires_at_ms().is_some_and(|at| at <= self.now_ms())
-            }
-        }
-    }
-
-    /// Updates a client's identity to these rules, or removes it if the login has ended.
-    pub(crate) fn revalidate(&self, policy: &Policy, client: &mut ClientContext) {
-        client.renew(policy);
-        self.apply_expiry(client);
-    }
-
-    /// Removes the identity of a client whose API token has expired.
-    pub(crate) fn apply_expiry(&self, client: &mut ClientContext) {
-        if client.identity().is_some_and(|identity| self.has_expired(identity)) {
-            client.set_identity(None);
-        }
     }
 }
 

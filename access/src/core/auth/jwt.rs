@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use vaylix_policy::{JwtProof, Proof};
 use vaylix_proto::api_token::redact;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply, Text};
 
 use super::api_token;
-use super::identity::Proof;
 use crate::core::convert::now_ms;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
@@ -23,20 +22,6 @@ use crate::core::{AuditDetails, ClientContext, Gateway, Identity, Metric, errors
 
 /// Verified bearer tokens that a node remembers. A full table is emptied.
 const VERIFIED_MAX: usize = 16_384;
-
-/// What a login with a JWT depends on. Nodes forward it instead of the token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JwtProof {
-    /// Names the token in the audit log: `jwt-` and the beginning of its digest.
-    pub(crate) id: String,
-    /// The id of the trust rule.
-    pub(crate) rule: String,
-    /// The fingerprint of the key.
-    pub(crate) key: String,
-    pub(crate) issued_at_ms: u64,
-    /// Includes the leeway for clocks.
-    pub(crate) expires_at_ms: u64,
-}
 
 /// A JWT that stands for a user.
 pub(crate) struct Accepted {
@@ -102,15 +87,10 @@ pub(crate) struct Jwts {
 }
 
 impl Jwts {
-    /// Whether the login has expired. If not, [`take_expiry`](Self::take_expiry) will report when it does.
-    pub(super) fn has_expired(&self, proof: &JwtProof) -> bool {
-        let at_ms = proof.expires_at_ms;
-        if at_ms <= now_ms() {
-            return true;
-        }
+    /// Makes [`take_expiry`](Self::take_expiry) report when the wall clock has reached this time.
+    pub(super) fn schedule_expiry(&self, at_ms: u64) {
         let earlier = |next_ms| (next_ms == 0 || at_ms < next_ms).then_some(at_ms);
         self.next_expiry_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier).ok();
-        false
     }
 
     /// Whether a login has expired since the last call. The caller must then check all open watches.
@@ -224,9 +204,10 @@ fn bearer_digest(user: Option<&str>, token: &str) -> [u8; 32] {
 fn verified(gateway: &Gateway, digest: &[u8; 32]) -> Option<(Arc<Accepted>, Identity)> {
     let accepted = Arc::clone(gateway.auth.jwts.verified.read().get(digest)?);
     let identity = identity(gateway, &accepted).ok()?;
+    let policy = gateway.policy().ok()?;
     let holds = identity.revision() == accepted.revision
         && gateway.node.has_current_access_rules()
-        && !gateway.has_expired(&identity);
+        && gateway.validate(&policy, &identity).is_valid();
     holds.then_some((accepted, identity))
 }
 

@@ -175,8 +175,7 @@ pub(crate) fn end(gateway: &Gateway, choice: &SessionChoice) -> usize {
 }
 
 fn connected(gateway: &Gateway) -> Vec<(SessionView, Arc<ClientInfo>)> {
-    let policy = gateway.policy().ok();
-    gateway.sessions.connected(|login| {
-        !gateway.has_expired(login) && policy.as_ref().is_none_or(|policy| policy.renew(login).is_some())
-    })
+    // While the rules are unreadable, connections are listed by the last readable ones.
+    let policy = gateway.policy().unwrap_or_else(|_| gateway.rules.policy.load());
+    gateway.sessions.connected(|login| gateway.validate(&policy, login).is_valid())
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+use vaylix_policy::Validity;
 use vaylix_proto::{Credential, ErrorReply};
 
 use super::session::SessionView;
@@ -208,11 +209,22 @@ pub(super) fn identity(gateway: &Gateway, token: &str) -> Result<Option<Identity
 }
 
 fn identity_of(gateway: &Gateway, record: &TokenRecord, policy: &Policy) -> Option<Identity> {
-    let holds = match record.identity.credential_id() {
-        Some(_) => !gateway.has_expired(&record.identity),
-        None => policy.password_hash(record.identity.user()) == record.password_hash.as_deref(),
-    };
-    if holds && record.ends_at > Instant::now() { policy.renew(&record.identity) } else { None }
+    let login = &record.identity;
+
+    // Unlike a data plane connection, a login token always ends with its password.
+    let is_by_password = login.credential_id().is_none();
+    if is_by_password && policy.password_hash(login.user()) != record.password_hash.as_deref() {
+        return None;
+    }
+    if record.ends_at <= Instant::now() {
+        return None;
+    }
+
+    match gateway.validate(policy, login) {
+        Validity::Current => Some(login.clone()),
+        Validity::Renewed(renewed) => Some(renewed),
+        Validity::Expired | Validity::Revoked => None,
+    }
 }
 
 /// Removes invalid tokens, which would otherwise stay until their next use.

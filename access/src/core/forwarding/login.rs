@@ -11,10 +11,9 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 use vaylix_fairness::User;
+use vaylix_policy::{ANONYMOUS, JwtProof, Proof};
 use vaylix_proto::ErrorReply;
 
-use crate::core::auth::identity::{ANONYMOUS, Proof};
-use crate::core::auth::jwt::JwtProof;
 use crate::core::{ClientContext, Connection, Gateway, Identity, Listener, Policy, errors};
 
 /// A client that another node has authenticated.

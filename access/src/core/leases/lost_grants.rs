@@ -17,9 +17,9 @@ use vaylix_engine::etcd::{self, Change, Compare, Operand, Put, Step, Txn, Write}
 use vaylix_engine::op::Relation;
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_engine::{FeatureLevel, Key};
+use vaylix_policy::ANONYMOUS;
 use vaylix_proto::{Command, ErrorReply, Permission, Text};
 
-use crate::core::auth::identity::ANONYMOUS;
 use crate::core::execute::proposal_error;
 use crate::core::{AuditDetails, Gateway, Identity, Policy, errors};
 

@@ -7,14 +7,13 @@ use std::time::Duration;
 use vaylix_consensus::{Arrival, ProposeError};
 use vaylix_engine::Key;
 use vaylix_engine::state::StateView;
+use vaylix_policy::record::USER_PREFIX;
+use vaylix_policy::{ANONYMOUS, AuditedPrefixes};
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
-use crate::core::audit::prefixes::AuditedPrefixes;
-use crate::core::auth::identity::ANONYMOUS;
 use crate::core::convert::millis;
 use crate::core::execute::read_error;
 use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::rbac::record::USER_PREFIX;
 use crate::core::{Gateway, Identity, Keys, errors};
 
 /// The greatest TTL of a lease: 30 days.

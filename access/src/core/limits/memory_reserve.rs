@@ -171,8 +171,8 @@ mod tests {
     use vaylix_proto::{Code, Command, SetOptions};
 
     use super::*;
-    use crate::core::rbac::grant::Rights;
     use crate::users::change::plan;
+    use vaylix_policy::Rights;
 
     /// A share is 10,000 bytes.
     const LIMIT_BYTES: u64 = 320_000;

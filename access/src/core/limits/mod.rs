@@ -27,9 +27,6 @@ pub(crate) const TOKEN_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Logins with one API token that the audit log has in full: as many as passwords could cause.
 pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
 
-/// Scan cursors that are kept for one login. Each costs at most a key and a pattern.
-pub(crate) const SCAN_CURSORS_MAX: usize = 16;
-
 /// Reads of many keys that are answered for one user at once, off the threads that serve connections. Each
 /// takes memory for one frame; the others wait in order.
 pub(crate) const LONG_READS_AT_ONCE_MAX: usize = 2;

@@ -6,12 +6,12 @@ use arc_swap::Guard;
 use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::SystemChange;
+use vaylix_policy::record::{
+    self, ISSUER_PREFIX, ROLE_PREFIX, Role, TOKEN_LIMIT_KEY, TOKEN_PREFIX, USER_PREFIX, User,
+};
 use vaylix_proto::ErrorReply;
 use vaylix_proto::permission::{Permission, Permissions};
 
-use super::record::{
-    self, ISSUER_PREFIX, ROLE_PREFIX, Role, TOKEN_LIMIT_KEY, TOKEN_PREFIX, USER_PREFIX, User,
-};
 use crate::core::execute::proposal_error;
 use crate::core::leases::{self, lost_grants};
 use crate::core::{Attempt, Authority, Draft, Gateway, Policy, errors};

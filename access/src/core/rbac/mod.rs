@@ -1,7 +1,3 @@
-//! What a user may do: users, roles and grants.
+//! Writes users, roles and grants to the log. [`vaylix_policy`] decides what they allow.
 
 pub(crate) mod edit;
-pub(crate) mod grant;
-pub(crate) mod policy;
-pub(crate) mod record;
-mod trust;

@@ -6,23 +6,22 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_engine::prefixes::ManagedPrefixes;
-use vaylix_proto::permission::Permission;
+use vaylix_policy::record::{self, MAINTENANCE_KEY};
+use vaylix_policy::{AuditedPrefixes, OperationRequest, Validity, authorize, authorize_operation};
 use vaylix_proto::table::{Class, InTransaction, Needs};
-use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
+use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply};
 
 use super::admission::{
     Admission, AuthorizedCommand, AuthorizedRequest, DeferredCommand, ExecutionKind, Login, SessionState,
     Transaction,
 };
-use crate::core::audit::prefixes::AuditedPrefixes;
+use super::operation::OperationRefusal;
 use crate::core::auth::claimed_name;
 use crate::core::auth::session::{self, SessionChoice};
-use crate::core::rbac::grant::EVERYWHERE;
-use crate::core::rbac::record::{self, MAINTENANCE_KEY};
 use crate::core::write::rules::op_of;
 use crate::core::{
-    AuditDetails, ClientContext, Effects, Gateway, Identity, Keys, Metric, Operation, Policy, RequestContext,
-    errors, leases, size_limits,
+    AuditDetails, ClientContext, Effects, Gateway, Keys, Metric, Operation, Policy, RequestContext, errors,
+    leases, size_limits,
 };
 
 /// The access rules that this node has applied.
@@ -60,7 +59,17 @@ impl Gateway {
         context.set_audit_details(AuditDetails::of(&command));
         // A login after this starts a new session, not the terminated one.
         client.apply_revocation();
-        self.apply_expiry(client);
+
+        let policy = self.policy();
+        let validity = match (&policy, client.identity()) {
+            (Ok(policy), Some(login)) => Some(self.validate(policy, login)),
+            _ => None,
+        };
+        // An expiry applies at once. A change of the rules waits below for the writes in flight.
+        if matches!(validity, Some(Validity::Expired)) {
+            client.set_identity(None);
+        }
+
         let mut command = match command {
             Command::Auth { user, password } => {
                 let name = claimed_name::for_audit(self, &user, &password);
@@ -69,13 +78,13 @@ impl Gateway {
             }
             other => other,
         };
-        let policy = check!(self.policy());
+        let policy = check!(policy);
         let revision = policy.revision();
-        if client.identity().is_some_and(|identity| identity.revision() != revision) {
+        if let Some(changed @ (Validity::Renewed(_) | Validity::Revoked)) = validity {
             if session.writes_in_flight {
                 return Admission::AfterWrites(DeferredCommand { command, context });
             }
-            client.renew(&policy);
+            client.apply_validity(changed);
         }
         let identity = client.identity();
         let rules = command.rules();
@@ -143,9 +152,12 @@ impl Gateway {
             }
             _ => {}
         }
-        if let Err(refusal) = check_permission(rules.needs, identity, &command) {
+        if let Some(identity) = identity
+            && let Err(denial) = authorize(identity, &command)
+        {
             catch_up_first!();
-            let refusal = client.explain(refusal, &command, &mut context);
+            let refusal = if client.explained_denials { denial.explained(identity) } else { denial.into() };
+            context.name_denial(Some(&refusal), || denial.keys());
             return refuse(context, refusal);
         }
         if leases::names_future_lease(self, &command) {
@@ -218,21 +230,25 @@ impl Gateway {
     /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on,
     /// `SRV-017` when the permission is gone.
     pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
-        if authorized.identity.as_ref().is_some_and(|identity| self.has_expired(identity)) {
-            return Err(errors::login_required());
-        }
         let policy = self.policy()?;
+        if let Some(login) = &mut authorized.identity {
+            match self.validate(&policy, login) {
+                Validity::Current => {}
+                Validity::Renewed(renewed) => *login = renewed,
+                Validity::Expired | Validity::Revoked => return Err(errors::login_required()),
+            }
+        }
         if authorized.revision == policy.revision() {
             return Ok(());
         }
-        if let Some(identity) = &authorized.identity {
-            authorized.identity = Some(policy.renew(identity).ok_or_else(errors::login_required)?);
-        }
+
         let rules = authorized.command.rules();
         if policy.in_maintenance() && !rules.in_maintenance {
             return Err(errors::in_maintenance());
         }
-        check_permission(rules.needs, authorized.identity.as_ref(), &authorized.command)?;
+        if let Some(identity) = &authorized.identity {
+            authorize(identity, &authorized.command)?;
+        }
         authorized.revision = policy.revision();
         Ok(())
     }
@@ -280,35 +296,47 @@ impl Gateway {
         client: &mut ClientContext,
         operation: &Operation,
     ) -> Result<(), ErrorReply> {
+        self.admit_operation(client, operation).map_err(|refusal| refusal.reply)
+    }
+
+    /// Like [`check_operation`](Self::check_operation), for a caller that audits the refusal.
+    pub(super) fn admit_operation<'a>(
+        &self,
+        client: &mut ClientContext,
+        operation: &'a Operation,
+    ) -> Result<(), OperationRefusal<'a>> {
         let policy = self.policy()?;
         self.revalidate(&policy, client);
         client.check_not_terminated()?;
         let Some(identity) = client.identity() else {
             self.counters().increment(Metric::LoginsFailed);
-            return Err(errors::login_required());
+            return Err(errors::login_required().into());
         };
         let rules = operation.kind.rules();
         if policy.in_maintenance() && !rules.in_maintenance && !operation.gives_back {
-            return Err(errors::in_maintenance());
+            return Err(errors::in_maintenance().into());
         }
         if rules.leader_only && !self.node.is_leader() {
-            return Err(errors::not_leader(self.node.leader().as_ref()));
+            return Err(errors::not_leader(self.node.leader().as_ref()).into());
         }
-        let needs = match &operation.sessions {
-            // As for every other change that touches administrators.
-            Some(choice) if self.touches_administrators(choice, &policy) => {
-                Needs::Everywhere(Permission::Admin)
-            }
-            _ if operation.owner.as_ref() == Some(identity.user()) => Needs::Login,
-            _ => rules.needs,
-        };
 
-        if !is_covered(needs, identity, std::iter::empty(), operation.pattern.as_ref()) {
-            return Err(client.deny_operation(identity, needs, operation.pattern.as_ref()));
+        let sessions = operation.sessions.as_ref();
+        let request = OperationRequest {
+            kind: operation.kind,
+            pattern: operation.pattern.as_ref(),
+            owner: operation.owner.as_ref(),
+            ends_admin_session: sessions.is_some_and(|choice| self.touches_administrators(choice, &policy)),
+        };
+        if let Err(denial) = authorize_operation(identity, request) {
+            let denied_keys = denial.keys();
+            let is_explained = client.explained_denials && denied_keys.is_some();
+            let reply = if is_explained { denial.explained(identity) } else { denial.into() };
+            return Err(OperationRefusal { reply, denied_keys });
         }
+
         // A backup is uploaded to be restored.
         if operation.kind == OperationKind::WriteBackup && self.memory.is_full() {
-            return Err(self.memory_full());
+            return Err(self.memory_full().into());
         }
         Ok(())
     }
@@ -337,66 +365,4 @@ fn refuse(context: RequestContext, refusal: ErrorReply) -> Admission {
     let is_expired = refusal.known_code() == Some(Code::TransactionExpired);
     let answer = context.refuse(refusal);
     if is_expired { Admission::Expired(answer) } else { Admission::Refused(answer) }
-}
-
-fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command) -> Result<(), ErrorReply> {
-    let Some(identity) = identity else {
-        return if needs == Needs::Nothing { Ok(()) } else { Err(errors::login_required()) };
-    };
-    if !is_own_password(identity, command) && !is_covered(needs, identity, command.keys(), command.pattern())
-    {
-        return Err(errors::denied());
-    }
-    if matches!(command, Command::AlterUserPassword { .. }) {
-        check_not_by_token(identity)?;
-    }
-    if let Command::Rename { source, destination } | Command::RenameNx { source, destination } = command {
-        // The user could read the value under its new name.
-        let may_read = |key| identity.rights().allow_key(Permission::Read.into(), key);
-        if may_read(destination) && !may_read(source) {
-            return Err(errors::denied());
-        }
-    }
-    if let Command::Txn { compares, .. } = command {
-        // A condition reveals the data that it compares. Each step of both branches needs its own permission.
-        let compared = compares.iter().map(|compare| &compare.key);
-        if !compares.is_empty() && !is_covered(Needs::Keys(Permission::Read.into()), identity, compared, None)
-        {
-            return Err(errors::denied());
-        }
-        command.steps().try_for_each(|step| check_permission(step.rules().needs, Some(identity), step))?;
-    }
-    Ok(())
-}
-
-/// Whether the command changes the user's own password, which needs no permission.
-pub(super) fn is_own_password(identity: &Identity, command: &Command) -> bool {
-    matches!(command, Command::AlterUserPassword { user, .. } if identity.user() == user)
-}
-
-/// Whether the user's rights cover what a request needs, for these keys or this pattern. Without a pattern it is about
-/// every key.
-fn is_covered<'a>(
-    needs: Needs,
-    identity: &Identity,
-    keys: impl Iterator<Item = &'a Text>,
-    pattern: Option<&Text>,
-) -> bool {
-    let rights = identity.rights();
-    match needs {
-        Needs::Nothing | Needs::Login => true,
-        Needs::Everywhere(permission) => rights.allow_everywhere(permission.into()),
-        Needs::Keys(needed) => {
-            // Rights on keys do not cover a request without keys.
-            let mut keys = keys.peekable();
-            rights.allow_everywhere(needed)
-                || (keys.peek().is_some() && keys.all(|key| rights.allow_key(needed, key)))
-        }
-        Needs::Pattern(needed) => rights.allow_pattern(needed, pattern.map_or(EVERYWHERE, |pattern| pattern)),
-    }
-}
-
-/// Refuses a login by a program's API token or JWT: a thief could otherwise keep the access after the revocation.
-pub(crate) fn check_not_by_token(actor: &Identity) -> Result<(), ErrorReply> {
-    if actor.is_restricted() { Err(errors::by_token()) } else { Ok(()) }
 }

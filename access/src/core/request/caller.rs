@@ -14,6 +14,7 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, api_token};
 
 use super::admission::{Admission, AuthorizedRequest, SessionState};
+use super::operation::OperationRefusal;
 use super::{AuditOperation, AuditedResponse};
 use crate::core::execute::payload;
 use crate::core::forwarding::commands::{Execution, Executor, Forwarded};
@@ -163,8 +164,7 @@ impl Caller {
         self.client.check_not_terminated()?;
         if let Some(identity) = self.client.identity() {
             let policy = self.gateway.policy()?;
-            let holds = identity.revision() == policy.revision() || policy.renew(identity).is_some();
-            if !holds || self.gateway.has_expired(identity) {
+            if !self.gateway.validate(&policy, identity).is_valid() {
                 return Err(errors::login_required());
             }
         }
@@ -350,17 +350,19 @@ impl Caller {
         let audited_as = AuditOperation::Admin(operation.kind);
         let context = self.client.reserve(self.request_id, audited_as, operation.details.clone());
         let mut context = context.await?.within(self.span.clone());
-        let mut checked = self.gateway.check_operation(&mut self.client, operation);
+        let mut checked = self.gateway.admit_operation(&mut self.client, operation);
         if checked.is_err()
             && self.client.identity().is_some()
             && self.gateway.may_refuse_wrongly(&self.client, operation.kind.rules().leader_only)
         {
-            let caught_up = self.gateway.catch_up(&mut context).await;
-            checked = caught_up.and_then(|()| self.gateway.check_operation(&mut self.client, operation));
+            checked = match self.gateway.catch_up(&mut context).await {
+                Ok(()) => self.gateway.admit_operation(&mut self.client, operation),
+                Err(refusal) => Err(refusal.into()),
+            };
         }
-        let Err(refusal) = checked else { return Ok(context) };
-        context.name_denial(Some(&refusal), || operation.keys());
-        self.or_leader(context.conclude(Err(refusal))).await
+        let Err(OperationRefusal { reply, denied_keys }) = checked else { return Ok(context) };
+        context.name_denial(Some(&reply), || denied_keys);
+        self.or_leader(context.conclude(Err(reply))).await
     }
 
     /// Authorizes an operation that reads `keys`, and reserves audit slots if the keys are audited.

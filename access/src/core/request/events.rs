@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vaylix_policy::AuditedPrefixes;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::table::Class;
@@ -9,7 +10,6 @@ use vaylix_proto::{Code, ErrorReply, OperationKind, Reply};
 
 use super::{AuditOperation, ClientInfo, Entry, finish};
 use crate::core::audit::named_keys::NamedKeys;
-use crate::core::audit::prefixes::AuditedPrefixes;
 use crate::core::audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind, may_have_executed};
 use crate::core::convert::now_ms;
 use crate::core::limits::AUDIT_KEY_EVENTS_MAX;

@@ -8,7 +8,6 @@
 pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod caller;
-mod denial;
 pub(crate) mod events;
 pub(crate) mod listener;
 pub(crate) mod operation;
@@ -26,6 +25,7 @@ use parking_lot::Mutex;
 use tracing::Span;
 use vaylix_consensus::{Arrival, BoxFuture};
 use vaylix_engine::Key;
+use vaylix_policy::{AuditedPrefixes, Validity};
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
@@ -33,14 +33,13 @@ use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
 use self::events::StreamAudit;
 use self::recorder::Recorder;
-use crate::core::audit::named_keys::NamedKeys;
-use crate::core::audit::prefixes::AuditedPrefixes;
+use crate::core::audit::named_keys::{NamedKeys, changed_by};
 use crate::core::audit::{AuditReservation, SuppressionKind};
 use crate::core::auth::session::SessionView;
 use crate::core::convert::now_ms;
 use crate::core::latency::RequestClass;
 use crate::core::limits::AUDIT_WAIT_MAX;
-use crate::core::{AuditDetails, CallError, Connection, Effects, Identity, Keys, Listener, Policy, errors};
+use crate::core::{AuditDetails, CallError, Connection, Effects, Identity, Keys, Listener, errors};
 
 /// A client: where it connects from, and its current identity.
 #[derive(Debug)]
@@ -223,11 +222,12 @@ impl ClientContext {
         if self.info.terminations() == 0 { Ok(()) } else { Err(errors::login_required()) }
     }
 
-    /// Updates the identity to the access rules; removes it if its user is gone.
-    pub(crate) fn renew(&mut self, policy: &Policy) {
-        if self.identity.as_ref().is_some_and(|identity| identity.revision() != policy.revision()) {
-            let renewed = self.identity.as_ref().and_then(|identity| policy.renew(identity));
-            self.set_identity(renewed);
+    /// Replaces the identity if it was renewed, and removes it if the login has ended.
+    pub(crate) fn apply_validity(&mut self, validity: Validity) {
+        match validity {
+            Validity::Current => {}
+            Validity::Renewed(renewed) => self.set_identity(Some(renewed)),
+            Validity::Expired | Validity::Revoked => self.set_identity(None),
         }
     }
 
@@ -474,8 +474,8 @@ impl RequestContext {
     /// Names the changed keys in the write's audit event, if any. Changing an `audited` key causes an event.
     pub(crate) fn name_changes(&mut self, audited: &AuditedPrefixes, effects: &Effects<'_>) {
         let Some(entry) = &mut self.0 else { return };
-        entry.changes_audited_keys |= !audited.is_empty()
-            && effects.iter().filter_map(Keys::changed_by).any(|keys| audited.overlap(keys));
+        entry.changes_audited_keys |=
+            !audited.is_empty() && effects.iter().filter_map(changed_by).any(|keys| audited.overlap(keys));
         if entry.has_command_event() {
             let mut keys = entry.keys_mut().take().unwrap_or_default();
             keys.set_effects(effects);

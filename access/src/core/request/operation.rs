@@ -3,11 +3,9 @@
 //! They go through the same gateway: the same checks in the same order, a context for every request, and the same audit
 //! log. Their rules are in the table of [`vaylix_proto::table`].
 
-use vaylix_proto::table::Needs;
-use vaylix_proto::{OperationKind, Text};
+use vaylix_proto::{ErrorReply, OperationKind, Text};
 
 use crate::core::auth::session::SessionChoice;
-use crate::core::rbac::grant::EVERYWHERE;
 use crate::core::{AuditDetails, Keys};
 
 /// What authorization and the audit log have to know of an operation.
@@ -30,12 +28,6 @@ impl Operation {
         Self { kind, details: None, pattern: None, sessions: None, owner: None, gives_back: false }
     }
 
-    /// The keys on which the operation needs a permission.
-    pub(crate) fn keys(&self) -> Option<Keys<'_>> {
-        let pattern = self.pattern.as_deref().unwrap_or(EVERYWHERE);
-        matches!(self.kind.rules().needs, Needs::Pattern(_)).then_some(Keys::Matching(pattern))
-    }
-
     pub(crate) fn of_user(self, owner: Option<Text>) -> Self {
         Self { owner, ..self }
     }
@@ -47,5 +39,18 @@ impl Operation {
         details: &[(&'static str, &str)],
     ) -> Self {
         Self { details: Some(AuditDetails::new(event, details)), ..Self::new(kind) }
+    }
+}
+
+/// Why an operation may not run.
+pub(super) struct OperationRefusal<'a> {
+    pub(super) reply: ErrorReply,
+    /// The keys on which the user lacks a permission, for the audit event.
+    pub(super) denied_keys: Option<Keys<'a>>,
+}
+
+impl From<ErrorReply> for OperationRefusal<'_> {
+    fn from(reply: ErrorReply) -> Self {
+        Self { reply, denied_keys: None }
     }
 }

@@ -1,13 +1,12 @@
 use std::collections::BTreeMap;
 
+use vaylix_policy::{Clocks, Identity, Rights, Validity, record, validate};
 use vaylix_proto::permission::Permissions;
 use vaylix_proto::{Code, Command};
 
 use super::{BootstrapHashes, PolicyUpdate, bootstrap, plan};
 use crate::core::Policy;
 use crate::core::rbac::edit::Edit;
-use crate::core::rbac::grant::Rights;
-use crate::core::rbac::record;
 
 /// The system records, as the state would hold them.
 #[derive(Default)]
@@ -44,6 +43,27 @@ impl Records {
         let keys = edits.iter().map(|edit| edit.key.clone()).collect();
         self.write(edits);
         keys
+    }
+}
+
+struct Epoch;
+
+impl Clocks for Epoch {
+    fn log_time_ms(&self) -> u64 {
+        0
+    }
+
+    fn wall_time_ms(&self) -> u64 {
+        0
+    }
+}
+
+/// The login under changed rules; `None` if they revoke it.
+fn renew(policy: &Policy, login: &Identity) -> Option<Identity> {
+    match validate(policy, login, &Epoch) {
+        Validity::Renewed(renewed) => Some(renewed),
+        Validity::Revoked => None,
+        other => panic!("unexpected {other:?}"),
     }
 }
 
@@ -116,13 +136,13 @@ fn an_identity_follows_its_user_and_not_its_name() {
     records.change(&grant("read", "*", "app"));
     records.change(&grant_role("app", "bob"));
     assert!(bob.rights().held().is_empty());
-    let renewed = records.policy().renew(&bob).unwrap();
+    let renewed = renew(&records.policy(), &bob).unwrap();
     assert_eq!(renewed.rights().held().to_string(), "read");
     assert_eq!(renewed.revision(), records.revision);
     records.change(&Command::DropUser { user: "bob".into() });
-    assert!(records.policy().renew(&bob).is_none());
+    assert!(renew(&records.policy(), &bob).is_none());
     records.change(&create_user("bob"));
-    assert!(records.policy().renew(&bob).is_none());
+    assert!(renew(&records.policy(), &bob).is_none());
     assert!(records.policy().identify("bob").is_some());
 }
 
@@ -132,13 +152,13 @@ fn an_unconfirmed_login_ends_when_the_password_changes() {
     records.change(&create_user("bob"));
     let unconfirmed = records.policy().identify_by_password("bob").unwrap();
     records.change(&create_role("app"));
-    let unconfirmed = records.policy().renew(&unconfirmed).unwrap();
+    let unconfirmed = renew(&records.policy(), &unconfirmed).unwrap();
     let confirmed = records.policy().identify("bob").unwrap();
     let mut user = records.policy().users["bob"].clone();
     user.password_hash = "another hash".to_owned();
-    records.records.insert("access/user/bob".into(), record::encode(&user).unwrap());
+    records.write(vec![Edit { key: "access/user/bob".into(), record: Some(record::encode(&user).unwrap()) }]);
     let policy = records.policy();
-    assert!(policy.renew(&unconfirmed).is_none() && policy.renew(&confirmed).is_some());
+    assert!(renew(&policy, &unconfirmed).is_none() && renew(&policy, &confirmed).is_some());
 }
 
 #[test]
@@ -149,9 +169,10 @@ fn a_disabled_user_cannot_log_in_and_is_no_administrator() {
     let second = records.policy().identify("second").unwrap();
     let mut user = records.policy().users["second"].clone();
     user.disabled = true;
-    records.records.insert("access/user/second".into(), record::encode(&user).unwrap());
+    records
+        .write(vec![Edit { key: "access/user/second".into(), record: Some(record::encode(&user).unwrap()) }]);
     let policy = records.policy();
-    assert!(policy.identify("second").is_none() && policy.renew(&second).is_none());
+    assert!(policy.identify("second").is_none() && renew(&policy, &second).is_none());
     assert_eq!(policy.password_hash("second"), None);
     let drop_root = Command::DropUser { user: "root".into() };
     let refusal = plan(&drop_root, "", &policy, &Rights::all()).err().unwrap();

@@ -26,56 +26,66 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vaylix_proto::ErrorReply;
 
-use crate::core::errors;
+use crate::errors;
 
 /// The format version that this release writes.
 const VERSION: u8 = 1;
 
-pub(crate) const PREFIX: &str = "access/";
-pub(crate) const USER_PREFIX: &str = "access/user/";
-pub(crate) const ROLE_PREFIX: &str = "access/role/";
-pub(crate) const TOKEN_PREFIX: &str = "access/token/";
-pub(crate) const ISSUER_PREFIX: &str = "access/issuer/";
-pub(crate) const TRUST_PREFIX: &str = "access/trust/";
-pub(crate) const TOKEN_LIMIT_KEY: &str = "access/token-limit";
-pub(crate) const MAINTENANCE_KEY: &str = "access/maintenance";
-pub(crate) const BOOTSTRAP_KEY: &str = "access/bootstrap";
+/// The prefix of all access records.
+pub const PREFIX: &str = "access/";
+/// Followed by the name of a [`User`].
+pub const USER_PREFIX: &str = "access/user/";
+/// Followed by the name of a [`Role`].
+pub const ROLE_PREFIX: &str = "access/role/";
+/// Followed by the id of a [`Token`].
+pub const TOKEN_PREFIX: &str = "access/token/";
+/// Followed by the name of an issuer.
+pub const ISSUER_PREFIX: &str = "access/issuer/";
+/// Followed by the id of a trust rule.
+pub const TRUST_PREFIX: &str = "access/trust/";
+/// The key of [`TokenLimit`].
+pub const TOKEN_LIMIT_KEY: &str = "access/token-limit";
+/// The key of [`Maintenance`].
+pub const MAINTENANCE_KEY: &str = "access/maintenance";
+/// The key of [`Bootstrap`].
+pub const BOOTSTRAP_KEY: &str = "access/bootstrap";
 
+/// An account of a program or a person.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct User {
+pub struct User {
     /// The access revision that created the user: it distinguishes the user from a dropped one of the same name.
-    pub(crate) created_revision: u64,
+    pub created_revision: u64,
     /// Argon2id hash as a PHC string; empty for a user without a password.
-    pub(crate) password_hash: String,
+    pub password_hash: String,
     /// Names of the user's roles, sorted.
-    pub(crate) roles: BTreeSet<String>,
+    pub roles: BTreeSet<String>,
     /// Whether login is refused.
-    pub(crate) disabled: bool,
+    pub disabled: bool,
     /// The hash of the password before this one. It allows no login, and does not count for the lockout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) previous_password_hash: Option<String>,
+    pub previous_password_hash: Option<String>,
     /// Set for a user who logs in through single sign-on, and has no other credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) person: Option<Person>,
+    pub person: Option<Person>,
 }
 
 /// Who a user is at the identity provider.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Person {
+pub struct Person {
     /// The `iss` claim.
-    pub(crate) issuer_url: String,
+    pub issuer_url: String,
     /// The `sub` claim.
-    pub(crate) subject: String,
+    pub subject: String,
     /// The ids of the trust rules that matched at the last login. The user's roles are theirs.
-    pub(crate) rules: BTreeSet<String>,
+    pub rules: BTreeSet<String>,
     /// The time of the log at the last login, in unix milliseconds.
-    pub(crate) seen_at_ms: u64,
+    pub seen_at_ms: u64,
 }
 
 impl User {
     /// A user without password and roles, for the change that follows this access revision.
-    pub(crate) fn new(revision: u64) -> Self {
+    pub fn new(revision: u64) -> Self {
         Self {
             created_revision: revision + 1,
             password_hash: String::new(),
@@ -87,7 +97,7 @@ impl User {
     }
 
     /// Replaces the hash of the password; an empty one removes the password.
-    pub(crate) fn set_password_hash(&mut self, hash: &str) {
+    pub fn set_password_hash(&mut self, hash: &str) {
         let previous = std::mem::replace(&mut self.password_hash, hash.to_owned());
         if !previous.is_empty() && previous != hash {
             self.previous_password_hash = Some(previous);
@@ -95,67 +105,72 @@ impl User {
     }
 }
 
+/// A named set of grants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Role {
+pub struct Role {
     /// (permission name, pattern), sorted.
-    pub(crate) grants: Vec<(String, String)>,
+    pub grants: Vec<(String, String)>,
 }
 
 /// An API token. An unknown field is refused, because it could limit what the token allows.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Token {
+pub struct Token {
     /// The token has this user's rights. Dropping the user removes the token in the same change.
-    pub(crate) user: String,
+    pub user: String,
     /// A label chosen by the token's creator; may be empty.
-    pub(crate) name: String,
+    pub name: String,
     /// SHA-256 of its text, in hexadecimal digits.
-    pub(crate) sha256: String,
+    pub sha256: String,
     /// Time of the log, in unix milliseconds.
-    pub(crate) created_at_ms: u64,
+    pub created_at_ms: u64,
     /// Time of the log, in unix milliseconds; none if the token never expires.
-    pub(crate) expires_at_ms: Option<u64>,
+    pub expires_at_ms: Option<u64>,
     /// Whether a single sign-on created the token.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_login: bool,
+    pub is_login: bool,
 }
 
 /// The maximum lifetime of new API tokens. Without the record there is no limit.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TokenLimit {
-    pub(crate) ttl_ms: u64,
+pub struct TokenLimit {
+    /// The lifetime in milliseconds.
+    pub ttl_ms: u64,
 }
 
 impl Token {
-    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+    /// Whether the token has expired at this log time.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|at| at <= now_ms)
     }
 }
 
 /// The administrator's credentials that were last applied from the configuration.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bootstrap {
+pub struct Bootstrap {
     /// The configured name.
-    pub(crate) user: String,
+    pub user: String,
     /// Argon2id hash of the configured password; the user's current password may be another one.
-    pub(crate) password_hash: String,
+    pub password_hash: String,
 }
 
 /// Whether maintenance mode is on. No record means that it never was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Maintenance {
-    pub(crate) enabled: bool,
+pub struct Maintenance {
+    /// Whether the cluster refuses changes.
+    pub enabled: bool,
 }
 
 /// The version byte, then MessagePack. Encoding does not fail for the types of this module.
-pub(crate) fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, ErrorReply> {
+pub fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, ErrorReply> {
     let mut bytes = vec![VERSION];
     rmp_serde::encode::write_named(&mut bytes, record).map_err(errors::record_unwritable)?;
     Ok(bytes)
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, ErrorReply> {
+/// Decodes the record stored at `key`. Fails with `SRV-026` unless all of it is understood.
+pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, ErrorReply> {
     let Some((&VERSION, mut body)) = bytes.split_first() else {
         return Err(errors::record_unreadable(format_args!("{key}: unknown format version")));
     };

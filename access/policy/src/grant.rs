@@ -11,31 +11,37 @@ use vaylix_engine::glob::Pattern;
 use vaylix_proto::Text;
 use vaylix_proto::permission::{Permission, Permissions};
 
-/// The pattern of a grant that holds everywhere.
-pub(crate) const EVERYWHERE: &str = "*";
+use crate::Keys;
 
+/// The pattern of a grant that holds everywhere.
+pub const EVERYWHERE: &str = "*";
+
+/// A permission on the keys that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Grant {
+pub struct Grant {
     /// By name: grants sort as they are shown.
     name: &'static str,
     pattern: Text,
 }
 
 impl Grant {
-    pub(crate) fn new(permission: Permission, pattern: Text) -> Self {
+    /// Any text is a valid pattern.
+    pub fn new(permission: Permission, pattern: Text) -> Self {
         Self { name: permission.name(), pattern }
     }
 
-    pub(crate) fn permission(&self) -> Permission {
+    /// What the grant allows.
+    pub fn permission(&self) -> Permission {
         Permission::parse(self.name).expect("the name was taken from a permission")
     }
 
-    pub(crate) fn pattern(&self) -> &Text {
+    /// The keys on which the grant holds.
+    pub fn pattern(&self) -> &Text {
         &self.pattern
     }
 
     /// Whether the grant holds on every key, and for commands that name none.
-    pub(crate) fn is_everywhere(&self) -> bool {
+    pub fn is_everywhere(&self) -> bool {
         self.pattern == EVERYWHERE
     }
 }
@@ -51,7 +57,7 @@ impl fmt::Display for Grant {
 /// Permissions that hold everywhere are decided by bits alone; scoped grants are checked only for the rest. No decision
 /// allocates.
 #[derive(Debug, Default)]
-pub(crate) struct Rights {
+pub struct Rights {
     /// Granted on `*`, as `WHOAMI` shows it.
     held: Permissions,
     /// `held`, and the permissions that `admin` implies.
@@ -68,11 +74,12 @@ struct Scoped {
 
 impl Rights {
     /// Everything, for a server without authentication.
-    pub(crate) fn all() -> Self {
+    pub fn all() -> Self {
         Self { held: Permissions::OF_ADMIN, everywhere: Permissions::ALL, scoped: Vec::new() }
     }
 
-    pub(crate) fn of<'a>(grants: impl Iterator<Item = &'a Grant> + Clone) -> Self {
+    /// The union of these grants. `admin` on `*` implies every permission.
+    pub fn of<'a>(grants: impl Iterator<Item = &'a Grant> + Clone) -> Self {
         let held = grants
             .clone()
             .filter(|grant| grant.is_everywhere())
@@ -86,26 +93,40 @@ impl Rights {
     }
 
     /// The permissions granted on `*` by name.
-    pub(crate) fn held(&self) -> Permissions {
+    pub fn held(&self) -> Permissions {
         self.held
     }
 
     /// The grants on narrower patterns that the permissions on `*` do not already include.
-    pub(crate) fn on_some_keys(&self) -> impl Iterator<Item = Grant> {
+    pub fn on_some_keys(&self) -> impl Iterator<Item = Grant> {
         self.scoped.iter().map(|grant| Grant::new(grant.permission, grant.pattern.clone()))
     }
 
     /// Whether `evaluate` is the user's only permission.
-    pub(crate) fn only_evaluate(&self) -> bool {
+    pub fn only_evaluate(&self) -> bool {
         let all = self.scoped.iter().fold(self.everywhere, |all, grant| all.with(grant.permission));
         all == Permission::Evaluate.into()
     }
 
-    pub(crate) fn allow_everywhere(&self, needed: Permissions) -> bool {
+    /// Whether the permission holds on all of these keys. A single grant must cover a pattern or a range.
+    pub fn allow(&self, permission: Permission, keys: Keys<'_>) -> bool {
+        match keys {
+            Keys::One(key) => self.allow_key(permission.into(), key),
+            Keys::Matching(pattern) => self.allow_pattern(permission.into(), pattern),
+            Keys::Under(prefix) => self.allow_prefix(permission, prefix.as_bytes()),
+            Keys::Span(span) if span.is_one() => self.allow_key(permission.into(), &span.key),
+            Keys::Span(span) => self.allow_prefix(permission, span.prefix()),
+        }
+    }
+
+    /// Whether all of `needed` hold on `*`.
+    #[inline]
+    pub fn allow_everywhere(&self, needed: Permissions) -> bool {
         needed.without(self.everywhere).is_empty()
     }
 
-    pub(crate) fn allow_key(&self, needed: Permissions, key: impl AsRef<[u8]>) -> bool {
+    /// Whether all of `needed` hold on this key. They may come from different grants.
+    pub fn allow_key(&self, needed: Permissions, key: impl AsRef<[u8]>) -> bool {
         needed.without(self.everywhere).iter().all(|permission| {
             self.scoped.iter().any(|grant| {
                 grant.permission == permission && Pattern::new(&grant.pattern).matches_bytes(key.as_ref())
@@ -114,7 +135,7 @@ impl Rights {
     }
 
     /// Whether all of `needed` hold on every key that `requested` can match, as far as can be proven.
-    pub(crate) fn allow_pattern(&self, needed: Permissions, requested: &str) -> bool {
+    pub fn allow_pattern(&self, needed: Permissions, requested: &str) -> bool {
         needed.without(self.everywhere).iter().all(|permission| {
             self.scoped
                 .iter()
@@ -124,7 +145,7 @@ impl Rights {
 
     /// Whether the permission holds on every key that begins with these bytes, in which `*` and `?` are
     /// literal.
-    pub(crate) fn allow_prefix(&self, permission: Permission, prefix: &[u8]) -> bool {
+    pub fn allow_prefix(&self, permission: Permission, prefix: &[u8]) -> bool {
         let is_wide_enough = |pattern: &str| {
             pattern.strip_suffix('*').is_some_and(|literal| {
                 !literal.contains(['*', '?']) && prefix.starts_with(literal.as_bytes())

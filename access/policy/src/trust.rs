@@ -1,11 +1,10 @@
-//! The part of the access rules that logins through issuers depend on. `identity` verifies the tokens.
+//! The part of the access rules that logins through issuers depend on. `vaylix-access` verifies the tokens.
 
 use std::collections::BTreeSet;
 
 use vaylix_engine::dump::identity::{Rule, Target};
 
-use crate::core::Policy;
-use crate::core::auth::jwt::JwtProof;
+use crate::{JwtProof, Policy};
 
 impl Policy {
     /// Whether the rule and the key that accepted a JWT for this user are still in force.
@@ -18,13 +17,13 @@ impl Policy {
     }
 
     /// Whether this user logs in through single sign-on.
-    pub(crate) fn is_person(&self, name: &str) -> bool {
+    pub fn is_person(&self, name: &str) -> bool {
         self.users.get(name).is_some_and(|user| user.person.is_some())
     }
 
     /// Removes the rules whose issuer, user or role is gone, gives each person the roles of their remaining rules, and
     /// ends the logins of people without one. Call it after any change that can affect a rule.
-    pub(crate) fn settle_trust(&mut self) {
+    pub fn settle_trust(&mut self) {
         let Self { users, roles, tokens, issuers, trust_rules, .. } = self;
         trust_rules.retain(|_, rule| {
             let has_target = match &rule.target {

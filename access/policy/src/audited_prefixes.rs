@@ -6,14 +6,15 @@ use vaylix_engine::glob::Pattern;
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_proto::Text;
 
-use crate::core::Keys;
+use crate::Keys;
 
 /// The outermost audited prefixes, sorted. If no prefix is audited, a request pays one comparison.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AuditedPrefixes(Option<Arc<[Text]>>);
+pub struct AuditedPrefixes(Option<Arc<[Text]>>);
 
 impl AuditedPrefixes {
-    pub(crate) fn of(managed: &ManagedPrefixes) -> Self {
+    /// Selects the managed prefixes that are audited.
+    pub fn of(managed: &ManagedPrefixes) -> Self {
         Self::from_sorted(managed.iter().filter(|managed| managed.rules.audit).map(|managed| &managed.prefix))
     }
 
@@ -23,12 +24,14 @@ impl AuditedPrefixes {
         Self((!outermost.is_empty()).then(|| outermost.into()))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether no prefix is audited.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
     /// Whether one of these keys can be under an audited prefix. A pattern counts by its literal beginning.
-    pub(crate) fn overlap(&self, keys: Keys<'_>) -> bool {
+    pub fn overlap(&self, keys: Keys<'_>) -> bool {
         let Some(all) = &self.0 else { return false };
         // The least audited key from `first` on is `first` itself, or the next prefix.
         let least_from = |first: &'_ [u8], is_wanted: &dyn Fn(&[u8]) -> bool| {

@@ -13,35 +13,36 @@ use super::record::{
     self, BOOTSTRAP_KEY, Bootstrap, ISSUER_PREFIX, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX,
     TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX, Token, TokenLimit, USER_PREFIX, User,
 };
-use crate::core::audit::prefixes::AuditedPrefixes;
-use crate::core::auth::identity::Proof;
-use crate::core::{Identity, errors};
+use crate::{AuditedPrefixes, Identity, Proof, errors};
 
 /// The built-in role: it always exists and always holds `admin` on `*`.
-pub(crate) const ADMIN_ROLE: &str = "admin";
+pub const ADMIN_ROLE: &str = "admin";
 
 /// Users, their API tokens, roles and their grants.
 #[derive(Clone, Default)]
-pub(crate) struct Policy {
+pub struct Policy {
     revision: u64,
-    pub(crate) users: BTreeMap<Text, User>,
-    pub(crate) roles: BTreeMap<Text, BTreeSet<Grant>>,
+    /// The users, by name.
+    pub users: BTreeMap<Text, User>,
+    /// The grants of each role, by its name.
+    pub roles: BTreeMap<Text, BTreeSet<Grant>>,
     /// By id.
-    pub(crate) tokens: BTreeMap<Text, Token>,
+    pub tokens: BTreeMap<Text, Token>,
     /// The maximum lifetime of new API tokens, in milliseconds.
-    pub(crate) token_ttl_ms_max: Option<u64>,
+    pub token_ttl_ms_max: Option<u64>,
     /// By name.
-    pub(crate) issuers: BTreeMap<Text, Issuer>,
+    pub issuers: BTreeMap<Text, Issuer>,
     /// By id.
-    pub(crate) trust_rules: BTreeMap<Text, Rule>,
-    pub(crate) bootstrap: Option<Bootstrap>,
+    pub trust_rules: BTreeMap<Text, Rule>,
+    /// The administrator that the configuration last set.
+    pub bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
     /// Up to two users without `admin` who may write a key. Set only by [`decode`](Self::decode).
     some_writers: Vec<Text>,
     /// Empty unless the gateway has loaded these rules from its state.
-    pub(crate) prefixes: ManagedPrefixes,
+    pub prefixes: ManagedPrefixes,
     /// The managed prefixes that are audited.
-    pub(crate) audited: AuditedPrefixes,
+    pub audited: AuditedPrefixes,
 }
 
 impl Policy {
@@ -49,7 +50,7 @@ impl Policy {
     ///
     /// # Errors
     /// `SRV-026` when an access record is unreadable. Then there is no policy at all: part of one would be wrong.
-    pub(crate) fn decode<'a>(
+    pub fn decode<'a>(
         revision: u64,
         records: impl Iterator<Item = (&'a str, &'a [u8])>,
     ) -> Result<Self, ErrorReply> {
@@ -80,7 +81,7 @@ impl Policy {
     }
 
     /// Identifies a user by these records, without decoding other users. None also for an unreadable record.
-    pub(crate) fn identity_in(records: &SystemRecords, name: &str) -> Option<Identity> {
+    pub fn identity_in(records: &SystemRecords, name: &str) -> Option<Identity> {
         let record = |key: String| records.get_key_value(&*key).map(|(key, bytes)| (&**key, &**bytes));
         let own = record(format!("{USER_PREFIX}{name}"))?;
         let user: User = record::decode(own.0, own.1).ok()?;
@@ -89,31 +90,34 @@ impl Policy {
     }
 
     /// The access revision these rules belong to.
-    pub(crate) fn revision(&self) -> u64 {
+    #[inline]
+    pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    pub(crate) fn in_maintenance(&self) -> bool {
+    /// Whether maintenance mode is on.
+    #[inline]
+    pub fn in_maintenance(&self) -> bool {
         self.in_maintenance
     }
 
     /// The hash to compare a password with, if this user has one and may log in at all.
-    pub(crate) fn password_hash(&self, user: &str) -> Option<&str> {
+    pub fn password_hash(&self, user: &str) -> Option<&str> {
         self.enabled_user(user).map(|(_, user)| user.password_hash.as_str()).filter(|hash| !hash.is_empty())
     }
 
     /// A new login of a user who may log in.
-    pub(crate) fn identify(&self, name: &str) -> Option<Identity> {
+    pub fn identify(&self, name: &str) -> Option<Identity> {
         self.identify_with(name, Proof::Lasting)
     }
 
     /// A new login that ends when the user's password changes.
-    pub(crate) fn identify_by_password(&self, name: &str) -> Option<Identity> {
+    pub fn identify_by_password(&self, name: &str) -> Option<Identity> {
         self.identify_with(name, Proof::Password(self.password_hash(name)?.to_owned()))
     }
 
     /// A new login with the API token of this id, if that is valid. The caller has checked the secret.
-    pub(crate) fn identify_by_token(&self, id: &str, now_ms: u64) -> Option<Identity> {
+    pub fn identify_by_token(&self, id: &str, now_ms: u64) -> Option<Identity> {
         let (id, token) = self.tokens.get_key_value(id).filter(|(_, token)| !token.has_expired(now_ms))?;
         let Token { user, expires_at_ms, is_login, .. } = token;
         self.identify_with(
@@ -123,7 +127,7 @@ impl Policy {
     }
 
     /// A new login, if the user may log in and the proof holds under these rules.
-    pub(crate) fn identify_with(&self, name: &str, proof: Proof) -> Option<Identity> {
+    pub fn identify_with(&self, name: &str, proof: Proof) -> Option<Identity> {
         let (name, user) = self.enabled_user(name).filter(|(name, user)| self.holds(&proof, name, user))?;
         let rights = Rights::of(self.grants(user));
         Some(Identity::new(name.clone(), Some(user.created_revision), proof, self.revision, rights))
@@ -149,12 +153,13 @@ impl Policy {
         }
     }
 
-    pub(crate) fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
+    /// The name and the record of a user who exists and is not disabled.
+    pub fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
         self.users.get_key_value(name).filter(|(_, user)| !user.disabled)
     }
 
     /// Whether a user may have the permission on some key under `self`, and lack it under `other`.
-    pub(crate) fn exceeds(&self, other: &Self, name: &str, permission: Permission) -> bool {
+    pub fn exceeds(&self, other: &Self, name: &str, permission: Permission) -> bool {
         let Some((_, user)) = self.enabled_user(name) else { return false };
         let same =
             other.enabled_user(name).filter(|(_, same)| same.created_revision == user.created_revision);
@@ -166,24 +171,24 @@ impl Policy {
     }
 
     /// The patterns of the `write` grants of a user who may log in.
-    pub(crate) fn write_patterns(&self, name: &str) -> impl Iterator<Item = &Text> {
+    pub fn write_patterns(&self, name: &str) -> impl Iterator<Item = &Text> {
         let grants = self.enabled_user(name).into_iter().flat_map(|(_, user)| self.grants(user));
         grants.filter(|grant| grant.permission() == Permission::Write).map(Grant::pattern)
     }
 
     /// Whether two users without `admin` may write a key.
-    pub(crate) fn has_several_writers(&self) -> bool {
+    pub fn has_several_writers(&self) -> bool {
         self.some_writers.len() > 1
     }
 
     /// Whether another user without `admin` may write a key.
-    pub(crate) fn has_writer_besides(&self, name: &str) -> bool {
+    pub fn has_writer_besides(&self, name: &str) -> bool {
         self.some_writers.iter().any(|writer| writer != name)
     }
 
     /// Whether the role is `admin` or grants the admin permission on anything: changing it takes an
     /// administrator.
-    pub(crate) fn is_admin_role(&self, role: &str) -> bool {
+    pub fn is_admin_role(&self, role: &str) -> bool {
         role == ADMIN_ROLE
             || self
                 .roles
@@ -192,13 +197,13 @@ impl Policy {
     }
 
     /// Whether the user holds an [admin role](Self::is_admin_role).
-    pub(crate) fn is_privileged(&self, user: &str) -> bool {
+    pub fn is_privileged(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.iter().any(|role| self.is_admin_role(role)))
     }
 
     /// Whether any enabled user with a password holds `admin` on `*`. A token does not count: it can expire,
     /// and cannot create another one.
-    pub(crate) fn has_administrator(&self) -> bool {
+    pub fn has_administrator(&self) -> bool {
         self.users.values().any(|user| {
             !user.disabled
                 && !user.password_hash.is_empty()
@@ -214,7 +219,8 @@ impl Policy {
     }
 }
 
-pub(crate) fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Grant>, ErrorReply> {
+/// The grants of the role stored at `key`. Fails with `SRV-026` for an unknown permission.
+pub fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Grant>, ErrorReply> {
     record
         .grants
         .into_iter()
@@ -226,7 +232,8 @@ pub(crate) fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Gran
         .collect()
 }
 
-pub(crate) fn role_record(grants: &BTreeSet<Grant>) -> record::Role {
+/// The stored form of a role with these grants.
+pub fn role_record(grants: &BTreeSet<Grant>) -> record::Role {
     record::Role {
         grants: grants
             .iter()

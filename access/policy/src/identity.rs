@@ -4,16 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use vaylix_engine::state::ScanCursors;
 use vaylix_proto::{Permission, Text};
 
-use super::jwt::JwtProof;
-use crate::core::limits::SCAN_CURSORS_MAX;
-use crate::core::rbac::grant::Rights;
+use crate::Rights;
+
+/// Scan cursors that are kept for one login. Each costs at most a key and a pattern.
+const SCAN_CURSORS_MAX: usize = 16;
 
 /// A user who has logged in, with their permissions at one revision of the access rules.
 ///
-/// A session keeps one and passes it to every [`Gateway::admit`](crate::Gateway::admit), which updates it when the
+/// A session keeps one and passes it to [`validate`](crate::validate) with each request, which renews it when the
 /// rules have changed. Cloning is cheap; clones are the same login.
 #[derive(Clone)]
 pub struct Identity(Arc<Resolved>);
@@ -36,19 +38,42 @@ struct Login {
 }
 
 /// What a login depends on, besides its user.
-pub(crate) enum Proof {
+pub enum Proof {
     /// The login outlasts a change of the password.
     Lasting,
     /// The login holds while the user's password has this hash.
     Password(String),
-    /// The login holds while this API token is valid. `is_login` if a single sign-on created the token.
-    Token { id: Text, expires_at_ms: Option<u64>, is_login: bool },
+    /// The login holds while this API token is valid.
+    Token {
+        /// The public id of the token.
+        id: Text,
+        /// The log time at which the token expires, in Unix milliseconds.
+        expires_at_ms: Option<u64>,
+        /// Whether a single sign-on created the token.
+        is_login: bool,
+    },
     /// The login holds while this JWT is valid.
     Jwt(Arc<JwtProof>),
 }
 
+/// What a login with a JWT depends on. Nodes forward it instead of the token, also as an array, so the order of
+/// the fields must not change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JwtProof {
+    /// Names the token in the audit log: `jwt-` and the beginning of its digest.
+    pub id: String,
+    /// The id of the trust rule.
+    pub rule: String,
+    /// The fingerprint of the key.
+    pub key: String,
+    /// The `iat` claim, in Unix milliseconds.
+    pub issued_at_ms: u64,
+    /// Includes the leeway for clocks.
+    pub expires_at_ms: u64,
+}
+
 /// The user name of all sessions on a server without authentication.
-pub(crate) const ANONYMOUS: &str = "anonymous";
+pub const ANONYMOUS: &str = "anonymous";
 
 impl Identity {
     pub(crate) fn new(
@@ -64,7 +89,7 @@ impl Identity {
     }
 
     /// A new session on a server without authentication: it has all permissions.
-    pub(crate) fn anonymous(revision: u64) -> Self {
+    pub fn anonymous(revision: u64) -> Self {
         Self::new(Text::from_static(ANONYMOUS), None, Proof::Lasting, revision, Rights::all())
     }
 
@@ -75,6 +100,7 @@ impl Identity {
 
     /// The user's name; `anonymous` on a server without authentication.
     #[must_use]
+    #[inline]
     pub fn user(&self) -> &Text {
         &self.0.login.user
     }
@@ -85,16 +111,21 @@ impl Identity {
         self.user() == other.user() && self.created_revision() == other.created_revision()
     }
 
-    pub(crate) fn created_revision(&self) -> Option<u64> {
+    /// The access revision that created the user; `None` on a server without authentication.
+    #[inline]
+    pub fn created_revision(&self) -> Option<u64> {
         self.0.login.created_revision
     }
 
-    pub(crate) fn proof(&self) -> &Proof {
+    /// The credential on which the login depends.
+    #[inline]
+    pub fn proof(&self) -> &Proof {
         &self.0.login.proof
     }
 
     /// The id of the API token with which the user has logged in.
     #[must_use]
+    #[inline]
     pub fn token_id(&self) -> Option<&Text> {
         match self.proof() {
             Proof::Token { id, .. } => Some(id),
@@ -103,7 +134,7 @@ impl Identity {
     }
 
     /// How the audit log names the login's API token or JWT; none for a password or a certificate.
-    pub(crate) fn credential_id(&self) -> Option<&str> {
+    pub fn credential_id(&self) -> Option<&str> {
         match self.proof() {
             Proof::Token { id, .. } => Some(id),
             Proof::Jwt(proof) => Some(&proof.id),
@@ -118,12 +149,12 @@ impl Identity {
     }
 
     /// Whether the login is by a program's API token or JWT, which must not get credentials that outlive it.
-    pub(crate) fn is_restricted(&self) -> bool {
+    pub fn is_restricted(&self) -> bool {
         self.credential_id().is_some() && !self.is_signed_on()
     }
 
     /// When the login's token expires, in unix milliseconds: by the time of the log, or for a JWT by the wall clock.
-    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+    pub fn expires_at_ms(&self) -> Option<u64> {
         match self.proof() {
             Proof::Token { expires_at_ms, .. } => *expires_at_ms,
             Proof::Jwt(proof) => Some(proof.expires_at_ms),
@@ -132,19 +163,25 @@ impl Identity {
     }
 
     /// The revision of the access rules that the rights belong to.
-    pub(crate) fn revision(&self) -> u64 {
+    #[inline]
+    pub fn revision(&self) -> u64 {
         self.0.revision
     }
 
-    pub(crate) fn rights(&self) -> &Rights {
+    /// The user's permissions at [`revision`](Self::revision).
+    #[inline]
+    pub fn rights(&self) -> &Rights {
         &self.0.rights
     }
 
-    pub(crate) fn is_admin(&self) -> bool {
+    /// Whether the user has `admin` on `*`.
+    #[inline]
+    pub fn is_admin(&self) -> bool {
         self.rights().allow_everywhere(Permission::Admin.into())
     }
 
-    pub(crate) fn scans(&self) -> &Mutex<ScanCursors> {
+    /// The scan cursors of this login, which outlast changes of the rules.
+    pub fn scans(&self) -> &Mutex<ScanCursors> {
         &self.0.login.scans
     }
 }

@@ -1,0 +1,2 @@
+mod permissions;
+mod validity;
