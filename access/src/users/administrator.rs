@@ -251,8 +251,8 @@ impl Users {
         if let Some(replaced) = change::replaced_administrator(&before, user) {
             details.insert(0, ("replaced_user", replaced));
             tracing::warn!(
-                "removed the password of the previous administrator {replaced}. Its API tokens and client \
-                 certificates remain valid until you run `vaylixctl user drop {replaced}`"
+                "removed the password of the previous administrator {replaced}. Its open connections, API \
+                 tokens and client certificates remain valid until you run `vaylixctl user drop {replaced}`"
             );
         } else if let Some(Bootstrap { user: previous, .. }) = &before.bootstrap
             && *user != *previous
