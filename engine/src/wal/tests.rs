@@ -7,6 +7,9 @@ mod damage;
 mod disk_errors;
 mod policies;
 mod presence;
+mod progress;
+mod sealing;
+mod small_disk;
 
 use std::path::Path;
 use std::sync::Arc;

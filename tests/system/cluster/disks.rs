@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{self, set_command};
-use vaylix_testkit::{Mount, Server, Stall, binary};
+use vaylix_testkit::{Mount, Server, Stall, binary, ctl};
 
 use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, STABLE_ELECTIONS, TIMEOUT, until};
 
@@ -419,6 +419,52 @@ fn a_follower_that_catches_up_leaves_space_for_a_slow_snapshot() {
     follower.signal("CONT");
     follower.expect("k", b"w");
     stall.end().unwrap();
+}
+
+/// Its log stops at the space that the snapshot needs, first as the leader and then as a follower.
+#[test]
+fn a_node_whose_snapshots_fail_on_a_small_disk_hands_over_and_catches_up_later() {
+    let Some(mount) = Mount::new(20) else { return };
+    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS);
+    let small = cluster.followers()[0];
+    stop_and_move(&mut cluster.nodes[small], &mount);
+    cluster.nodes[small].start();
+    cluster.promote(small, TIMEOUT).unwrap();
+    let obstacle = mount.data_dir().join("snapshot.bin.tmp");
+    std::fs::create_dir(&obstacle).unwrap();
+
+    for number in 0..120 {
+        cluster.set(&format!("k{}", number % 18), &noise(200_000, number));
+    }
+    cluster.set("k", b"v");
+    assert_ne!(cluster.leader(), small);
+
+    std::fs::remove_dir(&obstacle).unwrap();
+    cluster.nodes[small].expect("k", b"v");
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_in_a_rotation_steps_down() {
+    if !Stall::is_allowed() {
+        return;
+    }
+    let cluster = Cluster::start(3, &[]);
+    cluster.set("k", b"v");
+    cluster.expect_everywhere("k", b"v");
+    let leader = cluster.leader();
+    let server = cluster.nodes[leader].server.as_ref().unwrap();
+    let next_segment = server.data_dir().join("wal/next.tmp");
+    let stall = Stall::begin_slow_opens(server.id(), &next_segment, Duration::from_secs(600)).unwrap();
+
+    let endpoint = ctl::admin_address(server);
+    let rotation = std::thread::spawn(move || ctl::ctl(&endpoint, &["storage", "rotate-key"]));
+    until("it says so", || (cluster.nodes[leader].health().get("reason")? == "disk_failing").then_some(()));
+    until("another leader", || cluster.find_leader().filter(|next| *next != leader));
+    cluster.set("k", b"w");
+
+    stall.end().unwrap();
+    rotation.join().unwrap();
+    cluster.expect_everywhere("k", b"w");
 }
 
 #[test]

@@ -9,12 +9,13 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use vaylix_proto::{Command, ErrorReply, Reply};
+use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Mount, Server, session, wait};
+use vaylix_testkit::{Mount, Server, Stall, session, wait};
 
 use crate::support::{entries, run};
 
@@ -263,6 +264,76 @@ fn a_snapshot_is_taken_while_it_still_fits() {
     server.kill().unwrap();
     server.restart().unwrap();
     overwrite(&server, 100, 500..800);
+}
+
+#[test]
+fn the_log_leaves_space_for_a_snapshot_that_fails_for_a_while() {
+    let Some(mount) = Mount::new(32) else { return };
+    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    let obstacle = mount.data_dir().join("snapshot.bin.tmp");
+    std::fs::create_dir(&obstacle).unwrap();
+
+    let refusal =
+        (0..1_000).find_map(|number| put(&mut connection, &format!("key:{}", number % 60), number).err());
+    check_refusal(&refusal.unwrap());
+    assert_eq!(health(&mut connection, "reason"), "disk_full");
+    assert_eq!(call(&mut connection, &Command::Del { keys: vec!["key:0".into()] }), Ok(Reply::Count(1)));
+
+    std::fs::remove_dir(&obstacle).unwrap();
+    until("ready again", || health(&mut connection, "ready") == "true");
+    overwrite(&server, 60, 0..100);
+}
+
+#[test]
+fn the_log_leaves_space_for_a_slow_snapshot() {
+    let Some(mount) = Mount::new(20) else { return };
+    if !Stall::is_allowed() {
+        return;
+    }
+    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    let snapshot = mount.data_dir().join("snapshot.bin.tmp");
+    let stall = Stall::begin_slow_opens(server.id(), &snapshot, Duration::from_secs(600)).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+
+    let writer = std::thread::spawn(move || {
+        (0..300)
+            .try_for_each(|number| put(&mut connection, &format!("key:{}", number % 50), number).map(drop))
+    });
+    server.wait_for_log("writes wait for a snapshot").unwrap();
+    stall.end().unwrap();
+
+    // On a busy machine, the snapshot can outlast the write timeout.
+    if let Err(refusal) = writer.join().unwrap() {
+        assert!(refusal.message.contains("needed for a snapshot"), "{refusal:?}");
+    }
+    overwrite(&server, 50, 0..50);
+}
+
+#[test]
+fn a_disk_without_room_for_two_snapshots_accepts_writes_until_it_is_full() {
+    let Some(mount) = Mount::new(32) else { return };
+    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    // 28 MiB of distinct keys. The reserves take three more.
+    overwrite(&server, 448, 0..448);
+}
+
+#[test]
+fn a_hanging_disk_is_not_reported_as_full() {
+    if !Stall::is_allowed() {
+        return;
+    }
+    let server = Server::start(&["--etcd-port", "0"]).unwrap();
+    let etcd = Etcd::of_admin(&server);
+    let mut connection = Connection::login(server.address()).unwrap();
+    let stall = Stall::begin(server.id()).unwrap();
+
+    assert_eq!(put(&mut connection, "unknown", 0).unwrap_err().code, "SRV-036");
+    let refusal = etcd.put(b"refused", "value").unwrap_err();
+    assert!(refusal.contains("etcdserver: request timed out"), "{refusal}");
+    assert_eq!(put(&mut connection, "refused", 0).unwrap_err().code, "ENG-002");
+    assert_eq!(health(&mut connection, "reason"), "disk_failing");
+    stall.end().unwrap();
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The subcommands, with the real binary: inspecting and verifying data directories, restoring to a point in time, health checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -554,15 +554,16 @@ fn mistakes_in_the_environment_name_the_variable() {
     assert!(error.contains("for '--port <PORT>'") && !error.contains("VAYLIX_PORT"), "{error}");
 }
 
-/// Retention counts segments, so a `save` that sealed one would shorten the history.
+/// Each `save` seals a segment, and there are more of them than `--wal-retain-segments`.
 #[test]
 fn frequent_saves_keep_the_history_before_the_recovery_window() {
     let (parent, data_dir, phases) = data_with_history();
-    let mut server =
-        Server::start_in(&data_dir, &["--pitr-retain-seconds", "0", "--wal-retain-segments", "8"]).unwrap();
-    for _ in 0..12 {
-        set(server.address(), "phase", b"4").unwrap();
-        run(&server, &Command::Save);
+    // The recovery window is on but keeps nothing, as when the history is older than the window.
+    let mut server = Server::start_in(&data_dir, &["--pitr-retain-bytes", "1"]).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    for _ in 0..200 {
+        connection.call(&set_command("phase", "4")).unwrap().unwrap();
+        connection.call(&Command::Save).unwrap().unwrap();
     }
     assert!(server.stop("TERM").unwrap().success());
     let target = parent.path().join("restored");
@@ -571,6 +572,30 @@ fn frequent_saves_keep_the_history_before_the_recovery_window() {
     let restored = vaylix(&[&restore[..], &["--to-timestamp-ms", &time_ms]].concat());
     assert_eq!(restored.status, Some(0), "{}", restored.stderr);
     assert_eq!(crate::support::get(&Server::start_in(&target, &[]).unwrap(), "phase").unwrap(), b"1");
+}
+
+#[test]
+fn an_explicit_snapshot_seals_the_active_segment_unless_it_is_empty() {
+    let server = Server::start(&["--pitr-retain-seconds", "0", "--wal-retain-segments", "2"]).unwrap();
+    let segments = || {
+        let entries = std::fs::read_dir(server.data_dir().join("wal")).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.ends_with(".wal")).collect::<BTreeSet<_>>()
+    };
+
+    for command in [Command::Save, Command::Snapshot, Command::Save, Command::Snapshot] {
+        set(server.address(), "key", b"value").unwrap();
+        run(&server, &command);
+        let last = sequence(&server);
+        let names = segments();
+        assert!(names.iter().any(|name| name.ends_with(&format!("-{last}.wal"))), "{names:?}");
+        assert!(names.contains(&format!("active-{}.wal", last + 1)), "{names:?}");
+    }
+
+    // Without a recovery window, the number of retained segments is exact.
+    let before = wait::until("two sealed segments", || Some(segments()).filter(|names| names.len() == 3));
+    run(&server, &Command::Save);
+    assert_eq!(segments(), before);
 }
 
 #[test]
