@@ -4,12 +4,12 @@
 //! does not fit in one event continues in further events of the same request. A key or a range that is not UTF-8
 //! is [escaped](escape), and its details are `key.escaped`, `key.escaped.2` and so on.
 
+use vaylix_audit::DETAIL_BYTES_MAX;
 use vaylix_engine::etcd::Span;
 use vaylix_engine::key::Key;
 use vaylix_proto::Text;
 use vaylix_settings::escape;
 
-use super::event::DETAIL_BYTES_MAX;
 use crate::core::write::effects::Effect;
 use crate::core::{Effects, Keys};
 

@@ -19,7 +19,6 @@ use vaylix_engine::FeatureLevel;
 use vaylix_policy::record::Token;
 use vaylix_proto::Text;
 
-use super::files;
 use crate::core::Gateway;
 use crate::core::convert::{millis, now_ms};
 
@@ -79,7 +78,7 @@ struct Use {
 impl TokenUses {
     /// Reads the file beside the audit log. Without a readable one, uses are known from now on. Blocks.
     pub(crate) fn load(&self, audit_log: &Path) {
-        let path = files::token_uses_path(audit_log);
+        let path = vaylix_audit::token_uses_path(audit_log);
         let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let mut uses: Uses = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -154,8 +153,8 @@ impl TokenUses {
         if content == *saved {
             return;
         }
-        let path = files::token_uses_path(audit_log);
-        match files::replace(&path, |file| file.write_all(&content)) {
+        let path = vaylix_audit::token_uses_path(audit_log);
+        match vaylix_audit::replace(&path, |file| file.write_all(&content)) {
             Ok(()) => *saved = content,
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "cannot save the last-used times of API tokens")
@@ -258,7 +257,7 @@ mod tests {
     fn uses_are_unknown_before_a_damaged_file_and_before_a_member_has_left() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("audit.log");
-        let file = files::token_uses_path(&log);
+        let file = vaylix_audit::token_uses_path(&log);
         let members = |ids: &[&str]| ids.iter().map(ToString::to_string).collect();
         let uses = TokenUses::default();
         let since_ms = || uses.uses.lock().known_since_ms;

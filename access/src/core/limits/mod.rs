@@ -9,6 +9,7 @@ pub(crate) mod size_limits;
 
 use std::time::Duration;
 
+use vaylix_audit::AUDIT_RESERVED_PER_USER_MAX;
 use vaylix_fairness::Rate;
 
 /// How often one request is authorized again because the access rules changed in between.
@@ -35,20 +36,8 @@ pub(crate) const LONG_READS_AT_ONCE_MAX: usize = 2;
 /// reads. A larger read starts again on another thread.
 pub(crate) const KEYS_INLINE_MAX: usize = 512;
 
-/// Audit events that wait to be written. Each is some hundred bytes, and at most a few dozen KiB.
-pub(crate) const AUDIT_QUEUE_EVENTS: usize = 4096;
-
-/// Slots that the requests of one user reserve together.
-pub(crate) const AUDIT_RESERVED_PER_USER_MAX: usize = AUDIT_QUEUE_EVENTS / 4 * 3;
-
 /// Slots that one request reserves for the keys that it changes: enough for 32 MiB of them.
 pub(crate) const AUDIT_KEY_EVENTS_MAX: u32 = 1024;
-
-/// Audit events that are written with one call.
-pub(crate) const AUDIT_BATCH_EVENTS_MAX: usize = 512;
-
-/// Unsynced bytes of the audit log at which it is synced early.
-pub(crate) const AUDIT_UNSYNCED_BYTES_MAX: usize = 1024 * 1024;
 
 /// How long a request waits for a slot in the audit queue before it checks whether the log can be written at all.
 pub(crate) const AUDIT_WAIT_MAX: Duration = Duration::from_millis(250);

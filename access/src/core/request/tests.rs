@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use vaylix_audit::AuditFile;
 use vaylix_consensus::{Config, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Opcode, Reply};
 
 use super::admission::{Admission, SessionState};
 use super::recorder::Recorder;
-use crate::core::audit::{self, AuditFile, Log, verify};
+use crate::core::audit::{self, Log, verify};
 use crate::core::auth::lockout::Lockout;
 use crate::core::latency::RequestClass;
 use crate::core::server_info::ServerInfo;
@@ -114,8 +115,8 @@ async fn while_the_log_cannot_be_written_audited_requests_are_refused_and_the_ot
     let mut settings = settings(&node, dir.path());
     // The disk must refuse new events, and not the sync of earlier ones.
     settings.audit.sync_interval = Duration::from_secs(3600);
-    let log = Log::open_with(settings.audit.clone(), |writer| {
-        writer.replace_file(|disk| Box::new(Full { disk, is_full: Arc::clone(&is_full) }));
+    let log = Log::open_wrapped(settings.audit.clone(), |disk| {
+        Box::new(Full { disk, is_full: Arc::clone(&is_full) })
     })
     .unwrap();
     let access = crate::Access::open_with(node.clone(), settings, log.clone()).await.unwrap();

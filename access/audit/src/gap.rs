@@ -9,10 +9,11 @@
 
 use std::fmt;
 
+use vaylix_settings::timestamp::now_ms;
+
 use super::chain::{ChainHead, Line};
 use super::event::Event;
 use super::read::AuditEvent;
-use crate::core::convert::now_ms;
 
 const EVENT_TYPE: &str = "audit_gap";
 const AFTER_SEQUENCE: &str = "after_sequence";

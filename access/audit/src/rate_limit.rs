@@ -28,7 +28,7 @@ macro_rules! kinds {
     ($($(#[$doc:meta])+ $variant:ident, $name:literal;)+) => {
         /// What an event is counted as if it is not written.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum SuppressionKind { $($(#[$doc])+ $variant,)+ }
+        pub enum SuppressionKind { $($(#[$doc])+ $variant,)+ }
 
         impl SuppressionKind {
             const ALL: &[Self] = &[$(Self::$variant,)+];

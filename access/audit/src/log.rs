@@ -1,4 +1,4 @@
-//! The gateway's handle to the audit log: it reserves queue slots for events, and queues events.
+//! The handle to the audit log: it reserves queue slots for events, and queues events.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use vaylix_fairness::Rooms;
+use vaylix_settings::timestamp::now_ms;
 
 use super::event::{Event, EventHeader};
 use super::mirror::Mirror;
 use super::rate_limit::{EventRateLimiter, SuppressionKind};
 use super::verify::{self, Chain, VerifyError};
-use super::writer::{self, Writer};
-use crate::core::convert::now_ms;
-use crate::core::limits::{AUDIT_QUEUE_EVENTS, AUDIT_RESERVED_PER_USER_MAX};
+use super::writer::{self, AuditFile, Writer};
+use crate::limits::{AUDIT_QUEUE_EVENTS, AUDIT_RESERVED_PER_USER_MAX};
 
 /// How long a reader waits for events that are being written.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(10);
@@ -118,7 +118,7 @@ impl State {
 
 /// Reserved queue slots for events. Boxed, because every request has a place for it and few have one.
 #[derive(Debug)]
-pub(crate) struct AuditReservation(Box<Reserved>);
+pub struct AuditReservation(Box<Reserved>);
 
 #[derive(Debug)]
 struct Reserved {
@@ -128,11 +128,14 @@ struct Reserved {
 }
 
 impl AuditReservation {
-    pub(crate) fn num_permits(&self) -> usize {
+    /// The number of slots that are still reserved.
+    #[inline]
+    pub fn num_permits(&self) -> usize {
         self.0.slots.num_permits()
     }
 
-    pub(crate) fn merge(&mut self, more: Self) {
+    /// Adds the slots of another reservation.
+    pub fn merge(&mut self, more: Self) {
         self.0.slots.merge(more.0.slots);
         self.0.share.extend(more.0.share);
     }
@@ -140,7 +143,7 @@ impl AuditReservation {
 
 /// The audit log. Cloning gives another handle.
 #[derive(Clone)]
-pub(crate) struct Log(Arc<Shared>);
+pub struct Log(Arc<Shared>);
 
 struct Shared {
     settings: Settings,
@@ -157,13 +160,24 @@ impl Log {
     ///
     /// # Errors
     /// The log does not verify or is not writable; then nothing was changed.
-    pub(crate) fn open(settings: Settings) -> Result<Self, VerifyError> {
-        Self::open_with(settings, |_| {})
+    pub fn open(settings: Settings) -> Result<Self, VerifyError> {
+        Self::open_with(settings, |writer| writer)
+    }
+
+    /// Opens the log with a wrapper around its active file, so that tests can inject I/O errors.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_wrapped(
+        settings: Settings,
+        wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>,
+    ) -> Result<Self, VerifyError> {
+        Self::open_with(settings, |writer| writer.wrap_file(wrap))
     }
 
     pub(crate) fn open_with(
         settings: Settings,
-        prepare: impl FnOnce(&mut Writer),
+        prepare: impl FnOnce(Writer) -> Writer,
     ) -> Result<Self, VerifyError> {
         let state = Arc::new(State {
             is_failing: AtomicBool::new(false),
@@ -175,13 +189,13 @@ impl Log {
         });
         // Every queued event holds a slot, so the queue has room for all of them and for `Close`.
         let (queue, receiver) = sync_channel(AUDIT_QUEUE_EVENTS + 1);
-        let mut writer = Writer::open(settings.clone(), Arc::clone(&state), receiver)?;
+        let writer = Writer::open(settings.clone(), Arc::clone(&state), receiver)?;
         let io = |source| VerifyError::Io { path: settings.path.clone(), source };
         if settings.stdout {
             writer.mirror_to(Box::new(std::io::stdout())).map_err(io)?;
             ON_STDOUT.get_or_init(|| Arc::downgrade(&state));
         }
-        prepare(&mut writer);
+        let writer = prepare(writer);
         let thread =
             std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run()).map_err(io)?;
         Ok(Self(Arc::new(Shared {
@@ -194,19 +208,21 @@ impl Log {
         })))
     }
 
-    pub(crate) fn settings(&self) -> &Settings {
+    /// The settings with which the log was opened.
+    #[inline]
+    pub fn settings(&self) -> &Settings {
         &self.0.settings
     }
 
     /// Reserves `count` queue slots, if that many are free and within the share of the current user.
-    pub(crate) fn try_reserve(&self, count: u32) -> Option<AuditReservation> {
+    pub fn try_reserve(&self, count: u32) -> Option<AuditReservation> {
         let share = self.0.shares.of(vaylix_fairness::current()).try_acquire_many_owned(count).ok()?;
         let slots = Arc::clone(&self.0.slots).try_acquire_many_owned(count).ok()?;
         Some(AuditReservation(Box::new(Reserved { slots, share: vec![share] })))
     }
 
     /// Waits for `count` queue slots. The callers of one user get them in the order of their calls.
-    pub(crate) async fn reserve(&self, count: u32) -> Option<AuditReservation> {
+    pub async fn reserve(&self, count: u32) -> Option<AuditReservation> {
         let share = self.0.shares.of(vaylix_fairness::current()).acquire_many_owned(count).await.ok()?;
         let slots = Arc::clone(&self.0.slots).acquire_many_owned(count).await.ok()?;
         Some(AuditReservation(Box::new(Reserved { slots, share: vec![share] })))
@@ -217,12 +233,7 @@ impl Log {
     }
 
     /// Queues an event in its reserved slot, or else in a free one. If there is none, the event is only counted.
-    pub(crate) fn write(
-        &self,
-        event: Event,
-        reservation: Option<&mut AuditReservation>,
-        kind: SuppressionKind,
-    ) {
+    pub fn write(&self, event: Event, reservation: Option<&mut AuditReservation>, kind: SuppressionKind) {
         let slot = reservation.and_then(|reserved| reserved.0.slots.split(1)).or_else(|| self.free_slot());
         match slot {
             Some(slot) => self.send(Message::Event(event, slot)),
@@ -231,13 +242,13 @@ impl Log {
     }
 
     /// Writes an event of the server itself. It is only counted if the queue is full.
-    pub(crate) fn record(&self, event_type: &str, details: &[(&str, &str)]) {
+    pub fn record(&self, event_type: &str, details: &[(&str, &str)]) {
         self.write(Event::runtime(now_ms(), event_type, details), None, SuppressionKind::Command);
     }
 
     /// Waits until the events queued so far are in the file, where readers find them. Gives up at once if the
-    /// queue is full, and otherwise after [`FLUSH_TIME_MAX`].
-    pub(crate) async fn flush(&self) {
+    /// queue is full, and otherwise after `FLUSH_TIME_MAX`.
+    pub async fn flush(&self) {
         let Some(slot) = self.free_slot() else { return };
         let (done, written) = oneshot::channel();
         self.send(Message::Flush(done, slot));
@@ -245,7 +256,7 @@ impl Log {
     }
 
     /// Whether the rate limit allows this client one more event of this kind. If not, the event is counted.
-    pub(crate) fn admit_event(&self, kind: SuppressionKind, client: &EventHeader<'_>) -> bool {
+    pub fn admit_event(&self, kind: SuppressionKind, client: &EventHeader<'_>) -> bool {
         let is_allowed = self.0.state.rate_limiter.allows(kind, client, Instant::now());
         if !is_allowed {
             self.suppress(kind, client.username);
@@ -254,27 +265,28 @@ impl Log {
     }
 
     /// Counts an event that is not written.
-    pub(crate) fn suppress(&self, kind: SuppressionKind, user: Option<&str>) {
+    pub fn suppress(&self, kind: SuppressionKind, user: Option<&str>) {
         self.0.state.rate_limiter.suppress(kind, user);
     }
 
     /// Whether the last write or sync failed and is being retried.
-    pub(crate) fn is_failing(&self) -> bool {
+    #[inline]
+    pub fn is_failing(&self) -> bool {
         self.0.state.is_failing.load(Ordering::Relaxed)
     }
 
     /// Failed attempts to write or sync since the start.
-    pub(crate) fn failures(&self) -> u64 {
+    pub fn failures(&self) -> u64 {
         self.0.state.failures.load(Ordering::Relaxed)
     }
 
     /// Events since the start that were counted, not written.
-    pub(crate) fn suppressed(&self) -> u64 {
+    pub fn suppressed(&self) -> u64 {
         self.0.state.rate_limiter.total()
     }
 
     /// The sequence number of the last event that was written.
-    pub(crate) fn sequence(&self) -> u64 {
+    pub fn sequence(&self) -> u64 {
         self.0.state.sequence.load(Ordering::Relaxed)
     }
 
@@ -285,7 +297,7 @@ impl Log {
 
     /// Writes and syncs all events and ends the thread; blocks until then. Later events are lost, so close the log only
     /// when the server handles no requests.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let Some(thread) = self.0.thread.lock().take() else { return };
         self.0.state.is_closing.store(true, Ordering::Relaxed);
         if self.0.queue.send(Message::Close).is_err() || thread.join().is_err() {

@@ -113,7 +113,7 @@ fn share(sizes: impl Iterator<Item = u64>, total: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::audit::{AuditCursor, Event, EventHeader, Log, Settings, SuppressionKind, verify};
+    use crate::{AuditCursor, Event, EventHeader, Log, Settings, SuppressionKind, verify};
 
     #[test]
     fn what_one_does_not_need_goes_to_the_others() {

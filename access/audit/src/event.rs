@@ -7,12 +7,12 @@ use std::time::Duration;
 use uuid::Uuid;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::request::RequestId;
+use vaylix_settings::timestamp::millis;
 
 use super::chain::{ALGORITHM, Line};
-use crate::core::convert::millis;
 
 /// Longest detail, in bytes. Details contain client input, which may be as long as a key or a value.
-pub(super) const DETAIL_BYTES_MAX: usize = 1024;
+pub const DETAIL_BYTES_MAX: usize = 1024;
 /// Marks the end of a truncated detail.
 const ELLIPSIS: &str = "…";
 /// The opcode of events of the server itself.
@@ -20,28 +20,34 @@ const RUNTIME: &str = "RUNTIME";
 
 /// What the events of one request have in common.
 #[derive(Default)]
-pub(crate) struct EventHeader<'a> {
-    pub(crate) connection_id: u64,
-    pub(crate) peer: Option<SocketAddr>,
-    pub(crate) username: Option<&'a str>,
+pub struct EventHeader<'a> {
+    /// 0 for events of the server itself.
+    pub connection_id: u64,
+    /// The address of the client.
+    pub peer: Option<SocketAddr>,
+    /// The user of the session; `None` before a login.
+    pub username: Option<&'a str>,
     /// The id of the API token of the session.
-    pub(crate) token: Option<&'a str>,
-    pub(crate) request_id: RequestId,
-    pub(crate) opcode: &'static str,
+    pub token: Option<&'a str>,
+    /// All zeros for events of the server itself.
+    pub request_id: RequestId,
+    /// The name of the command or operation.
+    pub opcode: &'static str,
     /// `ok`, `not_found` or `error`.
-    pub(crate) status: &'static str,
-    pub(crate) latency: Duration,
+    pub status: &'static str,
+    /// The time from the arrival of the request to its response.
+    pub latency: Duration,
 }
 
 /// An event without its position in the chain.
-pub(crate) struct Event {
+pub struct Event {
     /// The object without the fields that the chain adds.
     pub(super) body: String,
 }
 
 impl Event {
     /// An event of a request at `now_ms`. Long `details` are truncated, and tokens in them lose their secret.
-    pub(crate) fn new(
+    pub fn new(
         now_ms: u64,
         header: &EventHeader<'_>,
         error_code: Option<&str>,
@@ -69,7 +75,7 @@ impl Event {
     }
 
     /// An event of the server itself.
-    pub(crate) fn runtime(now_ms: u64, event_type: &str, details: &[(&str, &str)]) -> Self {
+    pub fn runtime(now_ms: u64, event_type: &str, details: &[(&str, &str)]) -> Self {
         let header = EventHeader { opcode: RUNTIME, status: "ok", ..EventHeader::default() };
         Self::new(now_ms, &header, None, event_type, details)
     }

@@ -9,7 +9,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::gap::{self, Gap};
-use crate::core::convert::hex;
 
 /// The version of the format that is written and read.
 const VERSION: u64 = 1;
@@ -96,7 +95,10 @@ fn hash(pieces: &[&[u8]]) -> String {
     for piece in pieces {
         hasher.update(piece);
     }
-    hex(&hasher.finalize())
+
+    let digest = hasher.finalize();
+    let (halves, _) = digest[..].as_chunks();
+    format!("{:032x}{:032x}", u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
 }
 
 /// An event. The fields of its position in the chain are only read: [`ChainHead`] writes them before the others, which

@@ -4,7 +4,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
-use crate::core::audit::{AuditCursor, Gap};
+use crate::{AuditCursor, Gap};
 
 fn rotated(path: &Path) -> PathBuf {
     path.with_extension("log.1")

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use vaylix_proto::Code;
+use vaylix_settings::timestamp::now_ms;
 
 use super::chain::ChainHead;
 use super::event::Event;
@@ -20,8 +21,7 @@ use super::kept;
 use super::log::{Message, Settings, State};
 use super::mirror::Mirror;
 use super::verify::{self, VerifyError};
-use crate::core::convert::now_ms;
-use crate::core::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
+use crate::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
 
 /// Pause between retries of a failed write or sync.
 const RETRY_EVERY: Duration = Duration::from_millis(if cfg!(test) { 2 } else { 200 });
@@ -34,7 +34,8 @@ const REWRITTEN_BYTES_MAX: u64 = 4 * AUDIT_UNSYNCED_BYTES_MAX as u64;
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// File operations of the writer; any of them may fail.
-pub(crate) trait AuditFile: Send {
+pub trait AuditFile: Send {
+    /// Writes at the end of the file. A failure may leave a part of the bytes.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// Never makes the file longer: another program may have emptied it.
     fn truncate(&mut self, len: u64) -> io::Result<()>;
@@ -173,10 +174,8 @@ impl Writer {
         Ok(())
     }
 
-    #[cfg(test)]
-    pub(crate) fn replace_file(&mut self, wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>) {
-        let placeholder = Box::new(self.directory.try_clone().unwrap());
-        self.file = wrap(std::mem::replace(&mut self.file, placeholder));
+    pub(super) fn wrap_file(self, wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>) -> Self {
+        Self { file: wrap(self.file), ..self }
     }
 
     /// Writes events until the log is closed or its last handle is dropped.

@@ -155,7 +155,7 @@ fn write_in_place(mut file: &File, record: &impl Serialize) -> io::Result<()> {
 }
 
 /// Durably replaces a file by what `write` writes.
-pub(super) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+pub fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let mut draft = Draft::create(&with_suffix(path, "tmp"), 0o600)?;
     write(draft.file())?;
     draft.publish(path, Existing::Replace, DirectorySync::Required)
@@ -165,7 +165,8 @@ pub(super) fn kept_path(path: &Path) -> PathBuf {
     with_suffix(path, "kept")
 }
 
-pub(super) fn token_uses_path(path: &Path) -> PathBuf {
+/// The file beside the log at `path` that records when each API token was last used.
+pub fn token_uses_path(path: &Path) -> PathBuf {
     with_suffix(path, "tokens")
 }
 

@@ -20,7 +20,7 @@ use super::{IncompleteLine, Settings, SuppressionKind, VerifyError, files, verif
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn fixture(name: &str) -> Vec<u8> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/audit").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(name);
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -503,10 +503,8 @@ fn a_failing_disk_loses_nothing_and_is_counted() {
             let path = dir.path().join("audit.log");
             let counts = (Arc::new(AtomicUsize::new(succeeds)), Arc::new(AtomicUsize::new(fails)));
             let settings = Settings { sync_interval: Duration::ZERO, ..Settings::new(path.clone()) };
-            let log = Log::open_with(settings, |writer| {
-                writer.replace_file(|disk| {
-                    Box::new(Flaky { disk, succeeds: Arc::clone(&counts.0), fails: Arc::clone(&counts.1) })
-                });
+            let log = Log::open_wrapped(settings, |disk| {
+                Box::new(Flaky { disk, succeeds: Arc::clone(&counts.0), fails: Arc::clone(&counts.1) })
             })
             .unwrap();
             let mut written = 0;
@@ -531,10 +529,8 @@ fn a_disk_that_never_works_is_reported_and_does_not_block_closing() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     let counts = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(usize::MAX)));
-    let log = Log::open_with(Settings::new(path), |writer| {
-        writer.replace_file(|disk| {
-            Box::new(Flaky { disk, succeeds: Arc::clone(&counts.0), fails: Arc::clone(&counts.1) })
-        });
+    let log = Log::open_wrapped(Settings::new(path), |disk| {
+        Box::new(Flaky { disk, succeeds: Arc::clone(&counts.0), fails: Arc::clone(&counts.1) })
     })
     .unwrap();
     log.write(event(0), None, SuppressionKind::Command);

@@ -185,7 +185,7 @@ mod tests {
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
     use super::*;
-    use crate::core::audit::{Log, Settings};
+    use crate::{Log, Settings};
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -209,7 +209,10 @@ mod tests {
         (settings.file_bytes_max, settings.closed_files_max) = (2000, closed_files_max);
         settings.sync_interval = Duration::ZERO;
         let (sender, lines) = sync_channel(0);
-        let log = Log::open_with(settings, |writer| writer.mirror_to(Box::new(Stream(sender))).unwrap());
+        let log = Log::open_with(settings, |writer| {
+            writer.mirror_to(Box::new(Stream(sender))).unwrap();
+            writer
+        });
         (log.unwrap(), lines)
     }
 
