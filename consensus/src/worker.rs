@@ -478,20 +478,29 @@ impl Worker {
     /// for the write timeout.
     async fn reserve_log_space_for_writes(&self, bytes: u64) -> Result<(), ProposeError> {
         let begun = Instant::now();
-        while let Some(refusal) = self.request_log_space(bytes, Purpose::Write).await? {
+        let request = &self.node.applied_state.space_request;
+        loop {
+            let was_requested = request.is_pending();
+            let Some(refusal) = self.request_log_space(bytes, Purpose::Write).await? else { return Ok(()) };
+
+            let awaits_snapshot = match refusal.trouble() {
+                Some(DiskErrorKind::KeptForSnapshot) => true,
+                // A snapshot that barely fits fills the disk until its purge.
+                Some(DiskErrorKind::NoSpace) => was_requested,
+                _ => false,
+            };
             // The wait of earlier entries counts, so that the timeouts of a queue do not add up.
-            let waited = begun.elapsed().max(self.node.wal.stats().awaiting_snapshot_for);
+            let waited = begun.elapsed().max(self.node.wal.stats().refusing_for);
             let time_left = self.write_timeout().saturating_sub(waited);
-            if refusal.trouble() != Some(DiskErrorKind::KeptForSnapshot) || time_left.is_zero() {
+            if !awaits_snapshot || time_left.is_zero() {
                 return Err(ProposeError::NoSpace(refusal.to_string()));
             }
 
             tokio::select! {
-                () = self.node.applied_state.space_request.wait_until_finished() => {}
+                () = request.wait_until_finished() => {}
                 () = sleep(time_left.min(SPACE_RETRY_INTERVAL)) => {}
             }
         }
-        Ok(())
     }
 
     /// Reserves log space for an entry that shrinks the state. A snapshot in progress may hold the last space

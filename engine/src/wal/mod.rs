@@ -203,7 +203,7 @@ impl Wal {
             last_write_time: Duration::ZERO,
             available_bytes: active.available_bytes(),
             out_of_space: None,
-            awaiting_snapshot_since: None,
+            refusing_since: None,
             is_renaming: false,
             spin_wait: SpinWait::default(),
             stuck: None,
@@ -546,8 +546,8 @@ impl Wal {
             oldest_index: state.log.first(),
             available_bytes: state.available_bytes,
             is_disk_full: state.out_of_space.is_some(),
-            awaiting_snapshot_for: state
-                .awaiting_snapshot_since
+            refusing_for: state
+                .refusing_since
                 .map_or(Duration::ZERO, |since| self.0.shared.progress.now() - since),
             is_stuck: state.stuck.is_some(),
             is_directory_gone: self.0.presence.is_gone(),

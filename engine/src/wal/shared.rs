@@ -103,8 +103,8 @@ pub(super) struct State {
     pub(super) available_bytes: u64,
     /// Why there is no space for writes.
     pub(super) out_of_space: Option<String>,
-    /// Since when writes get no space because the next snapshot needs it.
-    pub(super) awaiting_snapshot_since: Option<Instant>,
+    /// Since when writes get no space, because the disk is full or the next snapshot needs it.
+    pub(super) refusing_since: Option<Instant>,
     /// Whether the path of the active segment may be outdated.
     pub(super) is_renaming: bool,
     /// Why records cannot be written for now.

@@ -148,9 +148,12 @@ impl SnapshotSpace {
 
     /// Whether a snapshot should begin now, so that writes need not wait for it.
     pub(super) fn is_snapshot_due(&self) -> bool {
+        // A snapshot that fits only in place of the history is put off until the limit is close.
+        let fits_beside_history = self.free_after_rotation() >= self.last.size_bytes;
+        let is_limit_close = self.headroom_bytes() < self.log_bytes_min(WAIT_DIVISOR);
         self.is_short()
             && self.can_snapshot_fit()
-            && self.free_after_rotation() >= self.last.size_bytes
+            && (fits_beside_history || is_limit_close)
             && self.log.committed_bytes >= self.log_bytes_min(REQUEST_DIVISOR)
     }
 
@@ -235,8 +238,11 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_requested_before_writes_wait_and_still_fits_then() {
-        for capacity in [150, 200, 1_000] {
-            let after = |log_mib: u64| space(capacity - log_mib, log_mib);
+        for (capacity, history) in [(150, 0), (200, 0), (1_000, 0), (200, 110)] {
+            let after = |log_mib: u64| SnapshotSpace {
+                older_snapshot_bytes: history * MIB,
+                ..space(capacity - history - log_mib, log_mib)
+            };
             let requested = (0..capacity).find(|log_mib| after(*log_mib).is_snapshot_due()).unwrap();
             let stopped = (0..capacity).find(|log_mib| after(*log_mib).must_wait(MIB)).unwrap();
 

@@ -37,8 +37,8 @@ pub struct Stats {
     pub available_bytes: u64,
     /// Whether there is no space for writes, because the disk is full.
     pub is_disk_full: bool,
-    /// How long the log has been refusing space that the next snapshot needs; zero if it is not.
-    pub awaiting_snapshot_for: Duration,
+    /// How long the log has been refusing space for writes, on a full disk or for a snapshot; zero if it is not.
+    pub refusing_for: Duration,
     /// Whether records wait to be written because the disk returns errors.
     pub is_stuck: bool,
     /// Whether the [data directory is gone](crate::DataDir::is_gone).
@@ -55,7 +55,7 @@ impl Stats {
     /// Whether writes get no space: the disk is full, or the snapshot that would free space is overdue.
     #[must_use]
     pub fn lacks_space(&self) -> bool {
-        self.is_disk_full || self.awaiting_snapshot_for > SNAPSHOT_WAIT_MAX
+        self.is_disk_full || self.refusing_for > SNAPSHOT_WAIT_MAX
     }
 
     /// Whether the disk returns errors for writes, or has not completed one for more than a second, or the

@@ -467,7 +467,7 @@ impl Writer {
 
     fn is_refusing_writes(&self) -> bool {
         let state = self.shared.state.lock();
-        state.out_of_space.is_some() || state.awaiting_snapshot_since.is_some()
+        state.out_of_space.is_some() || state.refusing_since.is_some()
     }
 
     /// Allocates more space when there is little left for writes.
@@ -539,18 +539,17 @@ impl Writer {
         }
         let mut state = self.shared.state.lock();
         state.available_bytes = self.active.available_bytes();
+        let refusing_since = state.refusing_since;
+        if purpose == Purpose::Write {
+            state.refusing_since = found.is_err().then(|| refusing_since.unwrap_or_else(|| self.now()));
+        }
         if found.as_ref().is_err_and(|error| error.trouble() == Some(DiskErrorKind::KeptForSnapshot)) {
-            let was_waiting = state.awaiting_snapshot_since.is_some();
-            state.awaiting_snapshot_since.get_or_insert_with(|| self.now());
             drop(state);
-            if !was_waiting {
+            if refusing_since.is_none() {
                 tracing::info!("low disk space: writes wait for a snapshot");
             }
             self.request_snapshot();
             return found;
-        }
-        if purpose == Purpose::Write {
-            state.awaiting_snapshot_since = None;
         }
         let was_out_of_space = state.out_of_space.is_some();
         match &found {
