@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use arc_swap::Guard;
 use vaylix_engine::dump::identity::{Rule, Target};
-use vaylix_proto::OperationKind;
+use vaylix_proto::{OperationKind, jwt};
 
 use super::Issuers;
 use super::matching::{self, Mismatch};
+use super::people::{self, Admitted};
+use super::sign_on::verify_id_token;
 use super::verification::{self, NO_RULE, Purpose, Unverified, Verified, WRONG_AUDIENCE};
+use crate::core::auth::jwt::Rejection;
 use crate::core::{CallFuture, Caller, Operation, Policy};
 
 /// Rules that do not match and are listed.
@@ -50,37 +53,76 @@ impl Issuers {
 }
 
 pub(super) fn explain(policy: &Policy, token: &str, user: Option<&str>) -> Explanation {
-    let claims_json = Unverified::parse(token).map(|parsed| parsed.claims.to_string()).unwrap_or_default();
-    let mut explanation = Explanation { claims_json, ..Explanation::default() };
-    let as_program = verification::verify(policy, token, Purpose::Program).unwrap_or_default();
-    let as_person = verification::verify(policy, token, Purpose::Person).unwrap_or_default();
-    for verified in &as_person {
-        explanation.roles.extend(matching::rules(policy, verified).filter_map(
-            |(_, rule)| match &rule.target {
-                Target::Role(role) => Some(role.clone()),
-                Target::User(_) => None,
-            },
-        ));
+    // A login treats any other text as a password.
+    if !jwt::is_jwt(token) {
+        return Explanation { refusal: Some(("malformed", not_a_jwt(token))), ..Explanation::default() };
     }
-    let details = match verification::of_program(policy, token, user) {
-        Ok(accepted) => {
+
+    let claims_json = Unverified::parse(token).map(|parsed| parsed.claims.to_string()).unwrap_or_default();
+    let rules = rule_results(policy, token, user);
+    let matches_role_rule =
+        rules.iter().any(|(_, rule, mismatch)| mismatch.is_none() && matches!(rule.target, Target::Role(_)));
+    let mut explanation = Explanation { claims_json, rules, ..Explanation::default() };
+
+    let as_program = verification::of_program(policy, token, user);
+    let as_person = admit_person(policy, token);
+    if let Ok((_, admitted)) = &as_person {
+        explanation.roles.clone_from(&admitted.roles);
+    }
+
+    let details = match (as_program, as_person) {
+        (Ok(accepted), _) => {
             explanation.user = Some(accepted.user.to_string());
             accepted.details
         }
-        Err(rejection) => {
-            explanation.refusal = match rejection.reason {
-                _ if !explanation.roles.is_empty() => None,
-                WRONG_AUDIENCE if !as_person.is_empty() => {
-                    Some((NO_RULE, "no trust rule gives this person a role".to_owned()))
-                }
-                reason => Some((reason, rejection.explanation)),
-            };
+        (Err(_), Ok((verified, _))) => verified.details(),
+        (Err(of_program), Err(of_person)) => {
+            // Programs and people may share an audience. The rules then show for whom the token is meant.
+            let is_for_person = of_program.reason == WRONG_AUDIENCE || matches_role_rule;
+            let rejection = if is_for_person { of_person } else { of_program };
+            explanation.refusal = Some((rejection.reason, rejection.explanation));
             rejection.details
         }
     };
+
     let issuer = details.into_iter().find(|(name, _)| *name == "issuer");
     explanation.issuer = issuer.map(|(_, name)| name.to_string()).unwrap_or_default();
+    explanation
+}
 
+/// Says why a text does not have the form of a JWT. It must not quote the text, which may be a secret.
+fn not_a_jwt(text: &str) -> String {
+    let hint = if text.split_whitespace().any(|word| word.eq_ignore_ascii_case("bearer")) {
+        "enter only the token, without `Bearer`"
+    } else if text.contains(char::is_whitespace) {
+        "it contains a space or a line break"
+    } else {
+        "expected three base64url parts separated by dots"
+    };
+
+    format!("the text is not a JWT: {hint}")
+}
+
+/// Makes the decisions of a person's login. Only the nonce is not checked, because no login is in progress.
+fn admit_person<'p>(policy: &'p Policy, token: &str) -> Result<(Verified<'p>, Admitted<'p>), Rejection> {
+    let verified = verify_id_token(policy, token)?;
+
+    match people::admit(policy, &verified) {
+        Ok(admitted) => Ok((verified, admitted)),
+        // The login's message addresses the person, not an administrator.
+        Err(rejection) if rejection.reason == NO_RULE => {
+            Err(verified.reject(NO_RULE, "no trust rule gives this person a role"))
+        }
+        Err(rejection) => Err(rejection),
+    }
+}
+
+/// The content of [`Explanation::rules`].
+fn rule_results(policy: &Policy, token: &str, user: Option<&str>) -> Vec<(String, Rule, Option<String>)> {
+    let as_program = verification::verify(policy, token, Purpose::Program).unwrap_or_default();
+    let as_person = verification::verify(policy, token, Purpose::Person).unwrap_or_default();
+
+    let mut results = Vec::new();
     let mut mismatches = Vec::new();
     for (id, rule) in &policy.trust_rules {
         let candidates = if matches!(rule.target, Target::User(_)) { &as_program } else { &as_person };
@@ -88,15 +130,15 @@ pub(super) fn explain(policy: &Policy, token: &str, user: Option<&str>) -> Expla
             continue;
         };
         match mismatch(rule, verified, user) {
-            None => explanation.rules.push((id.to_string(), rule.clone(), None)),
+            None => results.push((id.to_string(), rule.clone(), None)),
             why if mismatches.len() < MISMATCHES_LISTED_MAX => {
                 mismatches.push((id.to_string(), rule.clone(), why))
             }
             _ => {}
         }
     }
-    explanation.rules.extend(mismatches);
-    explanation
+    results.extend(mismatches);
+    results
 }
 
 fn mismatch(rule: &Rule, token: &Verified<'_>, user: Option<&str>) -> Option<String> {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use vaylix_engine::dump::identity::{Rule, Target};
+use vaylix_engine::dump::identity::{Issuer, Rule, Target};
 use vaylix_policy::record::{Person, Token, User};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::leader::{Request, Response};
-use super::sign_on::{SignedOn, login_of};
+use super::sign_on::SignedOn;
 use super::verification::{NO_RULE, Verified};
 use super::{Issuers, matching};
 use crate::core::auth::api_token::digest;
@@ -31,6 +31,45 @@ const LISTED_BYTES_MAX: usize = 1000;
 
 pub(super) const NAME_TAKEN: &str = "name_taken";
 
+/// A person who may log in.
+pub(super) struct Admitted<'p> {
+    name: Text,
+    issuer_url: &'p str,
+    lifetime_ms: u64,
+    /// The ids of the matching trust rules.
+    rules: BTreeSet<String>,
+    /// The roles that those rules grant.
+    pub(super) roles: BTreeSet<String>,
+    /// A person of a former issuer who has the same name, and must be dropped first.
+    displaced: Option<&'p Person>,
+}
+
+/// Decides whether the person of an ID token may log in. Both the login and `trust check` ask this function.
+pub(super) fn admit<'p>(policy: &'p Policy, id_token: &Verified<'_>) -> Result<Admitted<'p>, Rejection> {
+    let Some(Issuer { url, login: Some(login), .. }) = policy.issuers.get(id_token.issuer) else {
+        return Err(id_token.reject(NO_RULE, "the issuer has no client id"));
+    };
+
+    let mut rules = BTreeSet::new();
+    let mut roles = BTreeSet::new();
+    for (id, rule) in matching::rules(policy, id_token) {
+        if let Target::Role(role) = &rule.target {
+            rules.insert(id.to_string());
+            roles.insert(role.clone());
+        }
+    }
+    if rules.is_empty() {
+        return Err(reject_unmatched(policy, id_token));
+    }
+
+    let (name, displaced) = match known_name(policy, id_token) {
+        Some(name) => (name.clone(), None),
+        None => new_name(policy, id_token, url, &login.name_claim)?,
+    };
+
+    Ok(Admitted { name, issuer_url: url, lifetime_ms: login.lifetime_ms, rules, roles, displaced })
+}
+
 /// Stores the person of an ID token with the roles of the matching rules, and adds an API token. Without a matching rule,
 /// the update ends the person's earlier logins instead. Other rejections change nothing.
 pub(super) fn log_in(
@@ -40,52 +79,33 @@ pub(super) fn log_in(
     now_ms: u64,
 ) -> Result<SignedOn, Rejection> {
     let policy = update.policy;
-    let issuer =
-        policy.issuers.get(id_token.issuer).and_then(|issuer| Some((&issuer.url, issuer.login.as_ref()?)));
-    let (issuer_url, login) =
-        issuer.ok_or_else(|| id_token.reject(NO_RULE, "the issuer has no client id"))?;
-    let is_for_people =
-        |rule: &Rule| *id_token.issuer == rule.issuer && matches!(rule.target, Target::Role(_));
-    let matched = matching::rules(policy, id_token).filter(|(_, rule)| is_for_people(rule));
-    let rules: BTreeSet<_> = matched.map(|(id, _)| id.to_string()).collect();
-    let tested = policy.trust_rules.values().filter(|rule| is_for_people(rule));
-    let tested = tested.flat_map(|rule| &rule.conditions).map(|(claim, _)| claim.as_str());
-    // Entra leaves out the groups of a person who has too many, and lists the claim in `_claim_names`.
-    let is_omitted =
-        |claim: &str| id_token.claims["_claim_names"].get(claim.trim_start_matches('/')).is_some();
-    if rules.is_empty() && tested.clone().any(is_omitted) {
-        let problem = "the provider left out a claim that the trust rules need, as for a person in too many groups; use app roles";
-        return Err(reject_with_claims(id_token, "claims_omitted", problem, tested.collect()));
+    let decision = admit(policy, id_token);
+    if decision.as_ref().is_err_and(|rejection| rejection.reason == NO_RULE) {
+        end_logins(update, id_token);
     }
-    let is_same = |person: &Person| person.issuer_url == *issuer_url && person.subject == id_token.subject;
-    let known = policy.users.iter().find(|(_, user)| user.person.as_ref().is_some_and(is_same));
-    let no_rule =
-        || reject_with_claims(id_token, NO_RULE, "no trust rule gives you a role", tested.collect());
-    let name = match known {
-        Some((name, _)) => name.clone(),
-        None if rules.is_empty() => return Err(no_rule()),
-        None => new_name(policy, id_token, &login.name_claim)?,
-    };
+
+    let Admitted { name, issuer_url, lifetime_ms, rules, roles, displaced } = decision?;
+    if displaced.is_some() {
+        // The caller tries again after `release_name`.
+        return Err(name_taken(id_token, &name));
+    }
 
     let next = &mut update.next;
-    let has_rule = !rules.is_empty();
-    // A repeated refusal must neither write nor postpone the person's removal.
-    let last_login = known.and_then(|(_, user)| user.person.as_ref());
-    let seen_at_ms = if has_rule { now_ms } else { last_login.map_or(now_ms, |person| person.seen_at_ms) };
-    let person =
-        Person { issuer_url: issuer_url.clone(), subject: id_token.subject.clone(), rules, seen_at_ms };
+    let person = Person {
+        issuer_url: issuer_url.to_owned(),
+        subject: id_token.subject.clone(),
+        rules,
+        seen_at_ms: now_ms,
+    };
     next.users.entry(name.clone()).or_insert_with(|| User::new(policy.revision())).person = Some(person);
     next.settle_trust();
-    if !has_rule {
-        return Err(no_rule());
-    }
+
     let mut own: Vec<_> = next.tokens.iter().filter(|(_, token)| name == token.user).collect();
     own.sort_by_key(|(_, token)| std::cmp::Reverse(token.created_at_ms));
     let replaced: Vec<_> =
         own.into_iter().skip(API_TOKENS_PER_USER_MAX - 1).map(|(id, _)| id.clone()).collect();
     next.tokens.retain(|id, _| !replaced.contains(id));
-    let expires_at_ms =
-        now_ms.saturating_add(login.lifetime_ms.min(policy.token_ttl_ms_max.unwrap_or(u64::MAX)));
+    let expires_at_ms = now_ms.saturating_add(lifetime_ms.min(policy.token_ttl_ms_max.unwrap_or(u64::MAX)));
     let record = Token {
         user: name.to_string(),
         name: "single sign-on".to_owned(),
@@ -95,8 +115,46 @@ pub(super) fn log_in(
         is_login: true,
     };
     next.tokens.insert(id.clone(), record);
-    let roles = next.users.get(&name).into_iter().flat_map(|user| user.roles.iter().cloned()).collect();
+    let roles = roles.into_iter().collect();
     Ok(SignedOn { user: name.to_string(), roles, token: token.expose().to_owned(), expires_at_ms })
+}
+
+/// The user name of a person who has logged in before.
+fn known_name<'p>(policy: &'p Policy, id_token: &Verified<'_>) -> Option<&'p Text> {
+    let issuer = policy.issuers.get(id_token.issuer)?;
+    let is_same = |person: &Person| person.issuer_url == issuer.url && person.subject == id_token.subject;
+
+    let (name, _) = policy.users.iter().find(|(_, user)| user.person.as_ref().is_some_and(is_same))?;
+    Some(name)
+}
+
+/// Removes a person's roles and tokens. `seen_at_ms` stays, so that a repeated refusal neither writes nor postpones
+/// the person's removal.
+fn end_logins(update: &mut PolicyUpdate<'_>, id_token: &Verified<'_>) {
+    let Some(name) = known_name(update.policy, id_token) else { return };
+
+    if let Some(User { person: Some(person), .. }) = update.next.users.get_mut(name) {
+        person.rules.clear();
+    }
+    update.next.settle_trust();
+}
+
+/// The rejection of an ID token that no rule for people matches.
+fn reject_unmatched(policy: &Policy, id_token: &Verified<'_>) -> Rejection {
+    let is_for_people =
+        |rule: &Rule| *id_token.issuer == rule.issuer && matches!(rule.target, Target::Role(_));
+    let rules = policy.trust_rules.values().filter(|rule| is_for_people(rule));
+    let tested: BTreeSet<_> =
+        rules.flat_map(|rule| &rule.conditions).map(|(claim, _)| claim.as_str()).collect();
+
+    // Entra leaves out the groups of a person who has too many, and lists the claim in `_claim_names`.
+    let omitted = &id_token.claims["_claim_names"];
+    if tested.iter().any(|claim| omitted.get(claim.trim_start_matches('/')).is_some()) {
+        let problem = "the provider left out a claim that the trust rules need, as for a person in too many groups; use app roles";
+        return reject_with_claims(id_token, "claims_omitted", problem, tested);
+    }
+
+    reject_with_claims(id_token, NO_RULE, "no trust rule gives you a role", tested)
 }
 
 /// A rejection that shows the person's own values of these claims. It must not show the values that rules expect.
@@ -126,16 +184,21 @@ fn shortened(mut items: impl Iterator<Item = String>) -> String {
 
 /// Removes the person who has the name that this ID token needs, if that person's issuer no longer logs people in.
 pub(super) fn release_name(update: &mut PolicyUpdate<'_>, id_token: &Verified<'_>) -> Option<(Text, Person)> {
-    let (_, issuer, login) = login_of(update.policy).ok()?;
-    let name = matching::claim(&id_token.claims, &login.name_claim)?.as_str()?;
-    let former =
-        update.policy.users.get(name)?.person.clone().filter(|person| person.issuer_url != issuer.url)?;
+    let admitted = admit(update.policy, id_token).ok()?;
+    let former = admitted.displaced?.clone();
+
     // `settle_trust` removed the person's roles and tokens when the issuer changed.
-    update.next.users.remove(name);
-    Some((name.into(), former))
+    update.next.users.remove(&admitted.name);
+    Some((admitted.name, former))
 }
 
-fn new_name(policy: &Policy, id_token: &Verified<'_>, claim: &str) -> Result<Text, Rejection> {
+/// The user name for a first login, and the person of a former issuer who still has that name.
+fn new_name<'p>(
+    policy: &'p Policy,
+    id_token: &Verified<'_>,
+    issuer_url: &str,
+    claim: &str,
+) -> Result<(Text, Option<&'p Person>), Rejection> {
     let name = matching::claim(&id_token.claims, claim).and_then(|name| name.as_str());
     let Some(name) =
         name.filter(|name| check_user_name(name).is_ok() && id_token.subject.len() <= SUBJECT_BYTES_MAX)
@@ -147,16 +210,26 @@ fn new_name(policy: &Policy, id_token: &Verified<'_>, claim: &str) -> Result<Tex
         );
         return Err(id_token.reject("no_name", explanation));
     };
-    if policy.users.contains_key(name) {
-        let explanation = format!("another user is named {name}; ask an administrator to drop that user");
-        return Err(id_token.reject(NAME_TAKEN, explanation));
-    }
-    if policy.users.values().filter(|user| user.person.is_some()).count() >= PEOPLE_MAX {
+
+    let displaced = match policy.users.get(name) {
+        None => None,
+        Some(User { person: Some(person), .. }) if person.issuer_url != issuer_url => Some(person),
+        Some(_) => return Err(name_taken(id_token, name)),
+    };
+
+    let people = policy.users.values().filter(|user| user.person.is_some()).count();
+    if displaced.is_none() && people >= PEOPLE_MAX {
         return Err(
             id_token.reject("too_many_people", format!("the cluster has its limit of {PEOPLE_MAX} people"))
         );
     }
-    Ok(name.into())
+
+    Ok((name.into(), displaced))
+}
+
+fn name_taken(id_token: &Verified<'_>, name: &str) -> Rejection {
+    let explanation = format!("another user is named {name}; ask an administrator to drop that user");
+    id_token.reject(NAME_TAKEN, explanation)
 }
 
 /// Removes expired logins, and people who have not logged in for a long time.

@@ -248,8 +248,8 @@ pub(super) fn login_of(policy: &Policy) -> Result<(&Text, &Issuer, &Login), Erro
     found.ok_or_else(|| errors::invalid("single sign-on is not configured: no issuer has a client id"))
 }
 
-/// Verifies an ID token (OpenID Connect Core, section 3.1.3.7).
-fn verify<'p>(policy: &'p Policy, id_token: &str, verifier: &str) -> Result<Verified<'p>, Rejection> {
+/// Verifies an ID token (OpenID Connect Core, section 3.1.3.7), except for its nonce.
+pub(super) fn verify_id_token<'p>(policy: &'p Policy, id_token: &str) -> Result<Verified<'p>, Rejection> {
     let verified = verification::verify(policy, id_token, Purpose::Person)?.swap_remove(0);
     let client_id = login_of(policy).map(|(.., login)| &*login.client_id).unwrap_or_default();
     if verified.claims.get("azp").is_some_and(|party| party != client_id) {
@@ -257,6 +257,12 @@ fn verify<'p>(policy: &'p Policy, id_token: &str, verifier: &str) -> Result<Veri
             verified.reject(verification::WRONG_AUDIENCE, "the ID token was issued to another client")
         );
     }
+    Ok(verified)
+}
+
+/// Verifies an ID token, and that it belongs to the login with this verifier.
+fn verify<'p>(policy: &'p Policy, id_token: &str, verifier: &str) -> Result<Verified<'p>, Rejection> {
+    let verified = verify_id_token(policy, id_token)?;
     if verified.claims["nonce"] != nonce(verifier) {
         return Err(verified.reject("wrong_nonce", "the ID token belongs to another login"));
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use vaylix_engine::dump::access::Access;
 use vaylix_engine::dump::identity::{Issuer, Login, Rule, Target};
 use vaylix_policy::Proof;
-use vaylix_policy::record::User;
+use vaylix_policy::record::{Person, User};
 
 use super::administration::{IssuerSettings, put_issuer, put_rule};
 use super::explanation::explain;
@@ -209,9 +209,8 @@ fn unusable_keys_are_skipped_and_a_set_needs_one_usable_key() {
     assert_eq!(count(&[&unusable[..], &[usable.clone(), usable, rsa(256)]].concat()), Ok(2));
 }
 
-#[test]
-fn a_person_keeps_the_first_name_and_has_the_roles_of_the_last_login() {
-    let signer = Signer::new();
+/// Rules for people with the client id `db`. Programs need `audience`.
+fn policy_for_people(signer: &Signer, audience: &str) -> Policy {
     let text = String::new;
     let login = Login {
         client_id: "db".into(),
@@ -224,10 +223,83 @@ fn a_person_keeps_the_first_name_and_has_the_roles_of_the_last_login() {
         posts_secret: false,
     };
     let mut policy = Policy::default();
-    put_issuer(&mut policy, &"corp".into(), &Issuer { login: Some(login), ..signer.issuer("other") })
+    put_issuer(&mut policy, &"corp".into(), &Issuer { login: Some(login), ..signer.issuer(audience) })
         .unwrap();
     trust(&mut policy, "r1", "corp", ("groups", "devs"), Target::Role("shop".into()));
     trust(&mut policy, "r2", "corp", ("groups", "ops"), Target::Role("ops".into()));
+    policy
+}
+
+/// The roles that `trust check` reports for a person, or the reason of its refusal.
+fn checked_roles(policy: &Policy, token: &str) -> Result<Vec<String>, &'static str> {
+    let explanation = explain(policy, token, None);
+    match explanation.refusal {
+        Some((reason, _)) => Err(reason),
+        None => Ok(explanation.roles.into_iter().collect()),
+    }
+}
+
+#[test]
+fn the_check_accepts_only_a_person_who_can_log_in() {
+    let signer = Signer::new();
+
+    for audience in ["other", "db"] {
+        let mut policy = policy_for_people(&signer, audience);
+        trust(&mut policy, "r3", "corp", ("sub", "job"), Target::User("program".into()));
+        let former = Person {
+            issuer_url: "https://former.test".into(),
+            subject: "1".into(),
+            rules: Default::default(),
+            seen_at_ms: 0,
+        };
+        policy.users.insert("former".into(), User { person: Some(former), ..User::new(0) });
+
+        for (claims, expected) in [
+            (json!({ "groups": "devs", "email": "ann" }), Ok(vec!["shop".to_owned()])),
+            (json!({ "groups": "devs", "email": "former" }), Ok(vec!["shop".to_owned()])),
+            (json!({ "groups": "devs" }), Err("no_name")),
+            (json!({ "groups": "devs", "email": "program" }), Err("name_taken")),
+            (json!({ "groups": "devs", "email": "ann", "azp": "another" }), Err("wrong_audience")),
+            (json!({ "groups": "sales", "email": "ann" }), Err("no_rule")),
+        ] {
+            assert_eq!(checked_roles(&policy, &signer.token(&claims)), expected, "{audience}: {claims}");
+        }
+
+        // A program needs no name, even if a rule for people matches too.
+        let token = signer.token(&json!({ "aud": audience, "sub": "job", "groups": "devs" }));
+        let explanation = explain(&policy, &token, None);
+        assert_eq!(explanation.refusal, None);
+        assert_eq!(explanation.user.as_deref(), Some("program"));
+    }
+}
+
+#[test]
+fn the_check_says_what_is_wrong_with_a_pasted_token() {
+    let signer = Signer::new();
+    let policy = policy_for(&signer, ("sub", "pod"));
+    let token = signer.token(&json!({}));
+    let without_issuer = signer.token(&json!({ "iss": null }));
+
+    for (text, expected_reason, hint) in [
+        (format!("Bearer {token}"), "malformed", "without `Bearer`"),
+        (format!("authorization: bearer {token}"), "malformed", "without `Bearer`"),
+        (format!("{}\n{}", &token[..64], &token[64..]), "malformed", "line break"),
+        (token[..64].to_owned(), "malformed", "three base64url parts"),
+        ("eyJ.a.b".to_owned(), "unknown_issuer", "cannot be decoded"),
+        (without_issuer.clone(), "unknown_issuer", "no `iss` claim"),
+    ] {
+        let (reason, message) = explain(&policy, &text, None).refusal.unwrap();
+        assert_eq!(reason, expected_reason, "{text}");
+        assert!(message.contains(hint), "{text}: {message}");
+    }
+
+    assert!(explain(&policy, &without_issuer, None).claims_json.contains("pod"));
+}
+
+#[test]
+fn a_person_keeps_the_first_name_and_has_the_roles_of_the_last_login() {
+    let signer = Signer::new();
+    let mut policy = policy_for_people(&signer, "other");
     let log_in = |policy: &mut Policy, claims: Value| {
         let before = policy.clone();
         let verified =
@@ -235,6 +307,8 @@ fn a_person_keeps_the_first_name_and_has_the_roles_of_the_last_login() {
         let (id, token) = api_token::generate().unwrap();
         let mut update = PolicyUpdate::new(&before);
         let outcome = people::log_in(&mut update, &verified, (&id, &token), 5);
+        let roles = outcome.as_ref().map(|login| login.roles.clone()).map_err(|refused| refused.reason);
+        assert_eq!(checked_roles(&before, &signer.token(&claims)), roles, "{claims}");
         *policy = update.next;
         outcome
             .map_or_else(|refused| refused.reason.into(), |ok| format!("{} {}", ok.user, ok.roles.join(",")))

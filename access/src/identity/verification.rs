@@ -44,14 +44,15 @@ pub(super) struct Unverified {
 }
 
 impl Unverified {
-    /// None unless the token's claims name an issuer.
+    /// None unless the token's claims are a JSON object.
     pub(super) fn parse(token: &str) -> Option<Self> {
         let mut parts =
             token.split('.').map(|part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok());
         let parsed = Self { header: parts.next()??, claims: parts.next()?? };
-        parsed.claims["iss"].is_string().then_some(parsed)
+        parsed.claims.is_object().then_some(parsed)
     }
 
+    /// Empty if the token names no issuer.
     pub(super) fn issuer_url(&self) -> &str {
         self.claims["iss"].as_str().unwrap_or_default()
     }
@@ -134,11 +135,19 @@ pub(super) fn verify<'p>(
     token: &str,
     purpose: Purpose,
 ) -> Result<Vec<Verified<'p>>, Rejection> {
-    let unknown =
-        || Rejection::new(Rejection::UNKNOWN_ISSUER, "the JWT's `iss` is not the URL of a configured issuer");
-    let parsed = Unverified::parse(token).ok_or_else(unknown)?;
+    // These refusals share one reason, because a password may have the form of a JWT.
+    let unknown = |explanation: &str| Rejection::new(Rejection::UNKNOWN_ISSUER, explanation);
+    let Some(parsed) = Unverified::parse(token) else {
+        return Err(unknown("the text is not a JWT: its header or its claims cannot be decoded"));
+    };
+    if parsed.claims["iss"].is_null() {
+        return Err(unknown("the JWT has no `iss` claim, so its issuer is unknown"));
+    }
+
     let issuers = policy.issuers.iter().filter(|(_, issuer)| issuer.url == parsed.issuer_url());
-    let (first, _) = issuers.clone().next().ok_or_else(unknown)?;
+    let Some((first, _)) = issuers.clone().next() else {
+        return Err(unknown("the JWT's `iss` is not the URL of a configured issuer"));
+    };
     let of = |issuer: &Text, rejection| Rejection { details: vec![("issuer", issuer.clone())], ..rejection };
     let algorithm = algorithm(&parsed).map_err(|rejection| of(first, rejection))?;
 
