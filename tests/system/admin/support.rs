@@ -24,9 +24,9 @@ pub(crate) fn stable_cluster() -> Cluster {
 }
 
 /// A cluster for tests in which no node fails. Its timeouts outlast the pauses of an overloaded machine.
-/// They stay below half of [`TIMEOUT`], because bootstrap waits for one if its first election fails.
+/// Longer ones would slow the tests down, because bootstrap waits for one if its first election fails.
 pub(crate) fn cluster_without_failover() -> Cluster {
-    Cluster::start(3, &[&elections("20000", "25000")[..], &LONG_ACK_TIMEOUT].concat()).unwrap()
+    Cluster::start(3, &[&elections("10000", "12000")[..], &LONG_ACK_TIMEOUT].concat()).unwrap()
 }
 
 /// Waits until the followers have caught up. Returns the leader.

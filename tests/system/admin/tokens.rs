@@ -181,7 +181,9 @@ fn clients_under_load_move_to_a_second_token_and_the_first_ends_on_all_nodes() {
         second.set(create_token(servers[leader.node], "shop", 0).1).unwrap();
         await_rounds(1);
         // Sessions and watches from an earlier term must end with their token too.
-        ctl::run(servers[leader.node], &format!("leader transfer {} --yes", node_name(follower))).ok();
+        let transfer = format!("leader transfer {} --yes", node_name(follower));
+        // A transfer gives up after three seconds, which a busy machine can exceed.
+        wait::until("a new leader", || (ctl::run(servers[follower], &transfer).status == 0).then_some(()));
         await_rounds(1);
         change(servers[leader.node], "DELETE", &format!("/v1/tokens/{first_id}"), Value::Null);
         open.into_iter().for_each(Open::expect_end);
