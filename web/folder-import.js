@@ -125,7 +125,7 @@ export function importFolder(prefix, done) {
     kind: "wide",
     label: "Review plan",
     intro: [
-      h("p", {}, "Each property of the JSON object becomes a key under ", mono(prefix || "the root"), "."),
+      h("p", {}, "Create a key under ", mono(prefix || "the root"), " for each property of the JSON object."),
       prefix !== "" && prunes.node,
       h("p", {}, secrets.node),
     ],

@@ -7,6 +7,7 @@
 
 use serde_json::{Value, json};
 
+use crate::context::TARGETING_KEY;
 use crate::edit::{shares, variant_name};
 use crate::flag::{Flag, State};
 use crate::rule::{self, operation};
@@ -145,6 +146,16 @@ fn take_rule(rules: &mut Vec<Rule>, position: usize) -> Result<Rule, Invalid> {
         refuse!("the flag has no rule {position}; its rule count is {}", rules.len());
     }
     Ok(rules.remove(position - 1))
+}
+
+/// Whether a `fractional` hashes the targeting key. Another property, such as the company, can be the same for all
+/// users who match a rule, so that a percentage would select all of them or none.
+fn splits_by_user(split: &Value) -> bool {
+    let hashed = &split["fractional"][0];
+    let user = json!({ "var": TARGETING_KEY });
+    hashed.is_array()
+        || *hashed == user
+        || hashed["cat"].as_array().is_some_and(|parts| parts.contains(&user))
 }
 
 fn is_scalar(value: &Value) -> bool {
@@ -290,7 +301,7 @@ impl Flag {
         let is_same_pair = |split: &&Value| {
             let shares = shares(split).unwrap_or_default();
             let has = |wanted: &str| shares.iter().any(|(name, _)| name == wanted);
-            shares.len() == 2 && has(variant) && served.as_deref().is_none_or(has)
+            splits_by_user(split) && shares.len() == 2 && has(variant) && served.as_deref().is_none_or(has)
         };
 
         let present = match operation(&rule.result) {

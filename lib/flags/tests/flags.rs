@@ -439,14 +439,18 @@ fn flag_with(targeting: &Value) -> Flag {
 /// Which of 500 users in a country get `on`.
 fn users_with_on(flag: &Flag, country: &str) -> BTreeSet<u32> {
     let set = set_of(&[("f".into(), flag.to_json())], Bucketing::V3);
-    let context = |user: &u32| json!({ "targetingKey": format!("user-{user}"), "company": format!("c{user}"), "country": country });
+    let context = |user: &u32| json!({ "targetingKey": format!("user-{user}"), "country": country });
     (0..500).filter(|user| variant(&set, "f", &context(user)).unwrap() == "on").collect()
 }
 
 #[test]
 fn a_rising_percentage_of_a_rule_drops_no_user_and_affects_no_others() {
     let sweden = Condition { property: "country".into(), test: Test::Equals("SE".into()) };
-    for targeting in [json!({}), json!({ "fractional": [{ "var": "company" }, ["off", 9], ["on", 1]] })] {
+    for targeting in [
+        json!({}),
+        json!({ "fractional": [{ "var": "targetingKey" }, ["off", 9], ["on", 1]] }),
+        json!({ "fractional": [{ "var": "country" }, ["on", 0], ["off", 1]] }),
+    ] {
         let mut flag = flag_with(&targeting);
         let others = users_with_on(&flag, "DE");
         let mut before = users_with_on(&flag, "SE");

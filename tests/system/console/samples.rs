@@ -203,7 +203,7 @@ fn complete_key_action(node: &SingleNode, label: &str, key: &str, value: &str) {
     let browser = &node.browser;
     match label {
         "Close key details" => browser.await_element("#key-detail[hidden]"),
-        "Show in audit log" => browser.await_text("main tbody", "Applied a plan"),
+        "Show in audit log" => browser.await_text("main tbody", "Changed shop/"),
         "Duplicate" | "Rename" => {
             browser.type_into("#new-key", "new");
             submit(browser);
