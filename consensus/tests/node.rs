@@ -813,7 +813,7 @@ fn callers_that_wait_for_the_disk_get_an_unknown_outcome_and_the_node_continues_
         // While it waits, nothing else is taken on, and what was acknowledged can be read.
         for _ in 0..3 {
             let refused = node.propose(proposal(set("later", "1"))).await.unwrap_err();
-            assert!(matches!(refused, ProposeError::NoSpace(_)), "{refused}");
+            assert_eq!(refused, ProposeError::DiskNotResponding);
         }
         assert!(get(&node, "k0").is_some() && get(&node, &format!("k{unknown}")).is_none());
         assert_eq!(node.status().applied_index, applied);
@@ -822,10 +822,7 @@ fn callers_that_wait_for_the_disk_get_an_unknown_outcome_and_the_node_continues_
         until(|| get(&node, &format!("k{unknown}")).is_some()).await;
         // For a moment more it may not know that the wait is over.
         while let Err(refused) = node.propose(proposal(set("after", "1"))).await {
-            assert!(
-                matches!(refused, ProposeError::NoSpace(_) | ProposeError::DiskNotResponding),
-                "{refused}"
-            );
+            assert_eq!(refused, ProposeError::DiskNotResponding);
         }
         assert!(get(&node, "later").is_none(), "what was refused did not happen");
     });

@@ -53,6 +53,14 @@ impl DiskProgress {
         outcome
     }
 
+    /// Like [`track`](Self::track), for periodic work whose progress counts only while it runs. Otherwise the retries
+    /// on a full disk would keep a leader alive that is stuck elsewhere, such as in storing its vote.
+    pub(crate) fn track_periodic(self: Arc<Self>, work: impl FnOnce()) {
+        let advanced_at = self.state.lock().advanced_at;
+        Arc::clone(&self).track(work);
+        self.state.lock().advanced_at = advanced_at;
+    }
+
     /// Notes that the disk returns errors repeatedly: what it completes in between is no progress.
     pub(crate) fn mark_failing(&self) {
         self.state.lock().is_failing = true;

@@ -145,7 +145,7 @@ impl Writer {
     /// Allocates the space that is missing, and requests a snapshot if space runs short, each when it is due.
     pub(super) fn maintain_space(&mut self) {
         if self.needs_retry() && self.since(self.last_retry) >= SPACE_CHECK_INTERVAL {
-            self.on_disk(Self::top_up);
+            Arc::clone(&self.shared.progress).track_periodic(|| self.top_up());
         }
 
         if self.unmeasured_bytes >= MEASURE_AFTER_BYTES
@@ -191,7 +191,7 @@ impl Writer {
         ControlFlow::Continue(())
     }
 
-    /// All work that touches the disk runs in here, so that a hang is noticed. Callers get their result afterwards, and
+    /// Tracks work that touches the disk, so that a hang is noticed. Callers get their result afterwards, and
     /// so find the log idle.
     fn on_disk<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         Arc::clone(&self.shared.progress).track(|| work(self))

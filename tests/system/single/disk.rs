@@ -314,8 +314,8 @@ fn the_log_leaves_space_for_a_slow_snapshot() {
 fn a_disk_without_room_for_two_snapshots_accepts_writes_until_it_is_full() {
     let Some(mount) = Mount::new(32) else { return };
     let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
-    // 28 MiB of distinct keys. The reserves take three more.
-    overwrite(&server, 448, 0..448);
+    // 27 MiB of distinct keys. The reserves take three more, and the framing of the log about one.
+    overwrite(&server, 432, 0..432);
 }
 
 #[test]

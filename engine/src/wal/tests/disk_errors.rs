@@ -189,6 +189,18 @@ fn repeated_failures_are_no_progress() {
 }
 
 #[test]
+fn looking_for_space_on_a_full_disk_is_no_progress() {
+    let t = LogOnFaultyDisk::new(256 << 10);
+    t.disk.fill(true);
+    t.request_space(2 << 20, Purpose::Write).unwrap_err();
+    let refused_at = Instant::now();
+
+    let failures = t.disk.failures();
+    wait_until(|| t.disk.failures() > failures);
+    wait_until(|| t.log.wal.last_progress() <= refused_at);
+}
+
+#[test]
 fn closing_a_log_that_waits_for_the_disk_fails() {
     let t = LogOnFaultyDisk::new(0);
     t.log.append(records(1..=2));
