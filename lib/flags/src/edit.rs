@@ -69,7 +69,7 @@ impl Flag {
         *place = split;
         let default = self.default_variant().map(str::to_owned);
         let is_off = self.variant_for("off").is_ok_and(|off| off == variant);
-        self.definition.default_variant = match (weight, rest) {
+        let default = match (weight, rest) {
             (0, _) => Some(other),
             (_, 0) => Some(variant),
             _ if is_off => Some(variant),
@@ -77,6 +77,7 @@ impl Flag {
             _ => default,
         };
         self.definition.targeting = Some(targeting);
+        self.set_default_variant(default);
         Ok(())
     }
 
@@ -171,7 +172,7 @@ impl Flag {
         self.definition.targeting = Some(targeting);
         if !parts.iter().any(|(variant, steps)| self.default_variant() == Some(variant) && *steps > 0) {
             let largest = parts.into_iter().max_by_key(|(_, steps)| *steps);
-            self.definition.default_variant = largest.map(|(variant, _)| variant);
+            self.set_default_variant(largest.map(|(variant, _)| variant));
         }
         Ok(())
     }

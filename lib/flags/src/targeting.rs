@@ -158,6 +158,15 @@ fn splits_by_user(split: &Value) -> bool {
         || hashed["cat"].as_array().is_some_and(|parts| parts.contains(&user))
 }
 
+/// The variant that has 100% of a `fractional`, if users without a targeting key get the default variant instead.
+fn sole_variant(split: &Value) -> Option<String> {
+    let hashed = &split["fractional"][0];
+    let needs_key = hashed.is_array() || hashed["var"] == TARGETING_KEY;
+    let mut served = shares(split)?.into_iter().filter(|(_, share)| *share > 0.0);
+    let (variant, _) = served.next()?;
+    (needs_key && served.next().is_none()).then_some(variant)
+}
+
 fn is_scalar(value: &Value) -> bool {
     matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_))
 }
@@ -307,8 +316,8 @@ impl Flag {
         let present = match operation(&rule.result) {
             Some(("fractional", _)) => &rule.result,
             Some(_) => refuse!("the rule computes its variant: edit the flag's key directly"),
-            // A split would take the variant from users who have no targeting key.
-            None if percent == 100.0 && served.as_deref() == Some(variant) => return Ok(rule.result.clone()),
+            // A split would leave out users who have no targeting key.
+            None if percent == 100.0 => return Ok(variant.into()),
             // A new split continues the one that has decided for these users, so that they keep their buckets.
             None => {
                 let earlier = rules.iter().filter(|other| other.condition == rule.condition);
@@ -316,7 +325,29 @@ impl Flag {
             }
         };
         let (split, _) = self.two_way_split(present, variant, percent)?;
-        Ok(split)
+
+        // Users without a targeting key must not keep a withdrawn variant because it is the default.
+        let withdraws = percent == 0.0 || self.variant_for("off").is_ok_and(|off| off == variant);
+        let sole = sole_variant(&split).filter(|sole| withdraws && self.default_variant() != Some(sole));
+        Ok(sole.map_or(split, Value::from))
+    }
+
+    /// Changes the default variant. A rule that serves the previous one to 100% keeps serving it to all its users.
+    pub(crate) fn set_default_variant(&mut self, variant: Option<String>) {
+        let previous = std::mem::replace(&mut self.definition.default_variant, variant);
+        let Some(previous) = previous.filter(|previous| self.default_variant() != Some(previous)) else {
+            return;
+        };
+
+        let mut rules = self.rules();
+        for rule in &mut rules {
+            if sole_variant(&rule.result).as_ref() == Some(&previous) {
+                rule.result = previous.as_str().into();
+            }
+        }
+        if rules != self.rules() {
+            self.set_rules(rules);
+        }
     }
 
     /// Replaces the flag's rules with `rules` and `new`.

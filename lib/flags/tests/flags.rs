@@ -474,6 +474,38 @@ fn a_rising_percentage_of_a_rule_drops_no_user_and_affects_no_others() {
 }
 
 #[test]
+fn a_rule_at_zero_percent_also_excludes_users_without_a_targeting_key() {
+    let sweden = Condition { property: "country".into(), test: Test::Equals("SE".into()) };
+    let set_share = |flag: &mut Flag, rule, share| {
+        let change = RuleChange { rule, condition: Some(&sweden), share: Some(share), position: None };
+        flag.set_rule(change).unwrap();
+    };
+    let check = |flag: &Flag| {
+        let set = set_of(&[("f".into(), flag.to_json())], Bucketing::V3);
+        let served = ["SE", "DE"].map(|country| variant(&set, "f", &json!({ "country": country })).unwrap());
+        assert_eq!(served, ["off", "on"], "{}", flag.to_json());
+        assert!(users_with_on(flag, "SE").is_empty());
+    };
+
+    for share in [("on", 0.0), ("off", 100.0)] {
+        let mut flag = edit::create("f", &[], Some("on")).unwrap();
+        set_share(&mut flag, None, share);
+        check(&flag);
+        set_share(&mut flag, Some(1), ("on", 50.0));
+        set_share(&mut flag, Some(1), share);
+        check(&flag);
+    }
+
+    let mut rolled_out = edit::create("f", &[], None).unwrap();
+    set_share(&mut rolled_out, None, ("on", 0.0));
+    let mut split = Flag::parse("f", rolled_out.to_json().as_bytes()).unwrap();
+    rolled_out.roll_out("on", 100.0).unwrap();
+    check(&rolled_out);
+    split.split(&[("on", 100.0), ("off", 0.0)]).unwrap();
+    check(&split);
+}
+
+#[test]
 fn a_percentage_replaces_no_expression_and_a_moved_rule_keeps_its_result() {
     let three = json!({ "fractional": [["on"], ["off"], ["true"]] });
     let mut flag = flag_with(
