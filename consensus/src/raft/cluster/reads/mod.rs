@@ -78,9 +78,9 @@ impl Reads {
         result.await.unwrap_or(Err(ReadError::Closed))
     }
 
-    /// Begins a round for the requests that have arrived. If it fails, they begin another one in their turn.
+    /// Begins a round for the requests that have arrived. If it fails or is skipped, they begin one in their turn.
     pub(crate) fn begin_confirmation(self: &Arc<Self>) {
-        drop(self.rounds.join(self.arrival(), || self.clone().catch_up()));
+        self.rounds.begin_in_advance(|| self.clone().catch_up());
     }
 
     pub(crate) fn discard_confirmations(&self) {

@@ -16,6 +16,10 @@ use vaylix_fairness::after_ready_tasks;
 
 use crate::error::ReadError;
 
+/// With this many rounds unfinished, none is begun in advance. A leader serves 64 calls of a follower at a time.
+/// Further rounds would queue there until they time out, and delay the follower's other calls.
+const ADVANCE_ROUNDS_MAX: usize = 48;
+
 /// When a request had arrived completely, relative to the confirmation rounds of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Arrival {
@@ -77,6 +81,17 @@ impl ReadRounds {
         // A task of its own: the first read may be dropped, or its user may have to wait for a turn.
         tokio::spawn(Arc::clone(self).run(number, round()));
         result
+    }
+
+    /// Begins a round for which no read waits yet, unless too many are unfinished.
+    pub(super) fn begin_in_advance<F>(self: &Arc<Self>, round: impl FnOnce() -> F)
+    where
+        F: Future<Output = Result<(), ReadError>> + Send + 'static,
+    {
+        let unfinished_count = self.unfinished.lock().len();
+        if unfinished_count < ADVANCE_ROUNDS_MAX {
+            drop(self.join(self.arrival(), round));
+        }
     }
 
     fn first_usable(&self, arrival: Arrival) -> u64 {
@@ -151,6 +166,19 @@ mod tests {
         assert_eq!(joined.await, Ok(Ok(())));
         assert!(rounds.is_confirmed(before));
         assert!(!rounds.is_confirmed(after));
+    }
+
+    #[tokio::test]
+    async fn only_rounds_in_advance_are_limited() {
+        let rounds = Arc::new(ReadRounds::default());
+        let mut running = Vec::new();
+        for _ in 0..ADVANCE_ROUNDS_MAX {
+            running.push(begin(&rounds).await);
+        }
+
+        rounds.begin_in_advance(failing);
+        assert_eq!(rounds.unfinished.lock().len(), running.len());
+        assert_eq!(rounds.join(rounds.arrival(), || async { Ok(()) }).await, Ok(Ok(())));
     }
 
     #[tokio::test]
