@@ -265,7 +265,8 @@ impl Cluster {
     /// Sends commands together on the present connection and no other, and returns their answers in order. Nothing
     /// is repeated, so use it for reads.
     ///
-    /// The result ends before a command that cannot be sent, or with the error that has ended the connection.
+    /// The result ends before a command that cannot be sent, or with the error that has ended the connection. With
+    /// several seeds, an error that another server may not have ends the connection too.
     pub async fn pipeline_here(&mut self, commands: &[Command]) -> Vec<Result<Answer, CallError>> {
         let Some(mut connection) = self.connection.take() else { return Vec::new() };
         let sent_count = commands.iter().take_while(|command| connection.send(command).is_ok()).count();
@@ -281,9 +282,12 @@ impl Cluster {
             if let Ok(answer) = &answer {
                 self.members.note_answer(command, answer);
             }
-            let is_lost = answer.is_err();
+            // A node without a quorum can take a full timeout to refuse each of the remaining reads.
+            let stays = answer.as_ref().is_ok_and(|answer| {
+                !self.has_choice() || matches!(next_step(command, true, answer), NextStep::Deliver)
+            });
             answers.push(answer.map_err(CallError::Unanswered));
-            if is_lost {
+            if !stays {
                 return answers;
             }
         }

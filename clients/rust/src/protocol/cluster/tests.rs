@@ -93,6 +93,20 @@ async fn a_write_follows_the_redirect_to_the_leader() {
 }
 
 #[tokio::test]
+async fn a_pipeline_leaves_a_node_without_a_quorum_if_there_is_another_seed() {
+    for (seed_count, answer_count) in [(1, 3), (2, 1)] {
+        let server = MockServer::bind().await;
+        let seeds = vec![server.address; seed_count];
+        server.answering(|_| (ERROR, error("SRV-036", "Unavailable", "no quorum")));
+        let mut cluster = within(Cluster::connect(config(&seeds))).await.unwrap();
+
+        let answers = within(cluster.pipeline_here(&[get(), get(), get()])).await;
+        assert_eq!(answers.len(), answer_count);
+        assert_eq!(cluster.is_usable(), seed_count == 1);
+    }
+}
+
+#[tokio::test]
 async fn without_a_hint_the_other_seeds_are_tried() {
     let servers = [MockServer::bind().await, MockServer::bind().await, MockServer::bind().await];
     let seeds = servers.each_ref().map(|server| server.address);
