@@ -7,7 +7,7 @@ use vaylix_etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveRespo
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::control::admin_address;
+use vaylix_testkit::control::{admin_address, call_with};
 use vaylix_testkit::network::Link;
 use vaylix_testkit::outcome::outcome_with_input;
 use vaylix_testkit::wire::{Connection, set_command};
@@ -47,16 +47,15 @@ fn send(connection: &mut Connection, commands: &[Command]) {
     connection.flush().unwrap();
 }
 
+fn metric(cluster: &Cluster, node: usize, name: &str) -> usize {
+    let address = admin_address(cluster.server(node).unwrap());
+    let page = http::request(address, "GET", "/metrics", &[], b"").unwrap();
+    page.text().lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
+}
+
 /// The confirmation rounds that all nodes have begun.
 fn rounds(cluster: &Cluster) -> usize {
-    let of_node = |node| {
-        let address = admin_address(cluster.server(node).unwrap());
-        let page = http::request(address, "GET", "/metrics", &[], b"").unwrap();
-        let text = page.text();
-        let count = text.lines().find_map(|line| line.strip_prefix("vaylix_raft_read_rounds_total "));
-        count.unwrap().parse::<usize>().unwrap()
-    };
-    (0..cluster.len()).map(of_node).sum()
+    (0..cluster.len()).map(|node| metric(cluster, node, "vaylix_raft_read_rounds_total")).sum()
 }
 
 fn expect_few_rounds(cluster: &Cluster, what: &str, work: impl FnOnce()) {
@@ -198,4 +197,31 @@ fn a_pipelined_read_sees_the_earlier_writes_of_its_connection_and_no_later_one()
     let [.., write, read] = pipeline.map(|command| connection.receive(&command).unwrap());
     assert_eq!(write, Ok(Reply::Ok));
     assert_eq!(read.unwrap_err().code, "SRV-036");
+}
+
+#[test]
+fn empty_leases_end_together_beside_an_audited_prefix() {
+    let (cluster, leader, _) = start();
+    let post = |path, body| call_with(cluster.server(leader).unwrap(), None, "POST", path, body);
+    assert_eq!(post("/v1/prefixes", r#"{"prefix":"audited/","audit":true}"#).0, 200);
+    let mut connection = connect(&cluster, leader);
+    let mut run = |pipeline: &[Command]| -> Vec<Reply> {
+        send(&mut connection, pipeline);
+        pipeline.iter().map(|command| connection.receive(command).unwrap().unwrap()).collect()
+    };
+    let id = |reply| if let Reply::Count(lease) = reply { lease } else { panic!("{reply:?}") };
+    let mut leases = run(&vec![command("lease 600"); REQUESTS + 1]).into_iter().map(id);
+    let lease = leases.next().unwrap();
+
+    let before = metric(&cluster, leader, "vaylix_raft_last_index");
+    run(&leases.map(|lease| Command::DropLease { lease }).collect::<Vec<_>>());
+    let entries = metric(&cluster, leader, "vaylix_raft_last_index") - before;
+    assert!(entries <= ROUNDS_MAX, "{entries} log entries");
+
+    // This lease is still empty when its end is authorized.
+    run(&[command(&format!("set audited/k v lease {lease}")), Command::DropLease { lease }]);
+    until("the event of the lease names its key", || {
+        let log = std::fs::read_to_string(cluster.data_dir(leader).join("audit.log")).unwrap();
+        log.lines().any(|line| line.contains("DROP_LEASE") && line.contains("audited/k")).then_some(())
+    });
 }

@@ -123,6 +123,12 @@ pub(crate) async fn keys_of(gateway: &Gateway, lease: u64) -> Result<Vec<Key>, E
     gateway.long_reads.run(list).await
 }
 
+/// Whether the lease has no key and waits for no lock. `false` if finding out would require a wait.
+pub(crate) fn is_known_to_be_empty(gateway: &Gateway, lease: u64) -> bool {
+    let root = gateway.reader.try_root();
+    root.is_some_and(|root| root.key_count_of_lease(lease) == 0 && root.places_of_lease(lease) == 0)
+}
+
 pub(crate) async fn audited_keys_of(
     gateway: &Gateway,
     audited: &AuditedPrefixes,

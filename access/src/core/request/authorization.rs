@@ -167,7 +167,11 @@ impl Gateway {
             check!(leases::check_command(self, &mut command, identity));
         }
         let mut needs = check!(self.check_command(&command, client.listener(), identity, &policy));
-        needs.keys_of_lease = has_audited_keys && matches!(command, Command::DropLease { .. });
+        if has_audited_keys && let Command::DropLease { lease } = command {
+            // The lease of a released lock is empty, and its end need not hold up the session's other writes.
+            needs.keys_of_lease =
+                client.has_changed_audited_keys || !leases::is_known_to_be_empty(self, lease);
+        }
         if self.memory.reserve.is_in_use()
             && let Some((identity, op)) = identity.zip(op_of(&command))
         {
@@ -192,6 +196,7 @@ impl Gateway {
             message: client.message.clone(),
             answer_bytes_max: self.server_info.frame_len_max,
         };
+        client.has_changed_audited_keys |= has_audited_keys && context.changes_audited_keys();
         let admitted = AuthorizedRequest { authorized: Box::new(authorized), context };
         if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
     }

@@ -52,6 +52,8 @@ pub struct ClientContext {
     pub(crate) read_time_ms: Option<u64>,
     /// See [`set_arrival`](Self::set_arrival).
     arrival: Option<Arrival>,
+    /// If set, a write in flight may attach an audited key to a lease.
+    has_changed_audited_keys: bool,
     /// Whether `SRV-017` names the missing permission.
     pub(crate) explained_denials: bool,
     /// The client's reason for its changes, which the key history records.
@@ -157,6 +159,7 @@ impl ClientContext {
             linearizable_reads: false,
             read_time_ms: None,
             arrival: None,
+            has_changed_audited_keys: false,
             explained_denials: false,
             message: None,
         };
@@ -514,6 +517,10 @@ impl RequestContext {
                 entry.names.get_or_insert_default().audited_reads = Some(named);
             }
         }
+    }
+
+    fn changes_audited_keys(&self) -> bool {
+        self.0.as_ref().is_some_and(|entry| entry.changes_audited_keys)
     }
 
     pub(crate) fn has_audited_reads(&self) -> bool {
