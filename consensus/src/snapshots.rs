@@ -183,10 +183,9 @@ impl Snapshots {
         if let Err(SnapshotError::Storage(error)) = &outcome
             && error.trouble() == Some(DiskErrorKind::NoSpace)
         {
-            // Another program may have taken or freed space during the attempt, so the smaller measurement counts.
             let after = self.space().await;
-            request
-                .set_insufficient_bytes(before.iter().chain(&after).map(SnapshotSpace::usable_bytes).min());
+            let usable_bytes = |space: SnapshotSpace| space.usable_bytes();
+            request.record_no_space(before.map(usable_bytes), after.map(usable_bytes));
         }
         request.finish();
         outcome

@@ -593,7 +593,7 @@ impl AppliedState {
         self.slow_apply_ms.store(0, Ordering::Relaxed);
         let stored = Stored { meta: meta.clone(), info };
         *self.stored.lock() = Some(stored.clone());
-        self.space_request.set_insufficient_bytes(None);
+        self.space_request.record_success();
         Ok(stored)
     }
 

@@ -31,9 +31,19 @@ impl SpaceRequest {
         self.is_pending.send_replace(false);
     }
 
-    /// Records the space in which a snapshot did not fit, or `None` after one that did.
-    pub(crate) fn set_insufficient_bytes(&self, bytes: Option<u64>) {
-        *self.insufficient_bytes.lock() = bytes;
+    /// Records that a snapshot did not fit, with the usable space before and after the attempt.
+    pub(crate) fn record_no_space(&self, before_bytes: Option<u64>, after_bytes: Option<u64>) {
+        let mut insufficient_bytes = self.insufficient_bytes.lock();
+
+        // Another program may have taken space during the attempt, so the smaller measurement counts, but only once.
+        // Some file systems free the failed snapshot's file late, which would look like new space after every attempt.
+        let after_bytes = after_bytes.filter(|_| insufficient_bytes.is_none());
+        *insufficient_bytes = before_bytes.into_iter().chain(after_bytes).min();
+    }
+
+    /// Records that a snapshot did fit.
+    pub(crate) fn record_success(&self) {
+        *self.insufficient_bytes.lock() = None;
     }
 
     async fn wait_for(&self, wanted: bool) {

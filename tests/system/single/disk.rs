@@ -318,6 +318,29 @@ fn a_disk_without_room_for_two_snapshots_accepts_writes_until_it_is_full() {
     overwrite(&server, 432, 0..432);
 }
 
+/// XFS, Btrfs and ZFS free a deleted file in the background. Here an open descriptor delays it.
+#[test]
+fn writes_do_not_wait_for_a_snapshot_that_cannot_fit_if_its_file_is_freed_late() {
+    let Some(mount) = Mount::new(48) else { return };
+    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    overwrite(&server, 256, 0..256);
+
+    // This leaves less than the 16 MiB that the snapshot needs.
+    std::fs::write(mount.ballast(), vec![1; 20 << 20]).unwrap();
+
+    let partial = mount.data_dir().join("snapshot.bin.tmp");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| overwrite(&server, 96, 256..352));
+        while !writer.is_finished() {
+            if let Ok(_held) = std::fs::File::open(&partial) {
+                until("the snapshot has ended", || !partial.exists());
+                std::thread::sleep(Duration::from_millis(200));
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+}
+
 #[test]
 fn a_hanging_disk_is_not_reported_as_full() {
     if !Stall::is_allowed() {
