@@ -29,7 +29,7 @@ pub(crate) enum RuleVerb {
         /// User property to test, such as email, app.version or targetingKey
         property: String,
         #[command(flatten)]
-        test: Test,
+        test: Box<Test>,
         /// Variant to serve to the selected users
         #[arg(long, default_value = "on")]
         variant: String,
