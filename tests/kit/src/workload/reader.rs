@@ -2,13 +2,12 @@
 //!
 //! It pipelines its reads, with pauses between them, so that some arrive while an earlier one is being confirmed.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use vaylix_checker::{Input, Operation, Outcome};
 use vaylix_client::protocol::{Config, Connection};
 use vaylix_proto::Reply;
@@ -19,8 +18,11 @@ use super::{ATTEMPT_TIMEOUT, OPERATIONS_PER_GENERATION, Record, SLOTS, Shared, W
 /// How much longer than the others it pauses: each of its reads costs the leader a round trip to the followers.
 const PAUSE_FACTOR: u32 = 5;
 
-/// The reads that may be unanswered at a time.
-const PIPELINE_DEPTH: usize = 4;
+/// The reads of one pipeline.
+const PIPELINE_DEPTH: u32 = 3;
+
+/// The longest pause between two pipelines, so that reads also reach a node soon after an outage.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Reader {
     number: u32,
@@ -59,31 +61,33 @@ impl Reader {
 
     /// Reads until the workload ends. Returns `None` if the connection fails first.
     async fn read_on(&mut self, mut connection: Connection) -> Option<()> {
-        let mut unanswered = VecDeque::new();
         while !self.shared.stop.load(Ordering::Relaxed) {
+            let begun = Instant::now();
+            timeout(ATTEMPT_TIMEOUT, self.read_pipeline(&mut connection)).await.ok()??;
+
+            // Slow responses lengthen the pause, so that the readers do not starve the writers on a busy machine.
+            sleep((PIPELINE_DEPTH * begun.elapsed().max(self.pause)).min(PAUSE_MAX)).await;
+        }
+        Some(())
+    }
+
+    async fn read_pipeline(&mut self, connection: &mut Connection) -> Option<()> {
+        let mut sent = Vec::new();
+        for _ in 0..PIPELINE_DEPTH {
+            sleep(Duration::from_millis(self.dice.roll(3))).await;
             let generation = self.shared.begun.load(Ordering::Relaxed) / OPERATIONS_PER_GENERATION;
             let kind = if self.dice.roll(2) == 0 { "counter" } else { "register" };
             let key = key(kind, generation, self.dice.roll(SLOTS));
             connection.send(&command(&key, Input::Read)).ok()?;
-            unanswered.push_back((key, self.shared.now()));
+            sent.push((key, self.shared.now()));
+            connection.flush().await.ok()?;
+        }
 
-            let pause = if self.dice.roll(2) == 0 { Duration::ZERO } else { 2 * self.pause };
-            let next_read = Instant::now() + pause;
-            while !unanswered.is_empty() {
-                let answer = if unanswered.len() == PIPELINE_DEPTH {
-                    timeout(ATTEMPT_TIMEOUT, connection.receive()).await.ok()?
-                } else if let Ok(answer) = timeout_at(next_read, connection.receive()).await {
-                    answer
-                } else {
-                    break;
-                };
-                let (key, invoked) = unanswered.pop_front()?;
-                // A read without a result has changed nothing, so it is not recorded.
-                if let Ok(reply) = answer.ok()? {
-                    self.record_read(&key, invoked, &reply);
-                }
+        for (key, invoked) in sent {
+            // A read without a result has changed nothing, so it is not recorded.
+            if let Ok(reply) = connection.receive().await.ok()? {
+                self.record_read(&key, invoked, &reply);
             }
-            sleep_until(next_read).await;
         }
         Some(())
     }
