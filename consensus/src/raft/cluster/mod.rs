@@ -108,7 +108,7 @@ impl Cluster {
         config: ClusterConfig,
         settings: &Config,
     ) -> (Arc<Self>, Vec<AbortHandle>) {
-        let (acked, acked_receiver) = tokio::sync::mpsc::channel(replication::HEARTBEATS_IN_FLIGHT_MAX);
+        let (acked, acked_receiver) = tokio::sync::mpsc::channel(1);
         let local = Local::new(node, config, settings.timing);
         let peers = Peers::new(local.clone(), node.peers.table.clone());
         let health = Health::new(local.clone(), peers.clone());

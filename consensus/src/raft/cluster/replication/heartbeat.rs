@@ -4,8 +4,7 @@
 //! nothing themselves: each group takes a new read id, and a heartbeat stands for the newest read id
 //! at the time it was sent.
 //! When a majority has acknowledged heartbeats with a read id or later ones, all reads up to it are confirmed. One
-//! round serves any number of reads. A distant peer can have several heartbeats in flight, so that a read need not
-//! wait for the response to an earlier one.
+//! round serves any number of reads.
 //!
 //! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`) or
 //! it has [resigned](crate::raft::cluster::election).
@@ -16,8 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use openraft::raft::AppendEntriesResponse;
 use openraft::{LogId, ServerState};
 use parking_lot::Mutex;
@@ -33,20 +30,6 @@ use crate::raft::cluster::peers::{MemberEntry, PeerTable, RaftResponse};
 use crate::raft::{Member, codec, raft_status};
 use crate::status::PeerCounts;
 use crate::transport::{Peer, PeerCall};
-
-/// The heartbeats that can be in flight to one peer.
-pub(crate) const HEARTBEATS_IN_FLIGHT_MAX: usize = 8;
-
-/// Each heartbeat in flight requires this much round trip time. Between nearby nodes, further messages would cost
-/// more time than they save.
-const ROUND_TRIP_PER_HEARTBEAT: Duration = Duration::from_micros(500);
-
-/// How a heartbeat has ended.
-enum Outcome {
-    Answered,
-    Failed,
-    RaftStopped,
-}
 
 /// The heartbeats of this node while it leads.
 #[derive(Default)]
@@ -149,13 +132,6 @@ impl Heartbeats {
     fn is_disk_live(&self, leadership: LeaderId, within: Duration) -> bool {
         let state = self.state.lock();
         state.leadership == Some(leadership) && state.disk_liveness.is_some_and(|at| at.elapsed() < within)
-    }
-
-    /// How many heartbeats may be in flight to this peer.
-    fn window(&self, node: u64) -> usize {
-        let round_trip = self.state.lock().peers.get(&node).and_then(|peer| peer.round_trip.get());
-        let count = round_trip.unwrap_or_default().as_micros() / ROUND_TRIP_PER_HEARTBEAT.as_micros();
-        usize::try_from(count).unwrap_or(usize::MAX).clamp(1, HEARTBEATS_IN_FLIGHT_MAX)
     }
 
     fn record_ack(&self, leadership: LeaderId, node: u64, read_id: u64, sent: Instant) {
@@ -283,63 +259,36 @@ impl Replication {
     async fn heartbeat_loop(self: Arc<Self>, leadership: LeaderId, node: u64, peer: Peer) {
         let mut newest_read_id = self.heartbeats.newest_read_id.subscribe();
         let peer_commit = self.replicators.commit_notifier.of(node);
-        let mut in_flight = FuturesUnordered::new();
         loop {
             let read_id = *newest_read_id.borrow_and_update();
-            let next_due = Instant::now() + self.local.timing.heartbeat;
+            let sent = Instant::now();
             if self.may_send_heartbeats(leadership) {
+                self.heartbeats.state.lock().last_sent = Some(sent);
                 let request = self.heartbeat_for(leadership, node);
                 peer_commit.mark_sent(codec::record_index(request.leader_commit));
-                in_flight.push(self.send_heartbeat(node, &peer, request, read_id));
-            }
-
-            let window = self.heartbeats.window(node);
-            loop {
-                let count = in_flight.len();
-                let outcome = tokio::select! {
-                    biased;
-                    Some(outcome) = in_flight.next() => outcome,
-                    changed = newest_read_id.changed(), if count < window => match changed {
-                        Ok(()) => break,
-                        Err(_gone) => return,
-                    },
-                    () = sleep_until(next_due), if count == 0 => break,
-                    () = peer_commit.wait_until_due(), if count == 0 => break,
-                };
-                match outcome {
-                    Outcome::Answered => {}
-                    Outcome::RaftStopped => return,
-                    Outcome::Failed => {
-                        in_flight.clear();
+                let call =
+                    self.peers.call(&peer, PeerCall::Heartbeat, &request, self.local.timing.election_max);
+                match call.await {
+                    Ok(RaftResponse::Ok(AppendEntriesResponse::<u64>::HigherVote(_))) => {
+                        // openraft must learn of the higher vote too. Its own heartbeat will get the same response.
+                        if self.local.raft.trigger().heartbeat().await.is_err() {
+                            return;
+                        }
+                    }
+                    Ok(RaftResponse::Ok(_)) => self.heartbeats.record_ack(leadership, node, read_id, sent),
+                    failure => {
+                        tracing::debug!(node, ?failure, "heartbeat failed");
+                        self.heartbeats.failed.fetch_add(1, Ordering::Relaxed);
                         // A read that waits must not make this task spin.
-                        sleep_until(next_due).await;
-                        break;
+                        sleep_until(sent + self.local.timing.heartbeat).await;
+                        continue;
                     }
                 }
             }
-        }
-    }
-
-    async fn send_heartbeat(&self, node: u64, peer: &Peer, request: AppendRequest, read_id: u64) -> Outcome {
-        let sent = Instant::now();
-        self.heartbeats.state.lock().last_sent = Some(sent);
-
-        match self.peers.call(peer, PeerCall::Heartbeat, &request, self.local.timing.election_max).await {
-            Ok(RaftResponse::Ok(AppendEntriesResponse::<u64>::HigherVote(_))) => {
-                // openraft must learn of the higher vote too. Its own heartbeat will get the same response.
-                match self.local.raft.trigger().heartbeat().await {
-                    Ok(()) => Outcome::Answered,
-                    Err(_stopped) => Outcome::RaftStopped,
-                }
-            }
-            Ok(RaftResponse::Ok(_)) => {
-                self.heartbeats.record_ack(request.vote.leader_id.into(), node, read_id, sent);
-                Outcome::Answered
-            }
-            failure => {
-                tracing::debug!(node, ?failure, "heartbeat failed");
-                self.heartbeats.failed.fetch_add(1, Ordering::Relaxed);
-                Outcome::Failed
+            tokio::select! {
+                () = sleep_until(sent + self.local.timing.heartbeat) => {}
+                changed = newest_read_id.changed() => if changed.is_err() { return },
+                () = peer_commit.wait_until_due() => {}
             }
         }
     }

@@ -17,7 +17,6 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use vaylix_engine::error::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
-pub(crate) use self::heartbeat::HEARTBEATS_IN_FLIGHT_MAX;
 use self::heartbeat::Heartbeats;
 pub(crate) use self::network::PeerReplicators;
 pub(crate) use self::old_copy::{can_share_log, check_marker};
@@ -73,7 +72,7 @@ impl Replication {
         if self.local.state.last_vote() == Some(leader) {
             self.local.state.contact.record();
             self.update_commit_index(heartbeat.leader_commit);
-            // If openraft is a whole window behind, a later heartbeat brings it the commit index.
+            // If the previous heartbeat is still waiting, this one adds nothing.
             drop(self.acked.try_send(heartbeat));
             return Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)));
         }
