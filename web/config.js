@@ -25,7 +25,7 @@ const COLUMNS = [
     title: "Source",
     cell: (one) => [
       badge(source(one), KINDS[source(one)] ?? "plain"),
-      one.origin && h("div", { class: "hint mono" }, visible(one.origin)),
+      one.origin && h("div", { class: "hint mono break" }, visible(one.origin)),
     ],
     text: (one) => `${source(one)} ${one.origin ?? ""}`,
   },
