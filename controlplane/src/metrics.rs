@@ -73,6 +73,16 @@ fn node(page: &mut Page, report: &MetricsReport) {
     let (version, sha) = (label_value(&overview.report.version), label_value(&overview.report.git_sha));
     page.family("vaylix_build_info", "gauge", "The Vaylix version, as a label. The value is always 1.");
     page.sample("vaylix_build_info", &format!("{{version=\"{version}\",git_sha=\"{sha}\"}}"), 1);
+    let cluster = status.identity.cluster;
+    // The ID is all zeros until the node joins a cluster, and would count as a second cluster.
+    if cluster.to_bytes() != [0; 16] {
+        page.family(
+            "vaylix_cluster_info",
+            "gauge",
+            "The ID of the node's cluster, in the label id. The value is always 1. An empty node omits this metric.",
+        );
+        page.sample("vaylix_cluster_info", &format!("{{id=\"{cluster}\"}}"), 1);
+    }
     let own = overview.members.iter().find(|member| member.node == status.identity.node);
     for (name, help, value) in [
         ("vaylix_node_ready", "1 if the node is ready.", u64::from(overview.health.ready)),

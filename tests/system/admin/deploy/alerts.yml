@@ -101,7 +101,7 @@ tests:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
               summary: "the cluster has no leader that accepts writes"
-              description: "See docs/recovery.md, Recovering from quorum loss."
+              description: "First bring the missing nodes back with their data. If a majority is lost for good, run vaylix recover on a remaining node. See docs/recovery.md, Recovering from quorum loss."
       - { eval_time: 7m, alertname: VaylixNodeDown, exp_alerts: [] }
       - eval_time: 10m
         alertname: VaylixNodeDown
@@ -153,7 +153,7 @@ tests:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
               summary: "the cluster has no leader that accepts writes"
-              description: "See docs/recovery.md, Recovering from quorum loss."
+              description: "First bring the missing nodes back with their data. If a majority is lost for good, run vaylix recover on a remaining node. See docs/recovery.md, Recovering from quorum loss."
   # So are their targets, as of pods that no machine has room for.
   - interval: 15s
     input_series:
@@ -167,7 +167,26 @@ tests:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
               summary: "the cluster has no leader that accepts writes"
-              description: "See docs/recovery.md, Recovering from quorum loss."
+              description: "First bring the missing nodes back with their data. If a majority is lost for good, run vaylix recover on a remaining node. See docs/recovery.md, Recovering from quorum loss."
+  # A recovery moves a and then b to a new cluster. After ten minutes, c returns with the old one.
+  - interval: 15s
+    input_series:
+      - { series: 'vaylix_cluster_info{job="vaylix",instance="a",id="old"}', values: "1x7 stale" }
+      - { series: 'vaylix_cluster_info{job="vaylix",instance="a",id="new"}', values: "_x8 1x60" }
+      - { series: 'vaylix_cluster_info{job="vaylix",instance="b",id="old"}', values: "1x9 stale" }
+      - { series: 'vaylix_cluster_info{job="vaylix",instance="b",id="new"}', values: "_x12 1x60" }
+      - { series: 'vaylix_cluster_info{job="vaylix",instance="c",id="old"}', values: "1x3 stale _x35 1x30" }
+      - { series: 'vaylix_cluster_info{job="staging",instance="d",id="other"}', values: "1x70" }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: VaylixClusterIdMismatch, exp_alerts: [] }
+      - { eval_time: 9m, alertname: VaylixClusterIdMismatch, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: VaylixClusterIdMismatch
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: page }
+            exp_annotations:
+              summary: "the nodes belong to 2 different clusters"
+              description: "Clients may be writing to different clusters. Compare vaylix_cluster_info across the nodes, and stop those of the wrong cluster. See docs/troubleshooting.md, Nodes belong to different clusters."
   # Four nodes became three: the removed one runs on for a while, is stopped, and is still on the list of targets.
   - interval: 15s
     input_series:
