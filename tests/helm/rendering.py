@@ -183,6 +183,22 @@ def a_setting_overrides_a_default() -> None:
         assert re.findall(rf'{variable},?\s+value: "(\w+)"', rendered) == [expected], values
 
 
+def commands_in_a_pod_get_the_secret_that_the_server_sends() -> None:
+    variable = "VAYLIX_CLUSTER_SECRET_FILE"
+    old = "/run/vaylix/cluster-secret"
+    new = "/run/vaylix/cluster-secret-2"
+    cases: list[tuple[Object, str, list[str]]] = [
+        ({}, old, [old]),
+        ({"clusterSecretKeys": ["cluster-secret-2", "cluster-secret"]}, new, [new, old]),
+        # Server-side apply refuses a variable that appears twice.
+        ({"extraEnv": [{"name": variable, "value": "/own"}]}, "/own", [old]),
+    ]
+    for values, of_commands, of_server in cases:
+        rendered = helm("template db", values).succeeded()
+        assert re.findall(rf'{variable},?\s+value: "?([\w/-]+)', rendered) == [of_commands], values
+        assert re.findall(r"--cluster-secret-file=(\S+)", rendered) == of_server, values
+
+
 def the_service_account_token_is_mounted_only_on_request() -> None:
     cases: list[tuple[Object, str]] = [({}, "false"), ({"automountServiceAccountToken": True}, "true")]
     for values, expected in cases:
@@ -210,6 +226,7 @@ if __name__ == "__main__":
         the_servers_anti_affinity_does_not_concern_the_setup_job,
         the_grace_period_follows_the_wait,
         a_setting_overrides_a_default,
+        commands_in_a_pod_get_the_secret_that_the_server_sends,
         the_service_account_token_is_mounted_only_on_request,
         each_section_with_commands_has_a_scenario,
     ):
