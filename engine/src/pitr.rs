@@ -215,6 +215,12 @@ fn unavailable(detail: String) -> StorageError {
 /// What a new file system has in its root.
 const LOST_AND_FOUND: &str = "lost+found";
 
+/// Whether a new volume can have this file. The image's entry point creates `backups` before it runs any command.
+fn is_part_of_new_volume(file: &Path) -> bool {
+    let is_empty = || list_directory(file).is_ok_and(|files| files.is_empty());
+    file.ends_with(LOST_AND_FOUND) || (file.ends_with("backups") && is_empty())
+}
+
 /// A directory that is being restored. Removed when dropped before it is [published](Self::publish).
 pub struct Target {
     dir: DataDir,
@@ -267,7 +273,7 @@ impl Target {
         let found = list_directory(&path)?;
         let path_exists = path.exists();
         let temporary_path = if path_exists { path.join(&hidden) } else { parent.join(&hidden) };
-        if found.iter().any(|file| !file.ends_with(LOST_AND_FOUND) && *file != temporary_path) {
+        if found.iter().any(|file| !is_part_of_new_volume(file) && *file != temporary_path) {
             return refuse("the target directory is not empty", &path, "specify a new directory");
         }
         if fs::symlink_metadata(&temporary_path).is_ok() {

@@ -547,6 +547,8 @@ fn a_restore_takes_an_empty_directory_and_no_other() {
         ("empty", Some(""), true),
         ("volume", Some("lost+found/"), true),
         ("repaired volume", Some("lost+found/#12"), true),
+        ("container volume", Some("backups/"), true),
+        ("with a backup", Some("backups/daily.json"), false),
         ("used", Some("notes.txt"), false),
         ("hidden", Some(".profile"), false),
         ("nested", Some("data/"), false),
