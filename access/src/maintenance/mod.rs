@@ -106,6 +106,19 @@ impl Maintenance {
         })
     }
 
+    /// Records an event of the node itself, and flushes the audit log, because the process may be about to end.
+    pub fn record_event<'a>(
+        &'a self,
+        event_type: &'a str,
+        details: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let audit = &self.gateway.recorder.audit;
+            audit.record(event_type, details);
+            audit.flush().await;
+        })
+    }
+
     /// Starts or ends draining. Returns whether the node was drained before.
     fn set_draining(&self, draining: bool) -> bool {
         let was_draining = self.draining.swap(draining, Ordering::AcqRel);

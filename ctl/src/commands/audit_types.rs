@@ -27,6 +27,10 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("backup_upload", "A user uploaded a backup."),
     ("clear", "A user deleted all keys."),
     ("cluster_join", "A user added a member. Dry runs are marked with `validate_only`."),
+    (
+        "cluster_recovered",
+        "The node replaced its files in a recovery. The details are `old_cluster`, `new_cluster`, the `source` node, the `operator`, and the options `at` and `from` of `vaylix recover`.",
+    ),
     ("cluster_remove", "A user removed a member."),
     (
         "command",
@@ -67,6 +71,9 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("rbac_grant_role", "A user granted a role."),
     ("rbac_revoke_permission", "A user revoked a permission from a role."),
     ("rbac_revoke_role", "A user revoked a role."),
+    ("recovery_abandoned", "The node abandoned a recovery, and kept its previous state. `cause` says why."),
+    ("recovery_cleaned", "`vaylix recover --clean` deleted the old files in `folder`."),
+    ("recovery_requested", "The running node accepted a request from `vaylix recover`."),
     ("replication_pause", "A user paused or resumed replication on the node."),
     ("replication_promote", "A user promoted a follower."),
     ("restore", "A user restored a backup."),
