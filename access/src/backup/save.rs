@@ -97,7 +97,7 @@ impl Backups {
         if unapplied > 0 && !node.is_caught_up() {
             return Err(errors::backup_not_current(&format!(
                 "this node has not applied {unapplied} log entries since it started; if quorum is lost, \
-                 stop the node and use `vaylix pitr restore`"
+                 bring the missing nodes back, or else run `vaylix recover`"
             )));
         }
         Ok(node.local())
