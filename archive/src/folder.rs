@@ -158,6 +158,9 @@ pub struct RestoredFrom {
     /// The clusters at the location then, and when each had last archived by its own clock.
     #[serde(default)]
     pub(crate) followed: Vec<(String, u64)>,
+    /// Whether `vaylix recover` has restored it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_recovery: bool,
 }
 
 /// How a drill ended.

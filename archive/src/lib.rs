@@ -50,7 +50,7 @@ pub use folder::{Archive, Drill, DrillOutcome, Folder, RestoredFrom};
 pub use inspection::Inspection;
 pub use location::{Location, parse_cluster};
 pub use moment::{Clock, Moment};
-pub use origin::{NewCluster, RestoreRequest, origin_on_disk};
+pub use origin::{LastWrite, NewCluster, RestoreRequest, origin_of_recovery, origin_on_disk};
 pub use restore::{Restored, Verification};
 pub use store::{Credentials, S3Settings};
 pub use survey::{Range, Survey};

@@ -12,6 +12,7 @@ use crate::folder::{Archive, Folder, Object, RestoredFrom};
 use crate::limits::{FOLLOWED_MAX, OUTLIVED_MS, REHEARSAL_MS_MAX};
 use crate::location::parse_cluster;
 use crate::moment::Moment;
+use crate::origin::RECENT_MS;
 use crate::restore::{Restored, is_change};
 use crate::shown_time;
 
@@ -37,6 +38,14 @@ impl Life {
     /// Whether `other` has archived nothing since this cluster began. The clocks of the two need not agree.
     pub(crate) fn has_followed(&self, other: &Self) -> bool {
         let Some(origin) = &self.origin else { return false };
+        if origin.is_recovery {
+            // A rehearsal on a copy looks the same as a recovery, until the original leaves its next mark. So the
+            // other cluster must have fallen silent. A late upload is harmless if it has no later write.
+            let has_ended = other.last_ms.saturating_add(RECENT_MS) < self.last_ms;
+            let has_gone_on = other.changed_ms > self.began_ms.saturating_add(UPLOAD_DELAY_MS)
+                || other.last_ms > self.began_ms.saturating_add(OUTLIVED_MS);
+            return has_ended && !has_gone_on && other.parent() != Some(self.cluster);
+        }
         if origin.rebuilt_ms.is_none() || origin.disk_index.is_some() {
             // Neither 0.12 nor a restore from a disk records what the archive had.
             return other.last_ms <= self.began_ms && other.parent() != Some(self.cluster);
@@ -315,9 +324,30 @@ mod tests {
             disk_index: None,
             rebuilt_ms: Some(began * MINUTE_MS),
             followed,
+            is_recovery: false,
         });
         let last_ms = last * MINUTE_MS;
         Life { cluster: id(number), origin, began_ms: began * MINUTE_MS, changed_ms: last_ms, last_ms }
+    }
+
+    #[test]
+    fn a_recovery_supersedes_only_a_cluster_that_has_fallen_silent() {
+        // The recovered cluster begins at minute 100.
+        for (what, changed, last, last_of_recovered, expected) in [
+            ("a recovery after an outage", 90, 90, 100, Some(2)),
+            ("a recovery of a running cluster", 100, 100, 103, Some(2)),
+            ("a late upload", 90, 102, 110, Some(2)),
+            ("a rehearsal before the next mark of production", 50, 99, 100, None),
+            ("a rehearsal beside an idle production", 50, 103, 104, None),
+            ("a rehearsal that outlives an idle production", 50, 200, 300, None),
+            ("a rehearsal that outlives a write in production", 101, 101, 300, None),
+            ("a past rehearsal", 200, 200, 110, Some(1)),
+        ] {
+            let original = Life { changed_ms: changed * MINUTE_MS, ..life(1, &[], 0, last) };
+            let mut recovered = life(2, &[(1, 0)], 100, last_of_recovered);
+            recovered.origin.as_mut().unwrap().is_recovery = true;
+            assert_eq!(present(&[original, recovered]), expected.map(id), "{what}");
+        }
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use serde::Serialize;
+use vaylix_consensus::recover::Request;
 use vaylix_consensus::{ClusterId, RaftContent, offline};
 use vaylix_engine::content::Content as _;
 use vaylix_engine::op::Op;
@@ -13,14 +15,14 @@ use vaylix_settings::timestamp::now_ms;
 use crate::archiver::Backoff;
 use crate::error::{Error, Result};
 use crate::fetch::Patience;
-use crate::folder::{Archive, Folder, RestoredFrom};
+use crate::folder::{Archive, Folder, Object, RestoredFrom};
 use crate::location::{Location, parse_cluster};
 use crate::moment::Moment;
 use crate::restore::Restored;
 use crate::shown_time;
 
 /// A cluster that has archived within this time may still be running. An idle one leaves a mark each minute.
-const RECENT_MS: u64 = 120_000;
+pub(crate) const RECENT_MS: u64 = 120_000;
 
 /// What to restore.
 #[derive(Clone)]
@@ -128,6 +130,7 @@ impl NewCluster {
             disk_index: None,
             rebuilt_ms: Some(now_ms()),
             followed,
+            is_recovery: false,
         };
         // In the state, so that every later leader knows it.
         restored.state.set_origin(encode(&origin).into());
@@ -140,17 +143,69 @@ impl NewCluster {
 /// The origin of a state that was restored from the disk of a node of `cluster`.
 #[must_use]
 pub fn origin_on_disk(cluster: ClusterId, restored: &offline::Restored) -> Vec<u8> {
-    encode(&RestoredFrom {
+    encode(&from_disk(cluster, restored))
+}
+
+/// The origin of a state that `vaylix recover` has restored from the files of `cluster`.
+#[must_use]
+pub fn origin_of_recovery(cluster: ClusterId, restored: &offline::Restored, request: &Request) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Origin<'a> {
+        #[serde(flatten)]
+        from: RestoredFrom,
+        recovery: &'a Request,
+    }
+
+    encode(&Origin {
+        from: RestoredFrom { is_recovery: true, ..from_disk(cluster, restored) },
+        recovery: request,
+    })
+}
+
+fn from_disk(cluster: ClusterId, restored: &offline::Restored) -> RestoredFrom {
+    RestoredFrom {
         cluster: cluster.to_string(),
         time_ms: restored.time_ms,
         disk_index: Some(restored.sequence),
         rebuilt_ms: Some(now_ms()),
         followed: Vec::new(),
-    })
+        is_recovery: false,
+    }
 }
 
-fn encode(origin: &RestoredFrom) -> Vec<u8> {
+fn encode(origin: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec_named(origin).expect("encoding into memory succeeds")
+}
+
+/// The last write of a cluster that an archive has.
+#[derive(Clone, Copy, Debug)]
+pub struct LastWrite {
+    /// Its log entry.
+    pub index: u64,
+    /// Its time, in milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+impl Archive {
+    /// `None` if the archive has nothing of that cluster.
+    ///
+    /// # Errors
+    /// When the archive cannot be read.
+    pub fn last_write(&self, cluster: ClusterId) -> Result<Option<LastWrite>> {
+        require_present(self)?;
+        let folder = self.folder(cluster);
+        let Some(base) = folder.bases()?.pop() else { return Ok(None) };
+        // The search below skips objects that it cannot decrypt, so a wrong key would hide later writes.
+        folder.head(&base)?;
+        last_write_since(&folder, &base).map(Some)
+    }
+}
+
+fn last_write_since(folder: &Folder, base: &Object) -> Result<LastWrite> {
+    Ok(match folder.last_record(base.number, is_write)? {
+        Some((_, record)) => LastWrite { index: record.id.index, time_ms: record.time_ms },
+        None => LastWrite { index: base.number, time_ms: base.time_ms },
+    })
 }
 
 /// Describes the writes that the archive has, and that a state from the disk of a node lacks. `None` without any.
@@ -160,10 +215,7 @@ pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<
     };
     let folder = archive.folder(cluster);
     let Some(base) = folder.bases()?.pop() else { return Ok(None) };
-    let (index, time_ms) = match folder.last_record(base.number, is_write)? {
-        Some((_, record)) => (record.id.index, record.time_ms),
-        None => (base.number, base.time_ms),
-    };
+    let LastWrite { index, time_ms } = last_write_since(&folder, &base)?;
     Ok((index > restored).then(|| {
         format!(
             "the archive has later writes than the state that this cluster was restored to: the log entries \

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use vaylix_engine::kek::Kek;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::progress::ProgressTracker;
@@ -15,6 +16,7 @@ use crate::BoxFuture;
 use crate::limits::{
     KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STUCK_TIMEOUT_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
+use crate::recover::Hooks;
 
 /// How a node runs. [`Config::new`] has the defaults.
 #[derive(Clone)]
@@ -60,6 +62,8 @@ pub struct Config {
     /// How long an empty cluster node without a [founding file](ClusterConfig::founding_file) listens for an
     /// existing cluster before it bootstraps one. Counts from [`Node::begin_listening`](crate::Node::begin_listening).
     pub bootstrap_delay: Duration,
+    /// With `None`, the node takes no part in [`vaylix recover`](crate::recover).
+    pub recovery: Option<Hooks>,
 }
 
 /// How a new cluster begins.
@@ -104,7 +108,7 @@ pub struct ClusterConfig {
 }
 
 /// A node that the operator has listed for the bootstrap of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seed {
     /// The seed's own [`ClusterConfig::name`].
     pub name: String,
@@ -181,6 +185,7 @@ impl Config {
             progress: ProgressTracker::default(),
             origin: None,
             bootstrap_delay: Duration::ZERO,
+            recovery: None,
         }
     }
 }

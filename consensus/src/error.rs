@@ -57,6 +57,10 @@ pub enum ProposeError {
     /// The disk has no space for the change. Nothing changed; there may be space later.
     #[error("{0}")]
     NoSpace(String),
+    /// The log has no space for the change although the disk is not full: the disk returns errors, or a snapshot is
+    /// overdue. Nothing changed.
+    #[error("{0}; the disk is slow or failing")]
+    DiskFailing(String),
     /// The disk has not completed earlier work in time. Nothing changed.
     #[error("the disk is not responding: try again")]
     DiskNotResponding,
@@ -86,7 +90,9 @@ impl ProposeError {
             Self::Stale | Self::Closed => Code::EngineWorkerClosed,
             Self::NotLeader { .. } => Code::FollowerWriteRejected,
             Self::TooLarge { .. } => Code::InvalidArguments,
-            Self::NoSpace(_) | Self::DiskNotResponding => Code::EngineFilesystemIoFailure,
+            Self::NoSpace(_) | Self::DiskFailing(_) | Self::DiskNotResponding => {
+                Code::EngineFilesystemIoFailure
+            }
             Self::FeatureNotActive { .. } => Code::FeatureNotActive,
             Self::OutcomeUnknown | Self::NoQuorum => Code::ReplicationAcknowledgementUnavailable,
             Self::NotReplicatedToAll { .. } => Code::ReplicationAcknowledgementTimeout,
@@ -173,7 +179,10 @@ pub enum StartError {
     )]
     ClusterMember,
     /// The directory belongs to a standalone node, and its seeds belong to another cluster.
-    #[error("the data directory belongs to another cluster, not to the one in --cluster-peers: {0}")]
+    #[error(
+        "the data directory belongs to another cluster, not to the one in --cluster-peers: {0}. If you have \
+         restored this directory to replace that cluster, stop its nodes first"
+    )]
     ForeignCluster(String),
     /// The directory belongs to a node whose cluster was never bootstrapped.
     #[error("the data directory belongs to a node that has not joined its cluster yet")]

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
+use serde::{Deserialize, Serialize};
+
 use crate::host;
 
 /// Bits of a node id: few enough that a JavaScript number holds it exactly.
@@ -34,16 +36,31 @@ impl fmt::Display for NodeId {
 
 /// The cluster a node belongs to, so that nodes of different clusters do not mistake each other for peers.
 /// Shown as 32 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct ClusterId([u8; 16]);
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ClusterId(#[serde(with = "serde_bytes")] [u8; 16]);
 
 impl ClusterId {
     /// Stands for "none yet": the node was started as a cluster member, and has not joined its cluster.
     pub const NONE: Self = Self([0; 16]);
 
-    pub(crate) fn generate() -> Result<Self, getrandom::Error> {
+    /// A new, random id.
+    ///
+    /// # Errors
+    /// When the operating system provides no random bytes.
+    pub fn generate() -> Result<Self, getrandom::Error> {
         let bits = u128::from(host::random()?) << u64::BITS | u128::from(host::random()?);
         Ok(Self(bits.to_be_bytes()))
+    }
+
+    /// `None` for [`NONE`](Self::NONE).
+    pub(crate) fn known(self) -> Option<Self> {
+        Some(self).filter(|cluster| *cluster != Self::NONE)
+    }
+
+    /// The first eight digits, for messages and folder names.
+    #[must_use]
+    pub fn short(self) -> String {
+        self.to_string()[..8].to_owned()
     }
 
     /// An id read from a file or a peer.

@@ -87,6 +87,7 @@ pub(crate) struct LeadershipState {
     stale_since: watch::Sender<Option<Instant>>,
     is_stale_after_step_down: AtomicBool,
     is_quarantined: AtomicBool,
+    is_reserved: AtomicBool,
     /// Whether the leader has reported that this node is not a member.
     is_removed: AtomicBool,
     /// The last applied record, 0 before the first.
@@ -137,12 +138,14 @@ struct LeadershipFacts {
     closed: bool,
     /// The state of this node has diverged.
     quarantined: bool,
+    /// See [`LeadershipState::set_reserved`].
+    reserved: bool,
 }
 
 impl LeadershipFacts {
-    /// Whether the last vote is for `node`, and is not that of a leadership that it has given up.
+    /// Whether the last vote is for `node`, and is not that of a leadership that it has given up or suspended.
     fn is_for(&self, node: u64) -> bool {
-        self.voted.is_some_and(|vote| vote.node == node) && self.voted > self.resigned
+        self.voted.is_some_and(|vote| vote.node == node) && self.voted > self.resigned && !self.reserved
     }
 }
 
@@ -447,6 +450,16 @@ impl LeadershipState {
     pub(crate) fn set_quarantined(&self, imposed: bool) {
         self.is_quarantined.store(imposed, Ordering::Release);
         self.update(|facts| facts.quarantined = imposed);
+    }
+
+    /// A node that is reserved for a [recovery](crate::recover) does not lead, vote or store entries.
+    pub(crate) fn set_reserved(&self, is_reserved: bool) {
+        self.is_reserved.store(is_reserved, Ordering::Release);
+        self.update(|facts| facts.reserved = is_reserved);
+    }
+
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.is_reserved.load(Ordering::Acquire)
     }
 
     fn update(&self, change: impl FnOnce(&mut LeadershipFacts)) {

@@ -52,6 +52,7 @@ mod proposal;
 mod queue;
 mod raft;
 mod readiness;
+pub mod recover;
 mod repair;
 mod restore_session;
 mod send_window;

@@ -866,7 +866,7 @@ impl Node {
         }
         let applied_index = inner.node.applied_state.applied_record_index();
         let mut wal = inner.node.wal.stats();
-        wal.is_disk_full = wal.lacks_space() || inner.node.applied_state.lacks_snapshot_space();
+        wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
         let local = inner.cluster.as_ref().map(|cluster| &cluster.local);
         let commit_index = local.map_or(0, |local| local.state.commit_index());
         // Copied first: a guard in the struct literal would be held during the wait for the keyring, and the
@@ -1007,7 +1007,9 @@ impl Node {
             Some(cluster) => Some(cluster.replication.snapshot_receiver().close().await),
             None => None,
         };
-        let snapshot = self.0.snapshots.take_at_shutdown().await;
+        // A snapshot would delay a recovery, and could purge the time that it restores.
+        let is_reserved = self.0.node.leadership_state.is_reserved();
+        let snapshot = if is_reserved { Ok(()) } else { self.0.snapshots.take_at_shutdown().await };
         self.0.node.leadership_state.close();
         for task in &self.0.background {
             task.abort();

@@ -10,13 +10,14 @@ use vaylix_engine::kek::Kek;
 use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::lock::LockMode;
-use vaylix_engine::pitr::{self, RecoveryTarget};
+use vaylix_engine::pitr::{self, RecoveryTarget, RestoredState};
 use vaylix_engine::verify::{self, Inspection, Verified};
 use vaylix_proto::Code;
 
 use crate::error::StartError;
 use crate::host;
-use crate::identity::ClusterId;
+use crate::identity::{ClusterId, Identity};
+use crate::raft::Member;
 use crate::raft::hard_state::HardState;
 use crate::raft::offline::{RaftContent, write_restored};
 
@@ -31,6 +32,17 @@ pub struct Restored {
     pub base_sequence: u64,
     /// The number of log entries applied on top of the base snapshot.
     pub replayed_entries: u64,
+}
+
+impl Restored {
+    pub(crate) fn of(rebuilt: &RestoredState) -> Self {
+        Self {
+            sequence: rebuilt.last.index,
+            time_ms: rebuilt.root.time_ms(),
+            base_sequence: rebuilt.base.unwrap_or(0),
+            replayed_entries: rebuilt.replayed,
+        }
+    }
 }
 
 /// Describes what is in a data directory, by names and headers. Damage in the newest segment of the log is part of the
@@ -81,12 +93,7 @@ pub fn restore(
     let (dir, keyring) = open(source, kek.clone(), LockMode::Shared)?;
     let target = pitr::Target::prepare(&dir, target)?;
     let mut rebuilt = pitr::rebuild(&dir, &keyring, &RaftContent, point)?;
-    let restored = Restored {
-        sequence: rebuilt.last.index,
-        time_ms: rebuilt.root.time_ms(),
-        base_sequence: rebuilt.base.unwrap_or(0),
-        replayed_entries: rebuilt.replayed,
-    };
+    let restored = Restored::of(&rebuilt);
     match HardState::cluster(&dir, &keyring) {
         Ok(Some(cluster)) => rebuilt.root.set_origin(origin(cluster, &restored).into()),
         Ok(None) | Err(_) => tracing::warn!(
@@ -94,12 +101,16 @@ pub fn restore(
         ),
     }
     let keyring = Keyring::open_or_create_with(target.dir(), kek, host::wall_ms())?;
-    write_restored(target.dir(), keyring, &rebuilt)?;
+    write_restored(target.dir(), keyring, &rebuilt, Identity::generate()?, Member::default())?;
     target.publish()?;
     Ok(restored)
 }
 
-fn open(data_dir: &Path, kek: Option<Kek>, lock_mode: LockMode) -> Result<(DataDir, Keyring), StorageError> {
+pub(crate) fn open(
+    data_dir: &Path,
+    kek: Option<Kek>,
+    lock_mode: LockMode,
+) -> Result<(DataDir, Keyring), StorageError> {
     let dir = DataDir::read_only(data_dir, lock_mode)?;
     if !dir.keyring().exists() {
         return Err(StorageError::new(

@@ -34,6 +34,8 @@ pub(crate) struct Parts {
     pub(crate) newer_access: Option<u64>,
     /// Whether the start has applied the log up to the commit that the node had remembered.
     pub(crate) has_remembered_state: bool,
+    /// Whether the start has found files that a [recovery](crate::recover) has replaced.
+    pub(crate) has_replaced_files: bool,
     pub(crate) batches: Mutex<BatchStatus>,
     pub(crate) sweeps: Mutex<SweepStatus>,
 }

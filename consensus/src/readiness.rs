@@ -14,7 +14,7 @@ use crate::raft::applied_state::AppliedState;
 /// Why a node is not ready, even if it is in touch with its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// The node's disk returns errors or hangs.
+    /// The node's disk returns errors or hangs, or a snapshot that writes wait for is overdue.
     DiskFailing,
     /// The node's disk has no space for the log, the vote, or the snapshot of the leader.
     DiskFull,
@@ -92,7 +92,7 @@ pub(crate) fn obstacle(wal: &wal::Stats, applied_state: &AppliedState) -> Option
     let Readiness { has_vote, is_stalled, vote_failure, is_audit_failing } = &state.readiness;
     if wal.is_failing() {
         Some(Obstacle::DiskFailing)
-    } else if wal.lacks_space() || applied_state.lacks_snapshot_space() {
+    } else if wal.is_disk_full || applied_state.lacks_snapshot_space() {
         Some(Obstacle::DiskFull)
     } else if let Some(obstacle) = *vote_failure.lock() {
         Some(obstacle)

@@ -132,9 +132,9 @@ impl Snapshots {
             || self.node.wal.stats().size_bytes >= LOG_BYTES_MIN
     }
 
-    /// Whether the disk is too full for the log, or for the snapshot of the leader that replaces it.
+    /// Whether the disk refuses space for the log, or for the snapshot of the leader that replaces it.
     fn is_log_space_low(&self) -> bool {
-        self.node.wal.stats().is_disk_full || self.node.applied_state.lacks_snapshot_space()
+        self.node.wal.stats().allocation_failure.is_some() || self.node.applied_state.lacks_snapshot_space()
     }
 
     /// The space for the next snapshot; `None` if it is not known.
@@ -303,7 +303,7 @@ impl Snapshots {
         // A leader with a full disk takes no writes that could outrun the snapshot, and the segment holds the
         // space that it has promised to deletes.
         let is_leader = raft::is_leader(&self.node.raft);
-        if wal.is_stuck() || wal.stats().is_disk_full && is_leader {
+        if wal.is_stuck() || wal.stats().allocation_failure.is_some() && is_leader {
             return;
         }
         let close = async {

@@ -269,7 +269,7 @@ impl NodeIdentity {
     /// The cluster that the node belongs to; `None` before it does.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
-        Some(ClusterId::from_bytes(self.cluster)).filter(|cluster| *cluster != ClusterId::NONE)
+        ClusterId::from_bytes(self.cluster).known()
     }
 
     /// Whether the two nodes may communicate.

@@ -306,7 +306,9 @@ impl Worker {
             } else {
                 self.reserve_log_space_for_writes(needed(&bytes)).await
             };
-            let Err(error @ ProposeError::NoSpace(_)) = reserved else { return reserved };
+            let Err(error @ (ProposeError::NoSpace(_) | ProposeError::DiskFailing(_))) = reserved else {
+                return reserved;
+            };
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
             self.refuse(jobs, |job| (!job.frees_space()).then(|| error.clone()))?;
@@ -450,8 +452,17 @@ impl Worker {
     /// Makes sure that the log has space for so many bytes.
     async fn reserve_log_space(&self, bytes: u64, purpose: Purpose) -> Result<(), ProposeError> {
         match self.request_log_space(bytes, purpose).await? {
-            Some(refusal) => Err(ProposeError::NoSpace(refusal.to_string())),
+            Some(refusal) => Err(self.space_error(&refusal)),
             None => Ok(()),
+        }
+    }
+
+    /// The error for a refusal of the log. The disk counts as full only if the operating system has said so.
+    fn space_error(&self, refusal: &StorageError) -> ProposeError {
+        if refusal.trouble() == Some(DiskErrorKind::NoSpace) || self.node.wal.stats().is_disk_full {
+            ProposeError::NoSpace(refusal.to_string())
+        } else {
+            ProposeError::DiskFailing(refusal.to_string())
         }
     }
 
@@ -493,7 +504,7 @@ impl Worker {
             let waited = begun.elapsed().max(self.node.wal.stats().refusing_for);
             let time_left = self.write_timeout().saturating_sub(waited);
             if !awaits_snapshot || time_left.is_zero() {
-                return Err(ProposeError::NoSpace(refusal.to_string()));
+                return Err(self.space_error(&refusal));
             }
 
             tokio::select! {
@@ -507,7 +518,7 @@ impl Worker {
     /// and free it when it fails. So after a refusal, this waits for the snapshot and tries again.
     async fn reserve_log_space_for_deletes(&self, bytes: u64) -> Result<(), ProposeError> {
         let refused = match self.reserve_log_space(bytes, Purpose::Free).await {
-            Err(refused @ ProposeError::NoSpace(_)) => refused,
+            Err(refused @ (ProposeError::NoSpace(_) | ProposeError::DiskFailing(_))) => refused,
             found => return found,
         };
         match timeout(self.write_timeout(), self.snapshots.wait_until_idle()).await {

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
@@ -861,6 +863,48 @@ fn a_write_to_a_hanging_disk_gets_an_unknown_outcome() {
         assert_eq!(outcome, Ok(Err(ProposeError::OutcomeUnknown)));
         until(|| get(&node, "unknown").is_some()).await;
     });
+}
+
+/// A disk whose allocations fail with this error.
+#[derive(Default)]
+struct RefusingDisk(Mutex<Option<ErrorKind>>);
+
+impl Probe for RefusingDisk {
+    fn before(&self, operation: Operation, _: &std::path::Path) -> std::io::Result<()> {
+        match *self.0.lock() {
+            Some(kind) if operation == Operation::Allocate => Err(kind.into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn after(&self, _: Operation, _: &std::path::Path) {}
+}
+
+#[test]
+fn a_failed_allocation_counts_as_a_full_disk_only_for_lack_of_space() {
+    for (kind, reason) in [(ErrorKind::Other, "disk_failing"), (ErrorKind::StorageFull, "disk_full")] {
+        let is_full = kind == ErrorKind::StorageFull;
+        let temp = TempDir::new().unwrap();
+        let disk = Arc::new(RefusingDisk::default());
+        life(async {
+            let held = Some(DataDir::with_probe(temp.path(), disk.clone()).unwrap());
+            let node = start(Config { held, ..config(&temp) }).await;
+            // The value is larger than the space that the log allocates ahead.
+            let write = || node.propose(proposal(set("large", vec![b'v'; 1 << 20])));
+
+            *disk.0.lock() = Some(kind);
+            let refusal = write().await.unwrap_err();
+            assert_eq!(refusal.code().code(), "ENG-002");
+            assert_eq!(matches!(refusal, ProposeError::NoSpace(_)), is_full, "{refusal}");
+            assert_eq!(refusal.to_string().contains("free up"), is_full, "{refusal}");
+            assert_eq!(node.status().wal.is_disk_full, is_full);
+            until(|| node.status().obstacle.is_some_and(|obstacle| obstacle.name() == reason)).await;
+
+            *disk.0.lock() = None;
+            until(|| node.status().obstacle.is_none()).await;
+            write().await.unwrap();
+        });
+    }
 }
 
 #[test]

@@ -33,6 +33,7 @@ const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 /// | `committed.bin` | on a cluster node that serves flags, [a record that is committed](crate::committed) |
 /// | `old-copy` | on a cluster node, the vote of [an old copy](crate::vote::mark_old_copy) |
 /// | `rejoining`, `damaged/` | on a cluster node, files are being [set aside](crate::set_aside); those files |
+/// | `recovering`, `replacing`, `recovered`, `restoring/`, `replaced/` | the steps of a [recovery](crate::replacement); its old files |
 /// | `ca.pem`, `tls-secret` | with automatic TLS: the authority for clients, and the secret of a single server |
 /// | `*.tmp` | the next content of a file; never read, and may be overwritten or removed |
 ///
@@ -219,7 +220,7 @@ impl DataDir {
     /// # Errors
     /// I/O errors.
     pub fn known_administrator(&self) -> Result<Option<Vec<u8>>> {
-        read_small(&self.0.root.join(ADMINISTRATOR_FILE), ADMINISTRATOR_BYTES_MAX)
+        read_small(&self.administrator(), ADMINISTRATOR_BYTES_MAX)
     }
 
     /// Replaces that record. Durable on return.
@@ -227,7 +228,11 @@ impl DataDir {
     /// # Errors
     /// I/O errors.
     pub fn set_known_administrator(&self, record: &[u8]) -> Result<()> {
-        self.disk().replace(&self.0.root.join(ADMINISTRATOR_FILE), record)
+        self.disk().replace(&self.administrator(), record)
+    }
+
+    pub(crate) fn administrator(&self) -> PathBuf {
+        self.0.root.join(ADMINISTRATOR_FILE)
     }
 
     /// The storage keys.

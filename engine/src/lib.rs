@@ -32,6 +32,7 @@ pub mod quotas;
 #[cfg(test)]
 #[path = "../../proto/tests/it/random.rs"]
 mod random;
+pub mod replacement;
 pub mod scrub;
 mod sealed_file;
 pub mod sequence;

@@ -280,13 +280,9 @@ impl Target {
             let advice = "make sure that no other restore is running, and delete the directory";
             return refuse("an earlier restore was interrupted", &temporary_path, advice);
         }
-        let keyring = read_small(&source.keyring(), KEYRING_BYTES_MAX)?.ok_or_else(|| {
-            let gone = std::io::ErrorKind::NotFound.into();
-            StorageError::io("read the file", &source.keyring(), gone)
-        })?;
         let dir = DataDir::open_or_create(&temporary_path)?;
         let target = Self { dir, temporary_path, path, path_exists, published: false };
-        target.dir.disk().replace(&target.dir.keyring(), &keyring)?;
+        copy_keyring(source, &target.dir)?;
         Ok(target)
     }
 
@@ -320,6 +316,14 @@ impl Target {
         let removed = fs::remove_dir(&self.temporary_path);
         removed.map_err(failed_to("remove the directory", &self.temporary_path))
     }
+}
+
+pub(crate) fn copy_keyring(source: &DataDir, target: &DataDir) -> Result<()> {
+    let keyring = read_small(&source.keyring(), KEYRING_BYTES_MAX)?.ok_or_else(|| {
+        let gone = std::io::ErrorKind::NotFound.into();
+        StorageError::io("read the file", &source.keyring(), gone)
+    })?;
+    target.disk().replace(&target.keyring(), &keyring)
 }
 
 impl Drop for Target {

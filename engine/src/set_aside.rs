@@ -92,27 +92,37 @@ pub fn resume(dir: &DataDir) -> Result<()> {
 }
 
 fn move_all(dir: &DataDir) -> Result<()> {
-    let disk = dir.disk().essential();
-    let damaged = dir.damaged();
-    // Preallocated space is no evidence, and a full disk needs it for the next steps.
+    release_preallocated(dir)?;
+    move_raft_files(dir, dir.root(), &dir.damaged())?;
+    finish(dir)
+}
+
+/// Preallocated space is no evidence, and a full disk needs it for the next steps. The log must be closed.
+pub(crate) fn release_preallocated(dir: &DataDir) -> Result<()> {
     for path in list_directory(&dir.wal())? {
         if path.extension().is_some_and(|extension| extension == "tmp") {
-            disk.remove(&path)?;
+            dir.disk().remove(&path)?;
         }
     }
-    move_files(&disk, dir.root(), &[dir.vote()], &damaged)?;
-    for directory in [dir.wal(), dir.older_snapshots()] {
+    Ok(())
+}
+
+/// Moves the Raft files between two places in `dir` that have its layout: the vote first, and the keyring last.
+pub(crate) fn move_raft_files(dir: &DataDir, source: &Path, target: &Path) -> Result<()> {
+    let disk = dir.disk().essential();
+    let in_source = |path: PathBuf| same_name_in(source, &path);
+    move_files(&disk, source, &[in_source(dir.vote())], target)?;
+    for directory in [dir.wal(), dir.older_snapshots()].map(in_source) {
         let mut files = list_directory(&directory)?;
         // A simulation repeats its crashes only if the order is fixed.
         files.sort();
         if !files.is_empty() {
-            move_files(&disk, &directory, &files, &same_name_in(&damaged, &directory))?;
+            move_files(&disk, &directory, &files, &same_name_in(target, &directory))?;
         }
     }
     let rest = [dir.snapshot(), dir.manifest(), committed::path(dir), dir.old_copy_marker()];
-    move_files(&disk, dir.root(), &rest, &damaged)?;
-    move_files(&disk, dir.root(), &[dir.keyring()], &damaged)?;
-    finish(dir)
+    move_files(&disk, source, &rest.map(in_source), target)?;
+    move_files(&disk, source, &[in_source(dir.keyring())], target)
 }
 
 fn finish(dir: &DataDir) -> Result<()> {
@@ -143,12 +153,12 @@ fn marker(dir: &DataDir) -> PathBuf {
     dir.root().join(MARKER_FILE)
 }
 
-fn same_name_in(directory: &Path, path: &Path) -> PathBuf {
+pub(crate) fn same_name_in(directory: &Path, path: &Path) -> PathBuf {
     directory.join(path.file_name().expect("every file of the storage has a name"))
 }
 
 /// Moves those of the `files` in `source` that exist to the directory `target`, durably.
-fn move_files(disk: &Disk, source: &Path, files: &[PathBuf], target: &Path) -> Result<()> {
+pub(crate) fn move_files(disk: &Disk, source: &Path, files: &[PathBuf], target: &Path) -> Result<()> {
     disk.create_directory(target)?;
     for path in files {
         if exists(path)? {
@@ -167,11 +177,11 @@ fn move_file(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
     if has_same_content(from, to)? {
         return disk.remove(from);
     }
-    let error = StorageError::invalid("setting the damaged files aside would replace this file", to);
+    let error = StorageError::invalid("setting the files aside would replace this file", to);
     Err(error.advise("move the data directory aside, and restart the node"))
 }
 
-fn has_same_content(one: &Path, other: &Path) -> Result<bool> {
+pub(crate) fn has_same_content(one: &Path, other: &Path) -> Result<bool> {
     if file_len(one)? != file_len(other)? {
         return Ok(false);
     }

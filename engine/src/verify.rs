@@ -15,7 +15,7 @@ use crate::pitr::{PitrSource, RecoveryWindow};
 use crate::progress::Progress;
 use crate::snapshot::{self, Listing, SnapshotFile};
 use crate::vote;
-use crate::wal::{self, ReadOnlyLog, Record, SegmentInfo, TornTail};
+use crate::wal::{self, ReadOnlyLog, Record, RecordId, SegmentInfo, TornTail};
 
 /// The version of the layout and formats of a data directory as a whole.
 pub const STORAGE_FORMAT_VERSION: u32 = 1;
@@ -31,6 +31,8 @@ pub struct Inspection {
     pub segments: Vec<SegmentInfo>,
     /// The oldest record that the log holds.
     pub oldest_record: Option<u64>,
+    /// The last record that can be restored.
+    pub last: Option<RecordId>,
     /// What can be restored.
     pub window: RecoveryWindow,
     /// The damage in the newest segment. The records before it can be restored.
@@ -141,10 +143,13 @@ fn build_inspection(
     listing: Listing,
     log: ReadOnlyLog,
 ) -> Result<Inspection> {
-    let window = PitrSource { keyring, content, listing: &listing, log: &log }.window()?;
+    let source = PitrSource { keyring, content, listing: &listing, log: &log };
+    let window = source.window()?;
+    let last = source.last_record();
     let Listing { last: snapshot, older: older_snapshots, .. } = listing;
     Ok(Inspection {
         oldest_record: log.first_index().or_else(|| log.segments.first().map(|first| first.start)),
+        last,
         window,
         segments: log.segments,
         torn_tail: log.torn_tail,

@@ -106,7 +106,7 @@ impl From<ErrorReply> for Status {
             Some(Native::MemoryLimitReached) => {
                 Self { reason: Some(reply.message.to_string()), ..Self::NO_SPACE }
             }
-            _ if errors::is_disk_not_responding(&reply) => Self::TIMED_OUT,
+            _ if errors::is_disk_failing(&reply) => Self::TIMED_OUT,
             // The log has no room for the write.
             _ if reply.code == "ENG-002" => Self::NO_SPACE,
             // etcd has no limit for keys. A value keeps the exact text, at which Kubernetes sends a smaller

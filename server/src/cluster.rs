@@ -10,7 +10,6 @@ use vaylix_dataplane::peers::ClusterSecret;
 use vaylix_settings::{Address, FileError, Secret, may_be_secret, shown};
 use zeroize::Zeroizing;
 
-use crate::control_plane::BoundListeners;
 use crate::error::{ServerError, refuse};
 use crate::options::{AckMode, Options, Role, SECONDS_PER_DAY};
 
@@ -93,7 +92,8 @@ impl Cluster {
         Ok(Some(Self { seeds, upstream, secret: secret.map_or_else(|| from_password(options), Ok)? }))
     }
 
-    /// The cluster configuration of the node; `address` is the one it listens on.
+    /// The cluster configuration of the node; `address` is the one it listens on. `admin_address` derives
+    /// the address of the control plane from the advertised one.
     ///
     /// # Errors
     /// [`ServerError::Arguments`] when the settings do not determine the name or the address of this node.
@@ -101,7 +101,7 @@ impl Cluster {
         &self,
         options: &Options,
         address: SocketAddr,
-        control: &BoundListeners,
+        admin_address: impl FnOnce(&str) -> Option<String>,
     ) -> Result<ClusterConfig, ServerError> {
         let advertised = options.replication_advertise_addr.as_deref().map(parse_address).transpose();
         let advertised =
@@ -139,7 +139,7 @@ impl Cluster {
         seeds.extend(self.upstream.clone());
         Ok(ClusterConfig {
             name,
-            admin_address: control.advertised(options, &own_address),
+            admin_address: admin_address(&own_address),
             address: own_address,
             seeds,
             joins: options.cluster_join || self.upstream.is_some(),

@@ -52,6 +52,9 @@ pub(crate) enum ServerError {
     /// The archive cannot be read, or forbids a new cluster.
     #[error("{0}")]
     Archive(vaylix_archive::Error),
+    /// A recovery needs a new start, for which the server cannot read this file again.
+    #[error("start the server again to continue the recovery: it cannot read {} a second time", .0.display())]
+    NotRestarted(PathBuf),
     /// A health check found the server not alive or not ready.
     #[error("{0}")]
     Healthcheck(String),
@@ -72,8 +75,8 @@ pub(crate) enum ServerError {
     /// The operating system cannot start threads or handle signals.
     #[error("operating system error: {0}")]
     Runtime(io::Error),
-    /// The system provided no random bytes for a password.
-    #[error("cannot generate a password: {0}")]
+    /// The system provided no random bytes for a password, a secret or an id.
+    #[error("cannot generate random bytes: {0}")]
     Randomness(getrandom::Error),
 }
 
@@ -95,7 +98,7 @@ impl ServerError {
 
     fn code(&self) -> Code {
         match self {
-            Self::Arguments(_) | Self::ClusterSecret(_) => Code::InvalidArguments,
+            Self::Arguments(_) | Self::ClusterSecret(_) | Self::NotRestarted(_) => Code::InvalidArguments,
             Self::TlsSettings(_) => Code::TlsConfigurationInvalid,
             Self::Tls(error) => error.code(),
             Self::Bind(error) => error.code(),

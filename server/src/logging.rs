@@ -123,7 +123,7 @@ pub(crate) fn start_offline(command: &Command) {
         .with_ansi(io::stderr().is_terminal() && !is_plain())
         .log_internal_errors(false);
     // The other subcommands keep their targets: the server finds the progress of its child by one.
-    if matches!(command, Command::Init(_) | Command::Invite(_) | Command::Join(_)) {
+    if matches!(command, Command::Init(_) | Command::Invite(_) | Command::Join(_) | Command::Recover(_)) {
         log.without_time().with_target(false).init();
     } else {
         log.init();

@@ -22,6 +22,7 @@ mod openfeature;
 mod options;
 mod own_files;
 mod package_secrets;
+mod recover;
 mod settings_file;
 mod shutdown_wait;
 mod signals;
@@ -29,6 +30,7 @@ mod startup;
 mod tls;
 mod value_parser;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -37,6 +39,7 @@ use vaylix_heap::{CachingAllocator, set_cache_limit};
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
+use crate::recover::restart::Program;
 use crate::startup::steps::{self, Ended};
 
 /// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
@@ -109,6 +112,7 @@ fn telemetry() -> Result<Option<Telemetry>, ServerError> {
 }
 
 fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
+    let program = Program::current();
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
     logging::start(config.options.log_format, telemetry.as_ref()).map_err(ServerError::Runtime)?;
@@ -125,9 +129,11 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     // Tasks that are still running are not needed.
     control.shutdown_background();
     handlers.shutdown_background();
-    if ended? == Ended::BeforeReady {
+    match ended? {
+        Ended::Cleanly => {}
         // Recovery is abandoned as in a crash, which every step of it tolerates.
-        runtime.shutdown_background();
+        Ended::BeforeReady => runtime.shutdown_background(),
+        Ended::ForRestart => return Err(program.execute(BTreeMap::new())),
     }
     Ok(())
 }

@@ -29,6 +29,7 @@ use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
 use crate::etcd;
 use crate::offline::setup::options::{Init, Invite, Join};
+use crate::recover::Recover;
 use crate::settings_file::SettingsFile;
 use crate::value_parser::{
     any, between, certificate_name, listener, network, password, path, port, positive, shared_password, text,
@@ -536,6 +537,8 @@ pub(crate) enum Command {
     Invite(Invite),
     /// Configure a node from an invitation read from standard input.
     Join(Join),
+    /// Recover a cluster that has lost its quorum, or go back to a point in time.
+    Recover(Box<Recover>),
     /// Verify a data directory or manage its encryption keys while the server is stopped.
     #[command(subcommand)]
     Storage(StorageCommand),
@@ -927,6 +930,8 @@ pub(crate) struct ParsedSettings {
     pub(crate) password_configured: bool,
     /// Whether the role was.
     pub(crate) role_configured: bool,
+    /// Whether the data directory was configured.
+    pub(crate) data_dir_configured: bool,
     /// All settings with their sources.
     pub(crate) effective_settings: Vec<EffectiveSetting>,
     /// What the operator should know of the values, in sentences.
@@ -972,7 +977,8 @@ fn with_pointer(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let tip = match word.as_str() {
         "restore" => {
-            "the option --restore-from rebuilds a cluster from its archive, `vaylix archive export` reads one prefix, \
+            "`vaylix recover` goes back in time or recovers from quorum loss, the option --restore-from rebuilds a \
+             cluster from its archive, `vaylix archive export` reads one prefix, \
              and `vaylixctl backup restore` restores a backup"
         }
         "status" | "flush" | "drill" | "members" | "member" | "backup" => {
@@ -1023,6 +1029,7 @@ fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<
         user_configured: is_configured("user"),
         password_configured: is_configured("password"),
         role_configured: is_configured("replication_role"),
+        data_dir_configured: is_configured("data_dir"),
         effective_settings: effective_settings::settings(&command, &matches, &file),
         warnings,
     })

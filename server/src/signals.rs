@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
@@ -31,6 +32,12 @@ impl Signals {
             hangup: signal(SignalKind::hangup())?,
             reload,
         })
+    }
+
+    /// Whether SIGINT or SIGTERM has arrived since the last wait.
+    pub(crate) fn has_stop_arrived(&mut self) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        self.interrupt.poll_recv(&mut context).is_ready() || self.terminate.poll_recv(&mut context).is_ready()
     }
 
     /// Returns on SIGINT. A supervisor may repeat its SIGTERM.

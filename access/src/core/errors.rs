@@ -208,11 +208,13 @@ pub fn is_key_too_long(reply: &ErrorReply) -> bool {
     reply.known_code() == Some(Code::FrameTooLarge) && reply.message.starts_with(KEY_TOO_LONG)
 }
 
-/// Whether a write was refused because the leader's disk hangs. A full disk has the same code.
+/// Whether a write was refused because the leader's disk hangs or fails. A full disk has the same code, so only the
+/// end of the message shows this.
 #[must_use]
-pub fn is_disk_not_responding(reply: &ErrorReply) -> bool {
-    let error = ProposeError::DiskNotResponding;
-    reply.known_code() == Some(error.code()) && reply.message.ends_with(&error.to_string())
+pub fn is_disk_failing(reply: &ErrorReply) -> bool {
+    [ProposeError::DiskNotResponding, ProposeError::DiskFailing(String::new())]
+        .iter()
+        .any(|error| reply.known_code() == Some(error.code()) && reply.message.ends_with(&error.to_string()))
 }
 
 /// The user has reached the limit that the command-line option `option` sets.

@@ -675,7 +675,9 @@ pub(crate) fn proposal_error(error: ProposeError) -> ErrorReply {
         ProposeError::NotLeader { leader } => errors::not_leader(leader.as_ref()),
         ProposeError::Closed => errors::closed(),
         ProposeError::TooLarge { .. } => errors::quota_exceeded(error),
-        ProposeError::NoSpace(_) | ProposeError::DiskNotResponding => errors::engine(error.code(), error),
+        ProposeError::NoSpace(_) | ProposeError::DiskFailing(_) | ProposeError::DiskNotResponding => {
+            errors::engine(error.code(), error)
+        }
         ProposeError::OutcomeUnknown => errors::outcome_unknown(),
         ProposeError::NoQuorum => errors::no_quorum(),
         ProposeError::NotReplicatedToAll { sequence } => errors::not_on_all(sequence),

@@ -54,9 +54,14 @@ impl HardState {
 
     /// The cluster of a node, also of an old copy; `None` without a vote.
     pub(crate) fn cluster(dir: &DataDir, keyring: &Keyring) -> Result<Option<ClusterId>, StorageError> {
+        Ok(Self::identity(dir, keyring)?.map(|identity| identity.cluster))
+    }
+
+    /// The identity of a node, also of an old copy; `None` without a vote.
+    pub(crate) fn identity(dir: &DataDir, keyring: &Keyring) -> Result<Option<Identity>, StorageError> {
         let Some(bytes) = vote::inspect(dir, keyring)? else { return Ok(None) };
         let stored = Self::decode(&bytes).map_err(|error| error.in_file(&dir.vote()).at(0))?;
-        Ok(Some(stored.identity.cluster))
+        Ok(Some(stored.identity))
     }
 
     /// Reads the content of the file.

@@ -3,24 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use openraft::{Membership, StoredMembership, Vote};
+use openraft::{EntryPayload, Membership, StoredMembership, Vote};
 use vaylix_engine::content::Content;
-use vaylix_engine::error::StorageError;
+use vaylix_engine::error::{StorageError, unless_damaged};
 use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::op::Batch;
 use vaylix_engine::pitr::RestoredState;
 use vaylix_engine::snapshot::Head;
-use vaylix_engine::wal::{self, Record, Wal};
+use vaylix_engine::wal::{self, ReadOnlyLog, Record, Wal};
 use vaylix_proto::Code;
 
 use super::Member;
+use super::cluster::MemberEntry;
 use super::codec;
 use super::hard_state::HardState;
 use super::snapshot_file::{self, PreviousSnapshot};
 use crate::error::StartError;
 use crate::host;
 use crate::identity::Identity;
+use crate::limits::LOG_READ_BYTES_MAX;
+use crate::recover::Listed;
 
 /// Decodes the Raft parts of log records, snapshot headers and the vote for the engine.
 pub struct RaftContent;
@@ -46,15 +49,39 @@ impl Content for RaftContent {
     }
 }
 
+/// The newest membership in the readable part of the files.
+pub(crate) fn stored_members(dir: &DataDir, keyring: &Keyring) -> Result<Vec<Listed>, StorageError> {
+    let snapshot = unless_damaged(snapshot_file::load_meta(dir, keyring))?.flatten().unwrap_or_default();
+    let mut membership = snapshot.last_membership.membership().clone();
+    let mut next = codec::record_index(snapshot.last_log_id) + 1;
+
+    let log = ReadOnlyLog::open_up_to_damage(dir, keyring)?;
+    while let Some(records) = unless_damaged(log.read(next, u64::MAX, LOG_READ_BYTES_MAX))?
+        && let Some(last) = records.last()
+    {
+        next = last.id.index + 1;
+        for record in &records {
+            // A restore reports an entry that cannot be decoded.
+            if let Ok(entry) = codec::to_entry(record.clone())
+                && let EntryPayload::Membership(newer) = entry.payload
+            {
+                membership = newer;
+            }
+        }
+    }
+    Ok(MemberEntry::list(&membership).into_iter().map(Listed::from).collect())
+}
+
 /// Fills a directory that holds nothing but a keyring: a new node that has applied everything up to the rebuilt state
 /// and is its only voter.
 pub(crate) fn write_restored(
     dir: &DataDir,
     keyring: Keyring,
     rebuilt: &RestoredState,
+    identity: Identity,
+    member: Member,
 ) -> Result<(), StartError> {
     let keyring = Arc::new(keyring);
-    let identity = Identity::generate()?;
     let node = identity.node.get();
     let last = codec::log_id(&rebuilt.last);
 
@@ -63,7 +90,7 @@ pub(crate) fn write_restored(
     wal.purge_to(rebuilt.last)?;
     wal.close()?;
 
-    let members = BTreeMap::from([(node, Member::default())]);
+    let members = BTreeMap::from([(node, member)]);
     let membership = Membership::new(vec![BTreeSet::from([node])], members);
     let membership = StoredMembership::new(Some(last), membership);
     let meta = codec::snapshot_meta(last, membership);

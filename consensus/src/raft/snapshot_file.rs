@@ -75,6 +75,13 @@ pub(crate) fn load(
     Ok(Some((codec::snapshot_meta(position.last_log, position.membership), root, info)))
 }
 
+/// Reads only the header of the snapshot; `None` when there is none.
+pub(crate) fn load_meta(dir: &DataDir, keyring: &Keyring) -> Result<Option<Meta>, StorageError> {
+    let Some(reader) = snapshot::load(dir, keyring)? else { return Ok(None) };
+    let position = position(&reader.head()).map_err(|error| error.in_file(&dir.snapshot()))?;
+    Ok(Some(codec::snapshot_meta(position.last_log, position.membership)))
+}
+
 /// Checks the log position in the header of a snapshot.
 pub(crate) fn check(head: &Head) -> Result<(), StorageError> {
     position(head).map(|_| ())

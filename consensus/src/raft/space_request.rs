@@ -37,7 +37,7 @@ impl SpaceRequest {
 
         // Another program may have taken space during the attempt, so the smaller measurement counts, but only once.
         // Some file systems free the failed snapshot's file late, which would look like new space after every attempt.
-        let after_bytes = after_bytes.filter(|_| insufficient_bytes.is_none());
+        let after_bytes = if insufficient_bytes.is_none() { after_bytes } else { None };
         *insufficient_bytes = before_bytes.into_iter().chain(after_bytes).min();
     }
 

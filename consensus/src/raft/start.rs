@@ -13,7 +13,7 @@ use vaylix_engine::layout::DataDir;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
 use vaylix_engine::wal::{self, VerifiedLog, Wal};
-use vaylix_engine::{set_aside, snapshot, vote};
+use vaylix_engine::{replacement, set_aside, snapshot, vote};
 use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
@@ -50,6 +50,7 @@ struct Opened {
     recovery: Recovery,
     newer_access: Option<u64>,
     has_remembered_state: bool,
+    has_replaced_files: bool,
 }
 
 /// Recovers the directory and starts openraft on it. A node that is its cluster's only voter is elected, and
@@ -107,6 +108,7 @@ pub(crate) async fn start(
         recovery,
         newer_access: opened.newer_access,
         has_remembered_state: opened.has_remembered_state,
+        has_replaced_files: opened.has_replaced_files,
         peers,
         batches: Mutex::default(),
         sweeps: Mutex::default(),
@@ -218,6 +220,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         set_aside::resume(&dir)?;
     }
     let set_aside_for = set_aside::cause(&dir)?;
+    let has_replaced_files = !replacement::folders(dir.root())?.is_empty();
     let keyring = Arc::new(Keyring::open_or_create_with(&dir, config.kek, host::wall_ms())?);
     match keyring.kek_id() {
         Some(kek) => tracing::info!(%kek, keys = keyring.count(), "the keyring is wrapped"),
@@ -236,7 +239,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         None if config.cluster.is_some() => {
             HardState { identity: Identity::generate_unattached()?, vote: None }
         }
-        None if set_aside_for.is_some() => return Err(StartError::ClusterMember),
+        None if set_aside_for.is_some() || has_replaced_files => return Err(StartError::ClusterMember),
         None => HardState { identity: Identity::generate()?, vote: None },
     };
     if config.cluster.is_none() && hard_state.identity.cluster == ClusterId::NONE {
@@ -310,6 +313,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         recovery,
         newer_access,
         has_remembered_state,
+        has_replaced_files,
     })
 }
 

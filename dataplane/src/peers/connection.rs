@@ -73,7 +73,8 @@ impl PeerConnection {
         let hello =
             ServerHello::decode(&next_frame(&mut input, &mut stream).await?).map_err(Unreachable::new)?;
         if hello.rejection.code.as_deref() == Some(Code::TlsHandshakeFailure.code()) {
-            return Err(Unreachable::new("the peer accepts only TLS (all nodes need TLS, or none)"));
+            let error = Unreachable::new("the peer accepts only TLS (all nodes need TLS, or none)");
+            return Err(Unreachable { code: Some(Code::TlsHandshakeFailure), ..error });
         }
         let agreement = hello.accept(&offer).map_err(Unreachable::new)?;
 

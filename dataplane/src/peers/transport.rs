@@ -22,6 +22,7 @@ use vaylix_access::peers::{
     CONNECT_PAUSE_MAX, Connections, LocalNode, NodeIdentity, Peer, PeerCall, PeerResponseFuture,
     PeerTransport, RpcHandler, Unreachable,
 };
+use vaylix_proto::Code;
 use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
@@ -355,7 +356,8 @@ fn tls_failure(error: &io::Error, is_automatic: bool) -> Unreachable {
              --tls-client-ca and then to the system CAs or SSL_CERT_FILE)"
         ),
     };
-    Unreachable::new(format_args!("TLS with the peer: {reason}"))
+    let error = Unreachable::new(format_args!("TLS with the peer: {reason}"));
+    Unreachable { code: Some(Code::TlsHandshakeFailure), ..error }
 }
 
 /// On Linux the system, too, closes a connection whose peer accepts no data.

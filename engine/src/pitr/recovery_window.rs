@@ -8,7 +8,7 @@ use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::sequence::Sequence;
 use crate::snapshot::{self, Listing, SnapshotFile};
-use crate::wal::{ReadOnlyLog, Record};
+use crate::wal::{ReadOnlyLog, Record, RecordId};
 
 /// The snapshots and the log of a directory, from which states are restored.
 pub(crate) struct PitrSource<'a, C> {
@@ -163,8 +163,7 @@ impl<C: Content> PitrSource<'_, C> {
         };
         // Damaged changes may have the same time as the last intact one, so the state at that time is incomplete.
         let newest_ms = newest_ms.map(|last| last - u64::from(self.log.damage.is_some()));
-        let ends = last.as_ref().and_then(|last| last.last).into_iter().chain(self.log.last_id());
-        let newest = ends.max_by_key(|last| last.index);
+        let newest = self.last_record();
         Ok(RecoveryWindow {
             oldest: first,
             oldest_ms,
@@ -172,6 +171,12 @@ impl<C: Content> PitrSource<'_, C> {
             newest_term: newest.map(|last| last.term),
             newest_ms,
         })
+    }
+
+    /// The last record that can be restored.
+    pub(crate) fn last_record(&self) -> Option<RecordId> {
+        let of_snapshot = self.listing.last.as_ref().and_then(|last| last.last);
+        of_snapshot.into_iter().chain(self.log.last_id()).max_by_key(|last| last.index)
     }
 
     /// The time of the first change at or after the record `from`. Reads no further than necessary: later records may

@@ -82,7 +82,7 @@ pub use stats::Stats;
 pub use term_index::TermIndex;
 
 use crate::disk_progress::DiskProgress;
-use crate::error::{Result, StorageError, failed_to};
+use crate::error::{DiskErrorKind, Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::presence::Presence;
@@ -202,7 +202,7 @@ impl Wal {
             closing: false,
             last_write_time: Duration::ZERO,
             available_bytes: active.available_bytes(),
-            out_of_space: None,
+            allocation_failure: None,
             refusing_since: None,
             is_renaming: false,
             spin_wait: SpinWait::default(),
@@ -545,7 +545,8 @@ impl Wal {
             size_bytes: state.log.size_bytes(),
             oldest_index: state.log.first(),
             available_bytes: state.available_bytes,
-            is_disk_full: state.out_of_space.is_some(),
+            allocation_failure: state.allocation_failure,
+            is_disk_full: state.allocation_failure == Some(DiskErrorKind::NoSpace),
             refusing_for: state
                 .refusing_since
                 .map_or(Duration::ZERO, |since| self.0.shared.progress.now() - since),

@@ -17,7 +17,7 @@ use super::reserve::{Purpose, ReserveCompletion};
 use super::snapshot_space::{LogUsage, SnapshotSpace};
 use super::stats::Stats;
 use crate::disk_progress::DiskProgress;
-use crate::error::Result;
+use crate::error::{DiskErrorKind, Result};
 use crate::layout::DataDir;
 
 /// Bytes of records that may wait for the thread before `append` blocks.
@@ -101,9 +101,9 @@ pub(super) struct State {
     pub(super) spin_wait: SpinWait,
     /// Bytes allocated after the last frame.
     pub(super) available_bytes: u64,
-    /// Why there is no space for writes.
-    pub(super) out_of_space: Option<String>,
-    /// Since when writes get no space, because the disk is full or the next snapshot needs it.
+    /// See [`Stats::allocation_failure`].
+    pub(super) allocation_failure: Option<DiskErrorKind>,
+    /// Since when writes get no space, because allocations fail or the next snapshot needs it.
     pub(super) refusing_since: Option<Instant>,
     /// Whether the path of the active segment may be outdated.
     pub(super) is_renaming: bool,

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use crate::error::DiskErrorKind;
 use crate::histogram::DurationHistogram;
 use crate::histogram::SizeHistogram;
 
 /// A working disk completes a write, or a part of a large one, in less time.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A longer wait for a snapshot counts as a full disk. It is below the default write timeout, so that another node
+/// A longer wait for a snapshot counts as a failing disk. It is below the default write timeout, so that another node
 /// can take over before the waiting writes fail.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(3);
 
@@ -35,9 +36,11 @@ pub struct Stats {
     pub replayed_records: u64,
     /// Bytes allocated after the last frame.
     pub available_bytes: u64,
+    /// How the disk last refused space; `None` once it has granted space for writes again.
+    pub allocation_failure: Option<DiskErrorKind>,
     /// Whether there is no space for writes, because the disk is full.
     pub is_disk_full: bool,
-    /// How long the log has been refusing space for writes, on a full disk or for a snapshot; zero if it is not.
+    /// How long the log has been refusing space for writes, for any reason; zero if it is not.
     pub refusing_for: Duration,
     /// Whether records wait to be written because the disk returns errors.
     pub is_stuck: bool,
@@ -52,16 +55,14 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Whether writes get no space: the disk is full, or the snapshot that would free space is overdue.
-    #[must_use]
-    pub fn lacks_space(&self) -> bool {
-        self.is_disk_full || self.refusing_for > SNAPSHOT_WAIT_MAX
-    }
-
-    /// Whether the disk returns errors for writes, or has not completed one for more than a second, or the
-    /// data directory is gone.
+    /// Whether the disk returns errors for writes, or has not completed one for more than a second, or writes get no
+    /// space although it is not full, or the data directory is gone.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        self.is_stuck || self.is_directory_gone || self.writing_for > WRITE_TIME_MAX
+        let withholds_space = match self.allocation_failure {
+            Some(kind) => kind != DiskErrorKind::NoSpace,
+            None => self.refusing_for > SNAPSHOT_WAIT_MAX,
+        };
+        withholds_space || self.is_stuck || self.is_directory_gone || self.writing_for > WRITE_TIME_MAX
     }
 }

@@ -289,7 +289,8 @@ impl Writer {
                     let mut state = self.shared.state.lock();
                     let was_stuck = state.stuck.replace(error.to_string()).is_some();
                     let is_full = error.is_out_of_space();
-                    let has_filled_up = is_full && state.out_of_space.replace(error.to_string()).is_none();
+                    let has_filled_up =
+                        is_full && state.allocation_failure.replace(DiskErrorKind::NoSpace).is_none();
                     drop(state);
                     if !was_stuck && !self.dir.is_gone() {
                         tracing::error!(code = %error.code(), %error, "WAL write failed; retrying until it succeeds");
@@ -467,7 +468,7 @@ impl Writer {
 
     fn is_refusing_writes(&self) -> bool {
         let state = self.shared.state.lock();
-        state.out_of_space.is_some() || state.refusing_since.is_some()
+        state.allocation_failure.is_some() || state.refusing_since.is_some()
     }
 
     /// Allocates more space when there is little left for writes.
@@ -551,22 +552,23 @@ impl Writer {
             self.request_snapshot();
             return found;
         }
-        let was_out_of_space = state.out_of_space.is_some();
+        let was_out_of_space = state.allocation_failure.is_some();
         match &found {
-            Ok(()) if purpose == Purpose::Write => state.out_of_space = None,
+            Ok(()) if purpose == Purpose::Write => state.allocation_failure = None,
             Ok(()) => {}
-            Err(error) => state.out_of_space = Some(error.to_string()),
+            Err(error) => state.allocation_failure = Some(error.trouble().unwrap_or(DiskErrorKind::Other)),
         }
-        let is_out_of_space = state.out_of_space.is_some();
+        let is_out_of_space = state.allocation_failure.is_some();
         drop(state);
         match &found {
             Ok(()) if was_out_of_space && !is_out_of_space => {
                 tracing::info!("disk space available: accepting writes")
             }
             Err(error) if !was_out_of_space => {
+                let cause = if error.is_out_of_space() { "no disk space" } else { "cannot allocate space" };
                 tracing::error!(
                     code = %error.code(), %error,
-                    "no disk space for writes: rejecting them (reads and deletes still work)"
+                    "{cause} for writes: rejecting them (reads and deletes still work)"
                 );
                 (self.config.on_disk_full)();
             }
@@ -575,12 +577,15 @@ impl Writer {
         found.map_err(|error| {
             let message = format!("{}: the write was not done", error.message());
             let file = error.file().unwrap_or(self.active.file.path());
+            let advice = if error.is_out_of_space() {
+                "free up space on that disk, or delete keys and take a snapshot: writes resume as soon \
+                 as space is available"
+            } else {
+                error.advice().unwrap_or("try again")
+            };
             StorageError::new(error.code(), message)
                 .in_file(file)
-                .advise(
-                    "free up space on that disk, or delete keys and take a snapshot: writes resume as soon \
-                     as space is available",
-                )
+                .advise(advice)
                 .with_kind(error.trouble().unwrap_or(DiskErrorKind::Other))
                 .because(error)
         })

@@ -1,6 +1,6 @@
 //! The subcommands.
 //!
-//! Results go to standard output as `key=value` lines, and those of [`setup`] as text;
+//! Results go to standard output as `key=value` lines, and those of [`setup`] and `recover` as text;
 //! progress, warnings and errors go to standard error.
 
 mod archive;
@@ -42,6 +42,7 @@ pub(crate) fn run(mut command: Command, parsed: &ParsedSettings) -> Result<(), S
         Command::Init(arguments) => print(&setup::init(&arguments)?),
         Command::Invite(arguments) => print(&setup::invite(&arguments)?),
         Command::Join(arguments) => print(&setup::join(&arguments)?),
+        Command::Recover(arguments) => crate::recover::run(&arguments, parsed),
         Command::Storage(StorageCommand::Verify(arguments)) => {
             print(&storage::verification_report(&offline::verify(&arguments.data_dir, kek(&arguments)?)?))
         }

@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 use vaylix_access::{Access, Settings, TokenKey, audit};
-use vaylix_archive::Archiver;
-use vaylix_consensus::{ClusterConfig, Config as NodeConfig, NoPeers, Node, PeerTransport};
+use vaylix_archive::{Archiver, origin_of_recovery};
+use vaylix_consensus::{ClusterConfig, Config as NodeConfig, NoPeers, Node, PeerTransport, recover};
 use vaylix_controlplane::Lifecycle;
 use vaylix_dataplane::peers::{ClusterSecret, Transport};
 use vaylix_dataplane::server::{BindError, Settings as ListenerSettings, Socket};
@@ -28,6 +28,7 @@ use crate::error::ServerError;
 use crate::kek::KekSource;
 use crate::listeners::Listeners;
 use crate::options::Options;
+use crate::recover::restart;
 use crate::shutdown_wait::ShutdownWait;
 use crate::signals::{SIGTERM, Signals};
 use crate::{administrator, archive, etcd, open_files, openfeature, package_secrets, tls};
@@ -42,6 +43,8 @@ pub(crate) enum Ended {
     Cleanly,
     /// It was stopped during recovery, without waiting for its end.
     BeforeReady,
+    /// It has shut down cleanly, and must start again to continue a recovery.
+    ForRestart,
 }
 
 /// Where the control plane runs.
@@ -63,13 +66,26 @@ pub(crate) async fn serve(
 ) -> Result<Ended, ServerError> {
     warn_of_settings(&config, telemetry);
     let (mut bound, settings) = Bound::open(config, control).await?;
-    let Some((node, audit)) = bound.recover(settings).await? else { return Ok(Ended::BeforeReady) };
+    // A second registration sees each signal too, whatever the server is waiting for.
+    let mut signals = Signals::register(None).map_err(ServerError::Runtime)?;
+    let single_use_file = restart::single_use_file(&bound.config.options).map(PathBuf::from);
+    let Some(started) = bound.recover(settings).await? else { return Ok(Ended::BeforeReady) };
     if let Some(telemetry) = telemetry {
-        telemetry.identify(&node.status().identity.node.to_string());
+        telemetry.identify(&started.node.status().identity.node.to_string());
     }
 
-    bound.serve(node, audit).await?.stop().await?;
-    Ok(Ended::Cleanly)
+    let ended = bound.serve(started).await?.stop().await?;
+    if ended != Ended::ForRestart || signals.has_stop_arrived() {
+        return Ok(Ended::Cleanly);
+    }
+    single_use_file.map_or(Ok(ended), |file| Err(ServerError::NotRestarted(file)))
+}
+
+/// A node that has read its files.
+struct Started {
+    node: Node,
+    audit: audit::Settings,
+    recovery: restart::Events,
 }
 
 /// A server that has its ports. Until [`serve`](Self::serve), only its control plane answers.
@@ -101,8 +117,8 @@ struct Drained {
     access: Arc<Access>,
     archiver: Option<Archiver>,
     listeners: Listeners,
-    /// Why the archive has stopped the server; none after a signal.
-    refusal: Option<ServerError>,
+    /// The error is the reason why the archive has stopped the server.
+    ended: Result<Ended, ServerError>,
 }
 
 impl Bound {
@@ -140,8 +156,9 @@ impl Bound {
         config.options.max_connections =
             open_files::sessions_max(config.options.max_connections, other_connections);
 
+        let admin_address = |own: &str| admin.advertised(&config.options, own);
         let cluster_config =
-            config.cluster.as_ref().map(|cluster| cluster.config(&config.options, address, &admin));
+            config.cluster.as_ref().map(|cluster| cluster.config(&config.options, address, admin_address));
         let cluster_config = cluster_config.transpose()?;
         let advertised = match &cluster_config {
             Some(cluster) => cluster.address.clone(),
@@ -189,10 +206,7 @@ impl Bound {
     }
 
     /// Starts the node from its files. Returns none after a stop signal, which does not wait for a long recovery.
-    async fn recover(
-        &mut self,
-        mut settings: NodeConfig,
-    ) -> Result<Option<(Node, audit::Settings)>, ServerError> {
+    async fn recover(&mut self, mut settings: NodeConfig) -> Result<Option<Started>, ServerError> {
         let config = &self.config;
         let transport: Arc<dyn PeerTransport> = match &config.cluster {
             Some(cluster) => {
@@ -204,9 +218,12 @@ impl Bound {
         };
         let start = async {
             let (dir, audit) = open_for_start(config).await?;
+            let outcome = recover::resume(&dir, &settings, transport.clone(), origin_of_recovery).await;
+            let (recovery, hooks) = restart::Events::new(outcome.map_err(ServerError::Start)?);
+            settings.recovery = Some(hooks);
             settings.held = Some(dir);
             let node = Node::start_clustered(settings, transport).await.map_err(ServerError::Start)?;
-            Ok(Some((node, audit)))
+            Ok(Some(Started { node, audit, recovery }))
         };
         tokio::select! {
             started = start => started,
@@ -218,9 +235,11 @@ impl Bound {
         }
     }
 
-    /// Serves clients on all listeners, until a signal or the archive stops the server.
-    async fn serve(self, node: Node, audit: audit::Settings) -> Result<Drained, ServerError> {
+    /// Serves clients on all listeners, until a signal, the archive or a recovery stops the server.
+    async fn serve(self, started: Started) -> Result<Drained, ServerError> {
+        let Started { node, audit, mut recovery } = started;
         let access = self.open_access(&node, audit).await?;
+        recovery.audit_start(&access, node.data_dir()).await?;
         let gateway = &access.gateway;
         let tls = self.tls();
         let Self { config, mut signals, shutdown_wait, mut archive, lifecycle, mut listeners, .. } = self;
@@ -268,7 +287,8 @@ impl Bound {
             ..ListenerSettings::default()
         };
         let stopping_node = node.clone();
-        let (refused, mut refusal) = oneshot::channel();
+        let auditor = Arc::clone(&access);
+        let (end, mut ended) = oneshot::channel();
         let stop = async move {
             let signalled = async {
                 let signal = signals.wait_for_stop().await;
@@ -279,11 +299,13 @@ impl Bound {
                     wait.run(&stopping_node, &mut signals).await;
                 }
             };
-            tokio::select! {
-                () = signalled => {}
-                // The receiver outlives this future.
-                refusal = archive.refusal() => drop(refused.send(refusal)),
-            }
+            let cause = tokio::select! {
+                () = signalled => Ok(Ended::Cleanly),
+                () = recovery.wait_for_restart(&auditor) => Ok(Ended::ForRestart),
+                refusal = archive.refusal() => Err(refusal),
+            };
+            // The receiver outlives this future.
+            drop(end.send(cause));
             // First of all, so that load balancers send no more clients.
             lifecycle.stop();
             stopping_node.announce_shutdown();
@@ -301,7 +323,13 @@ impl Bound {
             reload_task.abort();
         }
 
-        Ok(Drained { node, access, archiver, listeners, refusal: refusal.try_recv().ok() })
+        Ok(Drained {
+            node,
+            access,
+            archiver,
+            listeners,
+            ended: ended.try_recv().unwrap_or(Ok(Ended::Cleanly)),
+        })
     }
 
     async fn open_access(&self, node: &Node, audit: audit::Settings) -> Result<Arc<Access>, ServerError> {
@@ -354,18 +382,16 @@ impl Bound {
 
 impl Drained {
     /// Stops the other listeners, the archive, the audit log and the node. Each may still need those after it.
-    async fn stop(self) -> Result<(), ServerError> {
+    async fn stop(self) -> Result<Ended, ServerError> {
         self.listeners.stop().await;
         if let Some(archiver) = self.archiver {
             archiver.stop().await;
         }
         self.access.gateway.close().await;
         shut_down(self.node).await?;
-        if let Some(refusal) = self.refusal {
-            return Err(refusal);
-        }
+        let ended = self.ended?;
         info!("stopped");
-        Ok(())
+        Ok(ended)
     }
 }
 

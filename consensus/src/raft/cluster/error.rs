@@ -1,6 +1,7 @@
 //! Why a node did not do what it was asked to do as a cluster member. The texts are for operators.
 
 use vaylix_engine::FeatureLevel;
+use vaylix_proto::Code;
 
 use crate::error::ProposeError;
 use crate::identity::ClusterId;
@@ -77,6 +78,21 @@ pub(crate) enum ClusterError {
     #[error("this node has applied writes that the leader lacks")]
     OtherHistory,
 
+    // `vaylix recover`.
+    #[error("this node cannot restart itself")]
+    CannotRestart,
+    #[error("another recovery is in progress")]
+    RecoveryInProgress,
+    #[error("the cluster has changed since the plan was made")]
+    PlanOutdated,
+    #[error("{name} cannot take part: {reason}")]
+    NotReserved { name: String, reason: String },
+    #[error(
+        "a recovery has replaced the files of this node, so it does not bootstrap a cluster: run `vaylix recover` \
+         on a member to add it. To bootstrap anyway, remove replaced/ from the data directory and restart the node"
+    )]
+    FilesReplaced,
+
     // Leadership transfers.
     #[error("there is no other voter")]
     NoOtherVoter,
@@ -112,16 +128,16 @@ pub(crate) enum ClusterError {
     NotFirstSeed,
     #[error(
         "all nodes in --cluster-peers are empty, and none has a bootstrap file. Mount their volumes and \
-         restart them, recover from a node that has data, or rebuild with --restore-from. To bootstrap a \
+         restart them, run `vaylix recover` on a node that has data, or rebuild with --restore-from. To bootstrap a \
          new, empty cluster, create the file {0}"
     )]
     NoFoundingFile(String),
     #[error(
         "{survivor} still has the data of an earlier cluster of these nodes. If that cluster has a leader, run \
-         `vaylixctl member add {name} {address}` there. Otherwise follow the quorum loss procedure to restore \
-         from {survivor}, then add this node. To bootstrap an empty cluster instead, stop {survivor} and \
-         restart the other nodes. If {survivor} has a directory damaged/, the data is there: restore from \
-         that, or remove it"
+         `vaylixctl member add {name} {address}` there. Otherwise bring its nodes back, or after quorum loss \
+         run `vaylix recover` on {survivor}. To bootstrap an empty cluster instead, stop {survivor} and \
+         restart the other nodes. If {survivor} has a directory damaged/ or replaced/, the data is there: \
+         restore from that, or remove it"
     )]
     Survivor { survivor: String, name: String, address: String },
     #[error(
@@ -136,12 +152,12 @@ pub(crate) enum ClusterError {
     OnlyOtherChooses(String),
     #[error(
         "--restore-from has no effect, because {0} has data, and its cluster has no leader: after quorum \
-         loss, rebuild from that node (docs/recovery.md), or move its data directory aside"
+         loss, run `vaylix recover` on that node, or move its data directory aside"
     )]
     NotRestored(String),
     #[error(
         "this node has set its damaged files aside, so it does not bootstrap a cluster: start the other members \
-         on their data, or follow the quorum loss procedure. To bootstrap anyway, remove {0}"
+         on their data, or after quorum loss run `vaylix recover`. To bootstrap anyway, remove {0}"
     )]
     FilesSetAside(String),
     #[error("two nodes have the same id: one of them has a copy of the other's data directory")]
@@ -150,13 +166,16 @@ pub(crate) enum ClusterError {
     WaitingForLog,
     #[error("{leader} did not re-add this node: {reason}")]
     NotRejoined { leader: String, reason: Box<Self> },
-    #[error("the cluster knows {0} under a different id and has no leader to re-add it")]
+    #[error(
+        "the cluster knows {0} under a different id and has no leader to re-add it. Bring the other nodes back \
+         with their data. If a majority is lost for good, run `vaylix recover`"
+    )]
     KnownUnderOtherId(String),
     #[error("a cluster already exists: add this node with `vaylixctl member add {name} {address}`")]
     NotAdded { name: String, address: String },
     #[error(
         "member {name} already exists at {address}: choose another --node-id for this node, or replace that \
-         member by starting without --cluster-join"
+         member with `vaylixctl member add {name} ADDRESS`"
     )]
     NameTaken { name: String, address: String },
     #[error("the member {0} is down: if this host takes its place, join with --replace {0}")]
@@ -208,6 +227,11 @@ pub(crate) enum RpcError {
 }
 
 impl RpcError {
+    /// Whether the peer belongs to another cluster, has another id, or does not know the request.
+    pub(super) fn is_invalid_request(&self) -> bool {
+        matches!(self, Self::Unreachable(error) if error.code == Some(Code::InvalidArguments))
+    }
+
     pub(super) fn is_of_another_cluster(&self) -> bool {
         matches!(self, Self::Unreachable(error) if error.is_of_another_cluster())
     }

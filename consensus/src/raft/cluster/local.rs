@@ -11,6 +11,7 @@ use super::error::{ClusterError, ClusterResult};
 use super::thresholds::Silence;
 use crate::config::{ClusterConfig, Timing};
 use crate::error::{LeaderHint, ReadError};
+use crate::host;
 use crate::leadership::{LeaderId, LeadershipState, RaftView};
 use crate::parts::Parts;
 use crate::queue::Queue;
@@ -18,6 +19,7 @@ use crate::raft::applied_state::AppliedState;
 use crate::raft::log_store::LogStore;
 use crate::raft::raft_status::{self, matched};
 use crate::raft::{Member, Raft, codec};
+use crate::recover::Request;
 use crate::transport::{NodeIdentity, PeerTransport};
 
 pub(crate) struct Local {
@@ -30,6 +32,8 @@ pub(crate) struct Local {
     pub(crate) state: Arc<LeadershipState>,
     pub(crate) log_store: LogStore,
     pub(crate) queue: Arc<Queue>,
+    /// See [`Parts::has_replaced_files`].
+    pub(crate) has_replaced_files: bool,
 }
 
 impl Local {
@@ -44,6 +48,7 @@ impl Local {
             state: node.leadership_state.clone(),
             log_store: node.log_store.clone(),
             queue: node.queue.clone(),
+            has_replaced_files: node.has_replaced_files,
         })
     }
 
@@ -67,6 +72,13 @@ impl Local {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         metrics.last_log_index.is_some() || metrics.vote != Vote::default()
+    }
+
+    /// The recovery that has created this node's cluster. Also `None` while the runtime stops.
+    pub(crate) async fn recovered_by(&self) -> Option<Request> {
+        let reader = self.applied_state.reader().clone();
+        let cluster = self.log_store.identity().cluster;
+        host::blocking(move || Request::of_state(&reader.root(), cluster)).await.ok()?
     }
 
     /// The leader that this node follows, even if it may be gone.

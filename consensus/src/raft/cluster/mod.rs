@@ -70,9 +70,11 @@ use self::election::Election;
 use self::health::{Health, Link};
 use self::local::Local;
 use self::membership::Membership;
+pub use self::peers::Caller;
+pub(crate) use self::peers::MemberEntry;
 use self::peers::{NodeInfo, Peers};
 use self::reads::Reads;
-use self::recovery::Recovery;
+use self::recovery::{Participation, Recovery};
 use self::replication::Replication;
 pub use self::rpc_handler::RpcHandler;
 use self::thresholds::CATCHING_UP_LAG;
@@ -123,7 +125,14 @@ impl Cluster {
             settings.origin.clone(),
             settings.bootstrap_delay,
         );
-        let recovery = Recovery::new(local.clone(), peers.clone(), replication.clone(), membership.clone());
+        let participation = Participation::new(settings, node.keyring.clone());
+        let recovery = Recovery::new(
+            local.clone(),
+            peers.clone(),
+            replication.clone(),
+            membership.clone(),
+            participation,
+        );
         let (fill, archive) = Default::default();
         let cluster =
             Self { local, peers, health, replication, reads, election, membership, recovery, fill, archive };
@@ -146,6 +155,7 @@ impl Cluster {
             spawn("maintenance task", maintenance.map(drop)),
             spawn("state check task", cluster.recovery.clone().check_states()),
             spawn("state repair task", cluster.recovery.clone().repair_state()),
+            spawn("succession task", cluster.recovery.clone().follow_succession()),
             spawn("received-heartbeat task", cluster.replication.clone().forward_heartbeats(acked_receiver)),
         ];
         (cluster, tasks)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use vaylix_proto::ErrorReply;
+use vaylix_proto::{Code, ErrorReply};
 
 use super::Cluster;
 use super::error::ClusterError;
@@ -93,7 +93,14 @@ impl RpcHandler {
     /// Checks that this node may answer such a request of the caller.
     pub(super) async fn admit(&self, caller: &NodeIdentity, call: PeerCall) -> Result<(), ErrorReply> {
         self.0.local.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
-        if call == PeerCall::Ask { Ok(()) } else { self.ensure_same_cluster(caller).await }
+        if call == PeerCall::Ask {
+            return Ok(());
+        }
+        // The gateway refuses forwarded requests itself, because a reserved node does not lead.
+        if call != PeerCall::Forward && self.0.local.state.is_reserved() {
+            return Err(ErrorReply::new(Code::EngineWorkerClosed, "the node is reserved for a recovery"));
+        }
+        self.ensure_same_cluster(caller).await
     }
 
     /// Makes sure that this node and the caller belong to the same cluster. A node without a cluster adopts
@@ -126,6 +133,10 @@ impl RpcHandler {
             ClusterRequest::ReadIndex => match self.0.reads.own_read_index().await {
                 Ok(index) => return ClusterResponse::ReadIndex(index),
                 Err(error) => Err(ClusterError::failed(error)),
+            },
+            ClusterRequest::Recover(call) => match self.0.recovery.answer(*call).await {
+                Ok(response) => return response,
+                Err(error) => Err(error),
             },
             ClusterRequest::Mark => return self.0.recovery.report_digest(),
             ClusterRequest::FetchState { node } => self.0.recovery.send_state(node),

@@ -83,7 +83,7 @@ impl Election {
                 return;
             }
             let is_voter = self.peers.member(self.local.id()).is_some_and(|own| own.voter);
-            if !is_voter || self.local.log_store.dir().is_gone() {
+            if !is_voter || state.is_reserved() || self.local.log_store.dir().is_gone() {
                 continue;
             }
             let condition = self.health.condition();

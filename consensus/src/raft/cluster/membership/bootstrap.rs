@@ -36,6 +36,7 @@ use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::raft::cluster::error::{ClusterError, ClusterResult, RpcError};
 use crate::raft::cluster::peers::{ClusterRequest, MemberEntry, NodeInfo};
 use crate::raft::{Member, origin};
+use crate::recover::Query;
 use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
 /// How often the seeds are asked.
@@ -46,6 +47,9 @@ const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged reason for waiting is logged again after this many rounds, some 30 seconds.
 const LOG_EVERY_ROUNDS: u32 = 150;
+/// When a member without a leader first tells the operator what to do, and how often it repeats that.
+const LEADERLESS_WARNING_AFTER: Duration = Duration::from_secs(10);
+const LEADERLESS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Membership {
     /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
@@ -71,6 +75,7 @@ impl Membership {
         }
         self.delete_founding_file().await;
         let mut was_pair = false;
+        let mut warning_due = Instant::now() + LEADERLESS_WARNING_AFTER;
         loop {
             let is_pair = self.peers.voters().len() == 2;
             if is_pair && !was_pair {
@@ -81,12 +86,26 @@ impl Membership {
             }
             was_pair = is_pair;
             self.check_removed().await;
+            self.warn_without_leader(&mut warning_due);
             if let Err(obstacle) = self.reconcile_membership().await {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
             }
             let next_round = Instant::now() + RECONCILE_INTERVAL;
             self.call_seeds(next_round).await;
             sleep_until(next_round).await;
+        }
+    }
+
+    fn warn_without_leader(&self, due: &mut Instant) {
+        let state = &self.local.state;
+        if self.local.leader().is_some() || state.is_removed() || state.is_reserved() {
+            *due = Instant::now() + LEADERLESS_WARNING_AFTER;
+        } else if Instant::now() >= *due {
+            *due = Instant::now() + LEADERLESS_WARNING_INTERVAL;
+            tracing::warn!(
+                "waiting for a quorum. Bring the other nodes back with their data. If a majority is lost for \
+                 good, run `vaylix recover`"
+            );
         }
     }
 
@@ -146,7 +165,9 @@ impl Membership {
         let mut responses = self.query_seeds();
         while let Some(response) = responses.join_next().await {
             match response {
-                Ok((_, Err(error))) if error.is_of_another_cluster() => {
+                Ok((seed, Err(error)))
+                    if error.is_of_another_cluster() && !self.has_replaced(&seed).await =>
+                {
                     return Err(StartError::ForeignCluster(error.to_string()));
                 }
                 Ok(_) => {}
@@ -154,6 +175,15 @@ impl Membership {
             }
         }
         Ok(())
+    }
+
+    /// Whether a recovery has created this node's cluster, and the seed is of no cluster but the replaced one.
+    async fn has_replaced(&self, seed: &Seed) -> bool {
+        let Some(request) = self.local.recovered_by().await else { return false };
+        let Ok(caller) = self.peers.unattached_caller() else { return false };
+        let cluster =
+            caller.report(&seed.address, Query::default()).await.ok().and_then(|report| report.cluster);
+        cluster.is_none_or(|cluster| request.replaces.contains(&cluster))
     }
 
     /// Acts on a call from a survivor. An empty node then bootstraps no cluster until it restarts. A node whose
@@ -175,7 +205,7 @@ impl Membership {
                 "SRV-030 {survivor} still has the data of an earlier cluster of these nodes, while the \
                  current cluster has no keys. Mount the original volume, or empty this data directory. Then, if \
                  the cluster of {survivor} has a leader, start this node with its members in --cluster-peers. \
-                 Otherwise follow the quorum loss procedure to recover from {survivor}. To keep the empty \
+                 Otherwise, after quorum loss, run `vaylix recover` on {survivor}. To keep the empty \
                  cluster, stop {survivor}"
             ));
         }
@@ -183,7 +213,7 @@ impl Membership {
 
     /// A node that is known to have data of a cluster, although this one may have no log.
     pub(crate) fn survivor(&self) -> Option<String> {
-        if self.local.applied_state.repairs.status().has_files_set_aside {
+        if self.local.applied_state.repairs.status().has_files_set_aside || self.local.has_replaced_files {
             return Some(self.local.config.name.clone());
         }
         self.survivor.get().cloned()
@@ -320,6 +350,9 @@ impl Membership {
         if self.local.applied_state.repairs.status().has_files_set_aside {
             let damaged = self.local.log_store.dir().damaged();
             return Err(ClusterError::FilesSetAside(damaged.display().to_string()));
+        }
+        if self.local.has_replaced_files {
+            return Err(ClusterError::FilesReplaced);
         }
         let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
         let survivor = called_by.chain(self.survivor.get().cloned()).min();

@@ -60,6 +60,7 @@ impl BootstrapDelay {
             | ClusterError::SeedAbsent { .. }
             | ClusterError::OtherSeeds { .. }
             | ClusterError::FilesSetAside(_)
+            | ClusterError::FilesReplaced
             | ClusterError::NotRejoined { .. }
             | ClusterError::KnownUnderOtherId(_) => Duration::ZERO,
             _ => return,

@@ -1,5 +1,6 @@
 //! The member list, calls to other nodes, and the [table](table) of what they last reported.
 
+mod caller;
 mod rpc;
 mod table;
 
@@ -9,10 +10,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::StoredMembership;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
+pub use self::caller::Caller;
 pub(crate) use self::rpc::{
     ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, PartRequest,
     PartResponse, RaftResponse, RejoinRequest, Reports, VoteRpc, decode, encode,
@@ -34,11 +38,20 @@ pub(crate) struct Peers {
     local: Arc<Local>,
     table: Arc<PeerTable>,
     reporter: OnceLock<Reporter>,
+    /// The addresses that have refused a call, as a node of another cluster would.
+    refusals: Mutex<BTreeSet<String>>,
+    refused: Notify,
 }
 
 impl Peers {
     pub(super) fn new(local: Arc<Local>, table: Arc<PeerTable>) -> Arc<Self> {
-        Arc::new(Self { local, table, reporter: OnceLock::new() })
+        Arc::new(Self {
+            local,
+            table,
+            reporter: OnceLock::new(),
+            refusals: Mutex::default(),
+            refused: Notify::new(),
+        })
     }
 
     /// The newest membership that this node has.
@@ -101,7 +114,24 @@ impl Peers {
         timeout: Duration,
     ) -> Result<A, RpcError> {
         let response = self.local.transport.call(peer, call, encode(request), timeout).await;
-        decode(&response.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
+        let response = response.map_err(RpcError::Unreachable);
+        if response.as_ref().is_err_and(RpcError::is_invalid_request) {
+            self.refusals.lock().insert(peer.address.clone());
+            self.refused.notify_one();
+        }
+        decode(&response?).map_err(|_| RpcError::UnexpectedResponse)
+    }
+
+    /// Waits for a refused call, and returns the addresses of those since the last return. Cancel-safe.
+    pub(crate) async fn next_refusals(&self) -> Vec<String> {
+        self.refused.notified().await;
+        std::mem::take(&mut *self.refusals.lock()).into_iter().collect()
+    }
+
+    /// A caller that nodes of other clusters answer too.
+    pub(crate) fn unattached_caller(&self) -> ClusterResult<Caller> {
+        Caller::unattached(self.local.transport.clone(), &self.local.config.name)
+            .map_err(ClusterError::failed)
     }
 
     /// Asks another member to execute a request, and waits for the result.

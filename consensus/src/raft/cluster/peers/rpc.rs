@@ -13,6 +13,8 @@ use vaylix_proto::ErrorReply;
 use crate::identity::NodeId;
 use crate::raft::Member;
 use crate::raft::applied_state::Meta;
+use crate::recover::Report;
+use crate::recover::messages::Call;
 use crate::status::{Fill, LeaderReport, MemberReport};
 use crate::transport::{Peer, refused};
 
@@ -45,6 +47,8 @@ pub(crate) enum ClusterRequest {
     /// Asks the leader to send its state to `node`, whose own state has diverged.
     #[serde(rename = "Teach")]
     FetchState { node: u64 },
+    /// A step of `vaylix recover`. Releases up to 0.16 refuse this.
+    Recover(Box<Call>),
 }
 
 /// What a node that cannot start knows of itself.
@@ -73,6 +77,8 @@ pub(crate) enum ClusterResponse {
         #[serde(with = "serde_bytes")]
         digest: Vec<u8>,
     },
+    /// To [`ClusterRequest::Recover`].
+    Report(Box<Report>),
     /// The request was carried out.
     Done,
     /// The request was rejected, for this reason. Another node may accept it.

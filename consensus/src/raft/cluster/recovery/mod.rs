@@ -1,4 +1,5 @@
 //! Recovery of a node whose files are [damaged](rejoin), or whose state has [diverged](state_check).
+//! [`requests`] and [`succession`] are the running node's part in the recovery of a whole cluster.
 //!
 //! A diverged node asks the leader for its state, which the leader sends as a snapshot transfer. The node waits
 //! until its own applied index has reached the end of the received state. It then applies the later entries
@@ -9,7 +10,9 @@
 //! the snapshot.
 
 mod rejoin;
+mod requests;
 mod state_check;
+mod succession;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::rejoin::set_files_aside;
+pub(crate) use self::requests::Participation;
 use super::error::{ClusterError, ClusterResult};
 use super::local::Local;
 use super::membership::Membership;
@@ -36,6 +40,7 @@ pub(crate) struct Recovery {
     membership: Arc<Membership>,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
+    participation: Participation,
 }
 
 impl Recovery {
@@ -44,8 +49,9 @@ impl Recovery {
         peers: Arc<Peers>,
         replication: Arc<Replication>,
         membership: Arc<Membership>,
+        participation: Participation,
     ) -> Arc<Self> {
-        Arc::new(Self { local, peers, replication, membership, repair_lock: Arc::default() })
+        Arc::new(Self { local, peers, replication, membership, repair_lock: Arc::default(), participation })
     }
 
     /// Repairs the state whenever this node is in quarantine. Runs until the node stops.

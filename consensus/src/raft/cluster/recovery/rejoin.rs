@@ -45,13 +45,13 @@ use super::Recovery;
 use crate::config::{ClusterConfig, Config};
 use crate::error::StartError;
 use crate::host;
-use crate::identity::{ClusterId, Identity};
+use crate::identity::ClusterId;
 use crate::raft::cluster::error::{ClusterError, ClusterResult, RpcError};
-use crate::raft::cluster::peers::{ClusterRequest, ClusterResponse, RejoinRequest, decode, encode};
+use crate::raft::cluster::peers::{Caller, ClusterRequest, ClusterResponse, RejoinRequest};
 use crate::raft::cluster::replication::can_share_log;
 use crate::raft::hard_state::HardState;
 use crate::raft::{Member, codec};
-use crate::transport::{NodeIdentity, Peer, PeerTransport};
+use crate::transport::{Peer, PeerTransport};
 
 /// How long a node asks for consent before it exits. The other nodes may be starting too. A supervisor that restarts
 /// the node stays below its limit of starts with this time, so the node goes on asking.
@@ -109,9 +109,7 @@ pub(crate) async fn set_files_aside(
         "cannot start on these files: asking the leader whether this node may rejoin"
     );
     config.progress.begin("asking the leader whether this damaged node may rejoin");
-    // A new id, so that no node takes the caller for the member that it was.
-    let identity = Identity { cluster: remains.cluster, ..Identity::generate_unattached()? };
-    let caller = Caller { transport: transport.clone(), identity: NodeIdentity::new(&own.name, identity) };
+    let caller = Caller::of_cluster(transport.clone(), &own.name, remains.cluster)?;
     let request = ClusterRequest::MayRejoin(RejoinRequest {
         member: Member::new(&own.name, &own.address),
         level: FeatureLevel::LATEST.get(),
@@ -182,13 +180,6 @@ impl Remains {
     }
 }
 
-/// Calls other nodes for a node that has not started.
-#[derive(Clone)]
-struct Caller {
-    transport: Arc<dyn PeerTransport>,
-    identity: NodeIdentity,
-}
-
 impl Caller {
     /// Sends the request to the first leader that a seed names.
     async fn ask_leader(&self, own: &ClusterConfig, request: &ClusterRequest) -> ClusterResult {
@@ -218,16 +209,6 @@ impl Caller {
             };
         }
         Err(reason)
-    }
-
-    async fn ask(
-        &self,
-        peer: &Peer,
-        request: &ClusterRequest,
-        timeout: Duration,
-    ) -> Result<ClusterResponse, RpcError> {
-        let answer = self.transport.ask_before_start(&self.identity, peer, encode(request), timeout).await;
-        decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 }
 

@@ -1,0 +1,170 @@
+//! Calls from outside a cluster. Each has a connection of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry, NodeInfo, decode, encode};
+use crate::BoxFuture;
+use crate::config::Seed;
+use crate::identity::{ClusterId, Identity};
+use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::Member;
+use crate::raft::cluster::error::RpcError;
+use crate::recover::messages::Call;
+use crate::recover::{Listed, Query, Report, Request};
+use crate::transport::{NodeIdentity, Peer, PeerTransport, Unreachable};
+
+/// How long a node may take to report what it has in memory.
+const REPORT_TIME_MAX: Duration = Duration::from_secs(6);
+
+/// Calls nodes for a command, or for a node that has not started. It is authorized by the cluster secret alone.
+#[derive(Clone)]
+pub struct Caller {
+    transport: Arc<dyn PeerTransport>,
+    identity: NodeIdentity,
+}
+
+impl Caller {
+    /// A caller that nodes of any cluster answer.
+    ///
+    /// # Errors
+    /// When the operating system provides no random bytes.
+    pub fn unattached(transport: Arc<dyn PeerTransport>, name: &str) -> Result<Self, getrandom::Error> {
+        Self::of_cluster(transport, name, ClusterId::NONE)
+    }
+
+    pub(crate) fn of_cluster(
+        transport: Arc<dyn PeerTransport>,
+        name: &str,
+        cluster: ClusterId,
+    ) -> Result<Self, getrandom::Error> {
+        // A new id, so that no node takes the caller for a member.
+        let identity = Identity { cluster, ..Identity::generate_unattached()? };
+        Ok(Self { transport, identity: NodeIdentity::new(name, identity) })
+    }
+
+    /// The report of the node at this address.
+    ///
+    /// # Errors
+    /// Why there is none. It has a code if a server has refused.
+    pub fn report<'a>(
+        &'a self,
+        address: &'a str,
+        query: Query,
+    ) -> BoxFuture<'a, Result<Report, Unreachable>> {
+        Box::pin(async move {
+            let peer = Peer { node: None, address: address.to_owned() };
+            let timeout = if query.inspects_files { PEER_REQUEST_TIME_MAX } else { REPORT_TIME_MAX };
+            let request = ClusterRequest::Recover(Box::new(Call::Report(query)));
+
+            let mut response = self.ask(&peer, &request, timeout).await;
+            // An earlier release refuses the request as malformed.
+            if response.as_ref().is_err_and(RpcError::is_invalid_request) {
+                response = self.ask(&peer, &ClusterRequest::NodeInfo, timeout).await;
+            }
+            match response {
+                Ok(ClusterResponse::Report(report)) => Ok(*report),
+                Ok(ClusterResponse::NodeInfo(info)) => {
+                    Ok(Report { is_earlier_release: true, ..(*info).into() })
+                }
+                other => Err(failure(other)),
+            }
+        })
+    }
+
+    /// Makes the source reserve the participants, store the request, and restart.
+    ///
+    /// # Errors
+    /// With a code, the source has refused. Without one, the outcome is unknown.
+    pub fn begin(&self, request: &Request) -> BoxFuture<'_, Result<(), Unreachable>> {
+        self.delegate(&request.source, ClusterRequest::Recover(Box::new(Call::Begin(request.clone()))))
+    }
+
+    /// Makes a node delete one folder of replaced files.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub fn clean(&self, node: &Seed, folder: &str) -> BoxFuture<'_, Result<(), Unreachable>> {
+        self.delegate(node, ClusterRequest::Recover(Box::new(Call::Clean(folder.to_owned()))))
+    }
+
+    /// Makes the `leader` of these `members` give a vote to the empty node with this id.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin). A later attempt continues where this one has ended.
+    pub fn add(
+        &self,
+        leader: &Seed,
+        members: &[Listed],
+        seed: &Seed,
+        node: u64,
+    ) -> BoxFuture<'_, Result<(), Unreachable>> {
+        let member = Member::new(&seed.name, &seed.address);
+        if members.iter().any(|listed| listed.seed.name == seed.name && listed.node != node) {
+            self.delegate(leader, ClusterRequest::Rejoin { node, member })
+        } else {
+            self.delegate(leader, ClusterRequest::Join { node, member })
+        }
+    }
+
+    /// Reserves a participant, and returns what it reports then.
+    pub(crate) async fn reserve(&self, address: &str, request: &Request) -> Result<Report, Unreachable> {
+        let peer = Peer { node: None, address: address.to_owned() };
+        let request = ClusterRequest::Recover(Box::new(Call::Reserve(request.clone())));
+        match self.ask(&peer, &request, REPORT_TIME_MAX).await {
+            Ok(ClusterResponse::Report(report)) => Ok(*report),
+            other => Err(failure(other)),
+        }
+    }
+
+    fn delegate(&self, to: &Seed, request: ClusterRequest) -> BoxFuture<'_, Result<(), Unreachable>> {
+        let peer = Peer { node: None, address: to.address.clone() };
+        Box::pin(async move {
+            match self.ask(&peer, &request, PEER_REQUEST_TIME_MAX).await {
+                Ok(ClusterResponse::Done) => Ok(()),
+                other => Err(failure(other)),
+            }
+        })
+    }
+
+    pub(crate) async fn ask(
+        &self,
+        peer: &Peer,
+        request: &ClusterRequest,
+        timeout: Duration,
+    ) -> Result<ClusterResponse, RpcError> {
+        let answer = self.transport.ask_before_start(&self.identity, peer, encode(request), timeout).await;
+        decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
+    }
+}
+
+/// The error for any result but the expected response.
+fn failure(result: Result<ClusterResponse, RpcError>) -> Unreachable {
+    let reason = match result {
+        Err(RpcError::Unreachable(error)) => return error,
+        Ok(ClusterResponse::Rejected(reason)) => reason,
+        Ok(_) | Err(RpcError::UnexpectedResponse) => RpcError::UnexpectedResponse.to_string(),
+    };
+    Unreachable { code: Some(vaylix_proto::Code::InvalidArguments), ..Unreachable::new(reason) }
+}
+
+impl From<NodeInfo> for Report {
+    fn from(info: NodeInfo) -> Self {
+        Self {
+            leads: info.leader == Some(info.node),
+            knows_leader: info.leader.is_some(),
+            is_ready: info.leader.is_some() && info.can_serve() && !info.is_catching_up,
+            node: info.node,
+            cluster: ClusterId::from_bytes(info.cluster).known(),
+            members: info.members.into_iter().map(Listed::from).collect(),
+            name: info.name,
+            ..Self::default()
+        }
+    }
+}
+
+impl From<MemberEntry> for Listed {
+    fn from(MemberEntry { node, member, voter }: MemberEntry) -> Self {
+        Self { seed: Seed { name: member.name, address: member.addr }, node, is_voter: voter }
+    }
+}

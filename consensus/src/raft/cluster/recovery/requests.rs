@@ -1,0 +1,243 @@
+//! A running node answers the calls of [`vaylix recover`](crate::recover).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::timeout;
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement};
+
+use super::Recovery;
+use crate::config::Config;
+use crate::host;
+use crate::raft::cluster::error::{ClusterError, ClusterResult};
+use crate::raft::cluster::peers::ClusterResponse;
+use crate::raft::codec;
+use crate::recover::marker::{Action, Marker};
+use crate::recover::messages::Call;
+use crate::recover::{Event, Hooks, Position, Query, Report, Request, files};
+
+/// How long a report waits for a quorum to confirm the leadership.
+const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// This node's part in a recovery.
+pub(crate) struct Participation {
+    /// Without them, the node refuses all requests.
+    hooks: Option<Hooks>,
+    keyring: Arc<Keyring>,
+    kek: Option<Kek>,
+    requests: Mutex<Requests>,
+    /// Notified after each reservation.
+    pub(super) reserved: Notify,
+    /// Lets one report at a time read the files.
+    inspections: Semaphore,
+}
+
+#[derive(Default)]
+struct Requests {
+    /// The request of which this node is the source.
+    own: Option<Request>,
+    reserved_for: Option<Request>,
+}
+
+impl Participation {
+    pub(crate) fn new(config: &Config, keyring: Arc<Keyring>) -> Self {
+        Self {
+            hooks: config.recovery.clone(),
+            keyring,
+            kek: config.kek.clone(),
+            requests: Mutex::default(),
+            reserved: Notify::new(),
+            inspections: Semaphore::new(1),
+        }
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.hooks.is_some()
+    }
+
+    pub(super) fn reservation(&self) -> Option<Request> {
+        self.requests.lock().reserved_for.clone()
+    }
+
+    fn pending(&self) -> Option<Request> {
+        let requests = self.requests.lock();
+        requests.reserved_for.as_ref().or(requests.own.as_ref()).cloned()
+    }
+
+    async fn announce(&self, event: Event) {
+        if let Some(hooks) = &self.hooks
+            && let Err(unsent) = hooks.events.send(event).await
+        {
+            tracing::debug!(event = ?unsent.0, "the server is already stopping");
+        }
+    }
+}
+
+impl Recovery {
+    /// The caller must not drop the future: a request would stay half made.
+    pub(crate) async fn answer(&self, call: Call) -> ClusterResult<ClusterResponse> {
+        let query = match call {
+            Call::Report(query) => query,
+            _ if !self.participation.is_enabled() => return Err(ClusterError::CannotRestart),
+            Call::Reserve(request) => {
+                self.reserve(&request).await?;
+                Query::default()
+            }
+            Call::Begin(request) => return self.begin(request).await.map(|()| ClusterResponse::Done),
+            Call::Clean(folder) => return self.clean(folder).await.map(|()| ClusterResponse::Done),
+        };
+        Ok(ClusterResponse::Report(Box::new(self.report(query).await?)))
+    }
+
+    async fn report(&self, query: Query) -> ClusterResult<Report> {
+        let mut report = Report::from(self.peers.own_report().ok_or(ClusterError::Stopping)?);
+        if report.leads && !self.local.state.are_reads_open() {
+            let confirmed = timeout(CONFIRMATION_TIME_MAX, self.replication.confirm_by_heartbeats()).await;
+            report.leads = matches!(confirmed, Ok(Ok(_)));
+        }
+        report.log_end = self.log_end();
+        report.pending = self.participation.pending();
+        let outcome = self.participation.hooks.as_ref().and_then(|hooks| hooks.outcome.as_ref());
+        report.failure = outcome.and_then(|outcome| Some((outcome.request.new, outcome.failure.clone()?)));
+
+        let _permit = match query.inspects_files {
+            true => Some(self.participation.inspections.acquire().await.map_err(ClusterError::failed)?),
+            false => None,
+        };
+        let reader = self.local.applied_state.reader().clone();
+        let keyring = self.participation.keyring.clone();
+        let kek = self.participation.kek.clone();
+        let complete = move |dir: &DataDir| {
+            let state = reader.root();
+            report.revision = state.revision();
+            report.recovered_by = report.cluster.and_then(|cluster| Request::of_state(&state, cluster));
+            drop(state);
+
+            report.is_local = query.probe.is_some_and(|probe| replacement::probe(dir.root(), probe).exists());
+            if query.inspects_files {
+                files::inspect_running(&mut report, dir, &keyring, kek.as_ref(), query.folder.as_deref())?;
+            }
+            Ok(report)
+        };
+        self.on_disk(complete).await
+    }
+
+    async fn begin(&self, mut request: Request) -> ClusterResult {
+        {
+            let mut requests = self.participation.requests.lock();
+            if requests.own.is_some() || requests.reserved_for.is_some() {
+                return Err(ClusterError::RecoveryInProgress);
+            }
+            requests.own = Some(request.clone());
+        }
+
+        let begun = async {
+            self.reserve_all(&mut request).await?;
+            self.restart_for(&request, Action::Restore).await
+        };
+        let Err(error) = begun.await else { return Ok(()) };
+
+        self.release(&request, error.to_string()).await;
+        self.participation.requests.lock().own = None;
+        Err(error)
+    }
+
+    /// Reserves the participants, and records where their logs have stopped.
+    async fn reserve_all(&self, request: &mut Request) -> ClusterResult {
+        let planned = request.clone();
+        if !planned.participants.iter().any(|one| one.node == self.local.id() && one.seed == planned.source) {
+            return Err(ClusterError::PlanOutdated);
+        }
+
+        let caller = self.peers.unattached_caller()?;
+        for participant in &mut request.participants {
+            if participant.node == self.local.id() {
+                self.reserve(&planned).await?;
+                continue;
+            }
+            let reserved = caller.reserve(&participant.seed.address, &planned).await;
+            let name = participant.seed.name.clone();
+            let report =
+                reserved.map_err(|error| ClusterError::NotReserved { name, reason: error.reason })?;
+            participant.log_end = report.log_end;
+        }
+        Ok(())
+    }
+
+    async fn reserve(&self, request: &Request) -> ClusterResult {
+        let planned = request.participants.iter().find(|participant| participant.node == self.local.id());
+        let planned = planned.ok_or(ClusterError::PlanOutdated)?;
+        {
+            let mut requests = self.participation.requests.lock();
+            if requests.reserved_for.is_some() {
+                return Err(ClusterError::RecoveryInProgress);
+            }
+            let has_gone_on = self.local.leader().is_some() || self.log_end() != planned.log_end;
+            if has_gone_on && !request.goes_back() {
+                return Err(ClusterError::PlanOutdated);
+            }
+            requests.reserved_for = Some(request.clone());
+            self.local.state.set_reserved(true);
+        }
+
+        tracing::warn!(
+            source = request.source.name,
+            operator = request.operator,
+            "recovery: this node takes no part in its cluster until the source has restored its data"
+        );
+        self.participation.reserved.notify_one();
+        self.participation.announce(Event::Reserved(Box::new(request.clone()))).await;
+        Ok(())
+    }
+
+    /// Ends the reservation for this request, if the node has it.
+    pub(super) async fn release(&self, request: &Request, cause: String) {
+        {
+            let mut requests = self.participation.requests.lock();
+            if requests.reserved_for.take_if(|reserved| reserved.new == request.new).is_none() {
+                return;
+            }
+            self.local.state.set_reserved(false);
+        }
+
+        tracing::warn!(cause, "the recovery was given up: this node continues in its cluster");
+        self.participation.announce(Event::Abandoned(Box::new(request.clone()), cause)).await;
+    }
+
+    pub(super) async fn restart_for(&self, request: &Request, action: Action) -> ClusterResult {
+        let marker = self.marker(request, action);
+        self.on_disk(move |dir| marker.store(dir)).await?;
+        self.participation.announce(Event::Restart).await;
+        Ok(())
+    }
+
+    pub(super) fn marker(&self, request: &Request, action: Action) -> Marker {
+        Marker { request: request.clone(), action, node: Some(self.local.id()), attempts: 0 }
+    }
+
+    async fn clean(&self, folder: String) -> ClusterResult {
+        if self.participation.pending().is_some() {
+            return Err(ClusterError::RecoveryInProgress);
+        }
+        self.local.leader().ok_or(ClusterError::NoLeader)?;
+
+        let removed = folder.clone();
+        self.on_disk(move |dir| replacement::remove_folder(dir.root(), &removed)).await?;
+        self.participation.announce(Event::Cleaned(folder)).await;
+        Ok(())
+    }
+
+    pub(super) fn log_end(&self) -> Option<Position> {
+        self.local.last_log().map(|last| codec::record_id(&last).into())
+    }
+
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&DataDir) -> Result<T, StorageError> + Send + 'static,
+    ) -> ClusterResult<T> {
+        let dir = self.local.log_store.dir().clone();
+        host::blocking(move || work(&dir)).await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
+    }
+}

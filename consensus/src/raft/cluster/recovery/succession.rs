@@ -1,0 +1,163 @@
+//! How the nodes of an old cluster and of the one that [replaces](crate::recover) it find each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use vaylix_engine::replacement;
+
+use super::Recovery;
+use crate::config::Seed;
+use crate::fatal::refuse_data;
+use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::cluster::error::{ClusterError, ClusterResult};
+use crate::recover::marker::{Action, reason_to_stop};
+use crate::recover::{Listed, Query, Report, Request};
+use crate::transport::Peer;
+
+/// Well below the election timeout and the bootstrap delay, so that these calls come first.
+const CALL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a leader asks the members that do not answer its heartbeats.
+const SILENT_CALL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a step that has failed on this node's disk.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Recovery {
+    /// Runs until the node stops.
+    pub(crate) async fn follow_succession(self: Arc<Self>) {
+        if !self.participation.is_enabled() {
+            return;
+        }
+
+        // A returning node must meet the new cluster before it can win an election in the old one.
+        let members = self.peers.members();
+        let greet = self.peers.query_all(&members);
+        tokio::join!(greet, self.watch_for_successor(), self.call_former_members());
+    }
+
+    /// Returns when the node restarts to join the new cluster.
+    async fn watch_for_successor(&self) {
+        loop {
+            let found = match self.participation.reservation() {
+                Some(request) => self.ask_source(&request).await,
+                None => tokio::select! {
+                    addresses = self.peers.next_refusals() => self.ask_members(&addresses).await,
+                    () = sleep(SILENT_CALL_INTERVAL) => self.ask_members(&self.silent_followers()).await,
+                    () = self.participation.reserved.notified() => continue,
+                },
+            };
+            let Some(successor) = found else {
+                sleep(CALL_INTERVAL).await;
+                continue;
+            };
+
+            match self.give_way(&successor).await {
+                Ok(()) => return,
+                Err(error) => tracing::error!(%error, "recovery: cannot store the request; will retry"),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// The request of the new cluster, once the source belongs to one. Ends a reservation that is obsolete.
+    async fn ask_source(&self, request: &Request) -> Option<Request> {
+        if request.source.name == self.local.config.name {
+            return None;
+        }
+
+        let report = self.report_of(&request.source).await?;
+        if let Some(successor) = self.successor_in(&report) {
+            return Some(successor);
+        }
+        if report.pending.is_none_or(|pending| pending.new != request.new) {
+            self.release(request, format!("{} no longer has the request", request.source.name)).await;
+        }
+        None
+    }
+
+    /// The addresses of the members that do not answer this leader's heartbeats.
+    fn silent_followers(&self) -> Vec<String> {
+        let mut members = self.peers.members();
+        members.retain(|entry| {
+            self.peers.table().since_last_response(entry.node) > Some(self.local.silence.lost)
+        });
+        members.into_iter().map(|entry| entry.member.addr).collect()
+    }
+
+    /// A refusal during a handshake is not authenticated, so only the report that follows it counts.
+    async fn ask_members(&self, addresses: &[String]) -> Option<Request> {
+        let mut known: Vec<_> =
+            self.peers.members().into_iter().map(|entry| Listed::from(entry).seed).collect();
+        if known.is_empty() {
+            known.clone_from(&self.local.config.seeds);
+        }
+
+        let asked = known.iter().filter(|seed| addresses.contains(&seed.address));
+        let reports = join_all(asked.map(|seed| self.report_of(seed))).await;
+        reports.iter().flatten().find_map(|report| self.successor_in(report))
+    }
+
+    async fn report_of(&self, seed: &Seed) -> Option<Report> {
+        let asked = async {
+            let caller = self.peers.unattached_caller()?;
+            caller.report(&seed.address, Query::default()).await.map_err(ClusterError::failed)
+        };
+        asked.await.inspect_err(|error| tracing::debug!(name = seed.name, %error, "no recovery report")).ok()
+    }
+
+    fn successor_in(&self, report: &Report) -> Option<Request> {
+        let own = self.local.log_store.identity().cluster;
+        report.recovered_by.clone().filter(|request| request.replaces.contains(&own))
+    }
+
+    /// Restarts as an empty node if the operator has agreed to give up these files. Otherwise exits.
+    async fn give_way(&self, successor: &Request) -> ClusterResult {
+        self.local.state.set_reserved(true);
+
+        let is_reserved =
+            self.participation.reservation().is_some_and(|request| request.new == successor.new);
+        // A participant that has restarted may have acknowledged writes since.
+        let own = successor.participants.iter().find(|participant| participant.node == self.local.id());
+        if is_reserved || own.is_some_and(|own| own.log_end == self.log_end()) {
+            tracing::warn!(cluster = %successor.new, "recovery: restarting to join the new cluster");
+            return self.restart_for(successor, Action::Reset).await;
+        }
+
+        // This blocks the thread for a few syncs, which no longer matters. Earlier releases know only the second mark.
+        let marked = self.marker(successor, Action::Stop).store(self.local.log_store.dir());
+        let retired = self.local.log_store.retire();
+        if let Some(error) = marked.as_ref().err().or(retired.as_ref().err()) {
+            tracing::error!(%error, "cannot mark the data directory: do not start the node on it again");
+        }
+        refuse_data(&format!("SRV-030 {}", reason_to_stop(successor)))
+    }
+
+    /// Keeps empty nodes at the former members' addresses from bootstrapping a cluster. Returns when all of them
+    /// have joined, or the operator has deleted this node's old files.
+    async fn call_former_members(&self) {
+        while self.local.has_replaced_files {
+            match self.on_disk(|dir| replacement::folders(dir.root())).await {
+                Ok(folders) if folders.is_empty() => return,
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "cannot list the replaced files"),
+            }
+
+            // An unreachable node must not delay the next call to the others.
+            let mut calls = JoinSet::new();
+            if let Some(request) = self.local.recovered_by().await {
+                let members: Vec<_> = self.peers.members().into_iter().map(Listed::from).collect();
+                for seed in request.absent_members(&members) {
+                    let peers = self.peers.clone();
+                    let peer = Peer { node: None, address: seed.address.clone() };
+                    calls.spawn(async move { peers.query(&peer, PEER_REQUEST_TIME_MAX).await });
+                }
+                if calls.is_empty() {
+                    return;
+                }
+            }
+            sleep(CALL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The request in a data directory, which tells the next start what to do. MessagePack, struct as map.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use vaylix_engine::{DataDir, StorageError, replacement};
+use vaylix_proto::Code;
+
+use super::Request;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    pub(crate) request: Request,
+    pub(crate) action: Action,
+    /// The id of the node for which it was written.
+    pub(crate) node: Option<u64>,
+    /// How many starts have begun the action.
+    pub(crate) attempts: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// Become the first node of the new cluster.
+    Restore,
+    /// The same for a node that was stopped, if its log still ends with this entry. An earlier release ignores the
+    /// marker, and may have used the files since.
+    RestoreStopped { last_index: u64 },
+    /// Become an empty node.
+    Reset,
+    /// Refuse to start.
+    Stop,
+}
+
+impl Marker {
+    pub(crate) fn load(root: &Path) -> Result<Option<Self>, StorageError> {
+        replacement::request(root)?.map(|bytes| Self::decode(&bytes, root)).transpose()
+    }
+
+    pub(crate) fn decode(bytes: &[u8], root: &Path) -> Result<Self, StorageError> {
+        rmp_serde::from_slice(bytes).map_err(|error| {
+            StorageError::new(Code::UnsupportedStorageFormat, format!("unreadable recovery request: {error}"))
+                .in_file(&replacement::request_file(root))
+                .advise("delete the file to cancel that recovery")
+        })
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        rmp_serde::to_vec_named(self).expect("encoding into memory succeeds")
+    }
+
+    /// Durable on return.
+    pub(crate) fn store(&self, dir: &DataDir) -> Result<(), StorageError> {
+        replacement::store_request(dir, &self.encode())
+    }
+}
+
+/// Whether the server of this directory has begun a recovery that its next start continues. Blocks.
+///
+/// # Errors
+/// When the request cannot be read.
+pub fn is_in_progress(root: &Path) -> Result<bool, StorageError> {
+    let has_begun = Marker::load(root)?.is_some_and(|marker| {
+        marker.attempts > 0 || matches!(marker.action, Action::Restore | Action::Reset)
+    });
+    Ok(has_begun || replacement::is_committed(root)?)
+}
+
+/// Why a node with [`Action::Stop`] does not run.
+pub(crate) fn reason_to_stop(request: &Request) -> String {
+    format!(
+        "`vaylix recover` has replaced the cluster of this node with cluster {}, from the data of {}. The data \
+         directory is kept, because it may hold writes that the new cluster lacks. Move it aside, start the node \
+         with an empty one, and run `vaylix recover` to add the node",
+        request.new.short(),
+        request.source.name
+    )
+}

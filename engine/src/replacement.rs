@@ -1,0 +1,324 @@
+//! Replaces the Raft files of a node during a recovery: with restored ones, or with none.
+//!
+//! Consensus decides whether that is allowed, and encodes the request. The old files go to a folder in `replaced/`,
+//! which gets the layout of a data directory. Everything stays inside the data directory, which may be a mount point.
+//!
+//! # Steps, and a crash after each
+//! | Step | The next start finds |
+//! |---|---|
+//! | 1. Write the request to `recovering` | the request, and all files in place |
+//! | 2. [`stage`] the restored files in `restoring/` | the same |
+//! | 3. [`commit`]: write the name of the folder to `replacing` | that it must [`finish`] |
+//! | 4. Move the old files to the folder, the keyring last | some of them |
+//! | 5. Move the staged files up | the keyring in the folder, so it skips step 4 |
+//! | 6. Rename `recovering` to `recovered`, and remove `replacing` | the new node |
+//!
+//! Each step is durable before the next one begins. Up to step 2, deleting `recovering` cancels the request.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+
+use crate::disk::{exists, file_len, if_exists, list_directory, read_small};
+use crate::error::{Result, StorageError, failed_to};
+use crate::layout::DataDir;
+use crate::pitr::copy_keyring;
+use crate::set_aside::{self, has_same_content, move_files, move_raft_files, same_name_in};
+
+const REQUEST_FILE: &str = "recovering";
+const COMMIT_FILE: &str = "replacing";
+const FINISHED_FILE: &str = "recovered";
+const STAGING_DIR: &str = "restoring";
+const REPLACED_DIR: &str = "replaced";
+/// The second line of `replacing` for [`Administrator::Forgotten`].
+const FORGETS_ADMINISTRATOR: &str = "forgets the administrator";
+
+const MARKER_BYTES_MAX: u64 = 1 << 20;
+/// The space that a new node needs for its first log segment and its small files.
+const START_BYTES: u64 = 2 << 20;
+
+/// What happens to the [record of the configured administrator](DataDir::known_administrator).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Administrator {
+    /// The stored password stays, even if the node's settings are outdated.
+    Kept,
+    /// The node applies its settings again, because an earlier state can have an earlier password.
+    Forgotten,
+}
+
+/// The file that holds a request.
+#[must_use]
+pub fn request_file(root: &Path) -> PathBuf {
+    root.join(REQUEST_FILE)
+}
+
+/// An empty file by which a server recognizes a caller that uses its data directory.
+#[must_use]
+pub fn probe(root: &Path, number: u64) -> PathBuf {
+    root.join(format!("probe-{number:016x}.tmp"))
+}
+
+/// The stored request.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn request(root: &Path) -> Result<Option<Vec<u8>>> {
+    read_small(&request_file(root), MARKER_BYTES_MAX)
+}
+
+/// Replaces the stored request. Durable on return.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn store_request(dir: &DataDir, request: &[u8]) -> Result<()> {
+    dir.disk().replace(&request_file(dir.root()), request)
+}
+
+/// Removes the request and the staged files, if there are any. The request must not be [committed](is_committed).
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn abandon(dir: &DataDir) -> Result<()> {
+    remove_tree(&dir.root().join(STAGING_DIR))?;
+    remove_durably(dir, &request_file(dir.root()))
+}
+
+/// A new directory for the restored files, with the keyring of `source`.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn stage(dir: &DataDir, source: &DataDir) -> Result<DataDir> {
+    let path = dir.root().join(STAGING_DIR);
+    remove_tree(&path)?;
+    set_aside::release_preallocated(dir)?;
+
+    let staged = DataDir::open_or_create(path)?;
+    copy_keyring(source, &staged)?;
+    Ok(staged)
+}
+
+/// Decides that the files go to `replaced/NAME`, or to `replaced/NAME.2` and so on if that is taken.
+///
+/// # Errors
+/// `ENG-002` for I/O, and if the restored node would have no space to accept writes.
+pub fn commit(dir: &DataDir, name: &str, administrator: Administrator) -> Result<()> {
+    set_aside::release_preallocated(dir)?;
+    let snapshot = same_name_in(&dir.root().join(STAGING_DIR), &dir.snapshot());
+    if exists(&snapshot)? {
+        let space = dir.space().map_err(failed_to("stat the file system", dir.root()))?;
+        // Some network file systems report no size.
+        if space.total_bytes != 0 && space.free_bytes < file_len(&snapshot)? + START_BYTES {
+            return Err(StorageError::io(
+                "keep space for the next snapshot",
+                dir.root(),
+                Errno::NOSPC.into(),
+            ));
+        }
+    }
+
+    let replaced = dir.root().join(REPLACED_DIR);
+    let mut unused = name.to_owned();
+    let mut number = 1;
+    while tree_bytes(&replaced.join(&unused))? > 0 {
+        number += 1;
+        unused = format!("{name}.{number}");
+    }
+    // Directories take space, and after the commit there is no way back.
+    for directory in [dir.wal(), dir.older_snapshots()] {
+        dir.disk().create_directory(&same_name_in(&replaced.join(&unused), &directory))?;
+    }
+
+    let second_line = if administrator == Administrator::Forgotten { FORGETS_ADMINISTRATOR } else { "" };
+    dir.disk().replace(&dir.root().join(COMMIT_FILE), format!("{unused}\n{second_line}\n").as_bytes())
+}
+
+/// Whether the files are being replaced, so that nothing may read them before [`finish`].
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn is_committed(root: &Path) -> Result<bool> {
+    exists(&root.join(COMMIT_FILE))
+}
+
+/// Replaces the files, if that is committed. Durable on return.
+///
+/// # Errors
+/// `ENG-002` for I/O; the next start resumes. `ENG-011` if a file would be overwritten.
+pub fn finish(dir: &DataDir) -> Result<()> {
+    let marker = dir.root().join(COMMIT_FILE);
+    let Some(content) = read_small(&marker, MARKER_BYTES_MAX)? else { return Ok(()) };
+    let content = String::from_utf8_lossy(&content);
+    let mut lines = content.lines();
+    let folder = dir.root().join(REPLACED_DIR).join(lines.next().unwrap_or_default());
+    let staging = dir.root().join(STAGING_DIR);
+    let disk = dir.disk().essential();
+
+    if lines.next() == Some(FORGETS_ADMINISTRATOR) {
+        move_files(&disk, dir.root(), &[dir.administrator()], &folder)?;
+    }
+    let moved_keyring = same_name_in(&folder, &dir.keyring());
+    if !exists(&moved_keyring)? {
+        move_raft_files(dir, dir.root(), &folder)?;
+    } else if !exists(&dir.vote())?
+        && exists(&dir.keyring())?
+        && has_same_content(&dir.keyring(), &moved_keyring)?
+    {
+        // A crash has left the old keyring under both names. The staged one arrives only after its vote.
+        disk.sync_directory(&folder)?;
+        remove_durably(dir, &dir.keyring())?;
+    }
+
+    if exists(&staging)? {
+        move_raft_files(dir, &staging, dir.root())?;
+        remove_tree(&staging)?;
+    }
+
+    if exists(&request_file(dir.root()))? {
+        disk.publish(&request_file(dir.root()), &dir.root().join(FINISHED_FILE))?;
+    }
+    remove_durably(dir, &marker)
+}
+
+/// The request whose files were replaced, until the server has audited that and [forgets](forget_finished) it.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn finished(dir: &DataDir) -> Result<Option<Vec<u8>>> {
+    read_small(&dir.root().join(FINISHED_FILE), MARKER_BYTES_MAX)
+}
+
+/// Removes the [`finished`] request.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn forget_finished(dir: &DataDir) -> Result<()> {
+    remove_durably(dir, &dir.root().join(FINISHED_FILE))
+}
+
+/// The folders of replaced files, as `replaced/NAME`, in order.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn folders(root: &Path) -> Result<Vec<String>> {
+    let mut folders = Vec::new();
+    for path in list_directory(&root.join(REPLACED_DIR))? {
+        if let Some(name) = path.file_name().and_then(|name| name.to_str())
+            && path.is_dir()
+            && tree_bytes(&path)? > 0
+        {
+            folders.push(format!("{REPLACED_DIR}/{name}"));
+        }
+    }
+    folders.sort();
+    Ok(folders)
+}
+
+/// Deletes one of the [`folders`].
+///
+/// # Errors
+/// `ENG-011` for any other path, `ENG-002` for I/O.
+pub fn remove_folder(root: &Path, folder: &str) -> Result<()> {
+    if !folders(root)?.iter().any(|known| known == folder) {
+        return Err(StorageError::invalid("this is not a folder of replaced files", &root.join(folder)));
+    }
+    remove_tree(&root.join(folder))
+}
+
+/// The size of all files below a directory; 0 if it does not exist.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn tree_bytes(directory: &Path) -> Result<u64> {
+    let mut bytes = 0;
+    for path in list_directory(directory)? {
+        let found = if_exists(path.symlink_metadata()).map_err(failed_to("stat the file", &path))?;
+        let Some(found) = found else { continue };
+        bytes += if found.is_dir() { tree_bytes(&path)? } else { found.len() };
+    }
+    Ok(bytes)
+}
+
+fn remove_tree(path: &Path) -> Result<()> {
+    if_exists(fs::remove_dir_all(path)).map(drop).map_err(failed_to("remove the directory", path))
+}
+
+fn remove_durably(dir: &DataDir, file: &Path) -> Result<()> {
+    if !exists(file)? {
+        return Ok(());
+    }
+    dir.disk().remove(file)?;
+    dir.disk().sync_directory(dir.root())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::crash_simulator::CrashSimulator;
+    use crate::testing::scratch;
+
+    const STAGED: [&str; 5] = ["vote.bin", "keyring.bin", "snapshot.bin", "manifest.bin", "wal/origin.bin"];
+    const ONLY_OLD: [&str; 3] = ["snapshots/3.bin", "wal/active-4.wal", "administrator.bin"];
+
+    fn fill(root: &Path, names: &[&str], content: &str) {
+        for name in names {
+            fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+            fs::write(root.join(name), content).unwrap();
+        }
+    }
+
+    #[test]
+    fn after_a_crash_at_any_point_all_files_stay_or_all_get_replaced() {
+        let old = [&STAGED[..], &ONLY_OLD].concat();
+        // The staged keyring is usually a copy of the old one.
+        for staged in [Some("new"), Some("old"), None] {
+            let root = scratch();
+            fill(root.path(), &old, "old");
+            fill(root.path(), &["audit.log", REQUEST_FILE, "replaced/id/keyring.bin"], "other");
+            if let Some(content) = staged {
+                fill(&root.path().join(STAGING_DIR), &STAGED, content);
+            }
+            let simulator = CrashSimulator::<()>::watch(root.path());
+            let dir = DataDir::with_probe(root.path(), simulator.clone()).unwrap();
+            commit(&dir, "id", Administrator::Forgotten).unwrap();
+            finish(&dir).unwrap();
+
+            let images = simulator.take_distinct_images();
+            let crashed = images.iter().map(|image| (image.what.as_str(), image.restore()));
+            let mut outcomes = BTreeSet::new();
+            for (what, root) in crashed.chain([("the end", simulator.lose_power())]) {
+                let dir = DataDir::open_or_create(root.path()).unwrap();
+                let was_committed = is_committed(dir.root()).unwrap();
+                finish(&dir).unwrap();
+
+                let read = |name: &str| fs::read_to_string(root.path().join(name)).ok();
+                let is_finished = finished(&dir).unwrap().is_some();
+                assert_eq!(request(dir.root()).unwrap().is_none(), is_finished, "{what}");
+                for name in &old {
+                    let new = staged.filter(|_| STAGED.contains(name));
+                    let expected = if is_finished { [new, Some("old")] } else { [Some("old"), None] };
+                    let found = [read(name), read(&format!("replaced/id.2/{name}"))];
+                    assert_eq!(found.each_ref().map(Option::as_deref), expected, "{what}: {name}");
+                }
+                for name in ["audit.log", "replaced/id/keyring.bin"] {
+                    assert_eq!(read(name).as_deref(), Some("other"), "{what}: {name}");
+                }
+                outcomes.insert((was_committed, is_finished));
+            }
+            assert_eq!(outcomes.len(), 3, "{outcomes:?}");
+        }
+    }
+
+    #[test]
+    fn only_folders_of_replaced_files_can_be_removed() {
+        let root = scratch();
+        fill(root.path(), &["wal/1.wal", "damaged/vote.bin", "replaced/id/vote.bin"], "old");
+        for other in ["wal", "damaged", "replaced", "replaced/..", "replaced/id/../../wal", ""] {
+            remove_folder(root.path(), other).unwrap_err();
+        }
+        remove_folder(root.path(), "replaced/id").unwrap();
+        assert_eq!(tree_bytes(root.path()).unwrap(), 6);
+    }
+}

@@ -1,0 +1,107 @@
+//! Asks the nodes for their reports.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use vaylix_consensus::Seed;
+use vaylix_consensus::recover::{Caller, Query};
+
+use super::local::LocalNode;
+use super::plan::{Node, Silence, Silent, Survey};
+use crate::error::ServerError;
+
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(1500);
+
+/// Asks the local node, its seeds, and every node that one of them knows of.
+pub(super) async fn all(local: &LocalNode, mut query: Query) -> Result<Survey, ServerError> {
+    let mut survey = empty_survey(local);
+    let mut seeds = vec![local.own.clone()];
+    seeds.extend(local.seeds.iter().cloned());
+
+    let mut probe = None;
+    match &local.stopped {
+        Some(stopped) => {
+            survey.nodes.push(Node { seed: local.own.clone(), report: stopped.report().clone() })
+        }
+        None => query.probe = Some(probe.insert(local.create_probe()?).number),
+    }
+    if local.is_standalone() {
+        return Ok(survey);
+    }
+
+    let mut asked = BTreeSet::new();
+    loop {
+        seeds.extend(survey.nodes.iter().flat_map(Node::known_nodes).cloned());
+        seeds.retain(|seed| asked.insert(seed.address.clone()));
+        if seeds.is_empty() {
+            break;
+        }
+        ask_each(&local.caller, &seeds, &query, &mut survey).await;
+    }
+
+    merge_aliases(&mut survey);
+    Ok(survey)
+}
+
+/// Asks only these nodes, so that lost ones cost no time.
+pub(super) async fn only(local: &LocalNode, seeds: &[Seed]) -> Survey {
+    let mut survey = empty_survey(local);
+    ask_each(&local.caller, seeds, &Query::default(), &mut survey).await;
+    merge_aliases(&mut survey);
+    survey
+}
+
+fn empty_survey(local: &LocalNode) -> Survey {
+    Survey {
+        own: local.own.clone(),
+        is_stopped: local.stopped.is_some(),
+        nodes: Vec::new(),
+        silent: Vec::new(),
+        local_addresses: Vec::new(),
+    }
+}
+
+async fn ask_each(caller: &Caller, seeds: &[Seed], query: &Query, survey: &mut Survey) {
+    let calls: JoinSet<_> =
+        seeds.iter().map(|seed| ask(caller.clone(), seed.clone(), query.clone())).collect();
+    for answer in calls.join_all().await {
+        match answer {
+            Ok(node) => {
+                if node.report.is_local {
+                    survey.local_addresses.push(node.seed.address.clone());
+                }
+                survey.nodes.push(node);
+            }
+            Err(silent) => survey.silent.push(silent),
+        }
+    }
+}
+
+async fn ask(caller: Caller, seed: Seed, query: Query) -> Result<Node, Silent> {
+    let error = match caller.report(&seed.address, query).await {
+        Ok(report) => return Ok(Node { seed: Seed { name: report.name.clone(), ..seed }, report }),
+        Err(error) => error,
+    };
+
+    let silence = if error.code.is_some() {
+        Silence::Rejects
+    } else if matches!(timeout(CONNECT_TIME_MAX, TcpStream::connect(&seed.address)).await, Ok(Ok(_))) {
+        Silence::Listens
+    } else {
+        Silence::Down
+    };
+    Err(Silent { seed, silence, reason: error.reason })
+}
+
+/// Sorts the nodes. One that has answered at several addresses keeps the address that its cluster has for it.
+fn merge_aliases(survey: &mut Survey) {
+    let known: BTreeSet<Seed> = survey.nodes.iter().flat_map(Node::known_nodes).cloned().collect();
+    let identity = |node: &Node| (node.name(), node.report.node, node.report.is_local);
+
+    survey.nodes.sort_by_key(|node| (identity(node), !known.contains(&node.seed), node.seed.clone()));
+    survey.nodes.dedup_by_key(|node| identity(node));
+    survey.silent.sort_by_key(|silent| silent.seed.clone());
+}

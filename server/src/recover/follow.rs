@@ -1,0 +1,123 @@
+//! Follows a request until the new cluster has its voters.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use vaylix_consensus::recover::Request;
+
+use super::local::LocalNode;
+use super::plan::{Node, Progress, progress};
+use super::{POLL_INTERVAL, RESTORE_TIME_MAX, collect, say};
+use crate::error::{ServerError, refuse};
+
+/// How long a restart, an election or a join may be stuck. A supervisor may have to start the server.
+const STEP_TIME_MAX: Duration = Duration::from_secs(60);
+/// How often the command says what it is waiting for.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the command is waiting for, and for how long it does that.
+struct Wait {
+    reason: String,
+    time_max: Duration,
+}
+
+/// Returns when the nodes in `expected` are ready voters of the new cluster.
+pub(super) async fn run(
+    local: &LocalNode,
+    request: &Request,
+    expected: &[String],
+) -> Result<(), ServerError> {
+    let source = &request.source.name;
+    let mut seeds = request.members.clone();
+    seeds.retain(|seed| seed.name == *source || expected.contains(&seed.name));
+
+    let mut announced = BTreeSet::new();
+    let mut waiting_since = Instant::now();
+    let mut last_time_max = Duration::ZERO;
+    let mut notice_due = Instant::now() + NOTICE_INTERVAL;
+    loop {
+        let survey = collect::only(local, &seeds).await;
+        // Any member can become the leader.
+        for member in survey.nodes_of(Some(request.new)).flat_map(|node| &node.report.members) {
+            if !seeds.contains(&member.seed) {
+                seeds.push(member.seed.clone());
+            }
+        }
+        if let Some(leader) = survey.leader(Some(request.new)) {
+            for line in milestones(request, leader, expected) {
+                if announced.insert(line.clone()) {
+                    say(&line)?;
+                    waiting_since = Instant::now();
+                }
+            }
+        }
+
+        let short_wait = |reason| Wait { reason, time_max: STEP_TIME_MAX };
+        let wait = match progress(&survey, request, expected) {
+            Progress::Done => return Ok(()),
+            Progress::Failed(cause) => {
+                return refuse(format!(
+                    "the recovery has failed on {source}: {cause}. All nodes keep their data. Remove the cause, \
+                     and run this command again"
+                ));
+            }
+            Progress::Restoring => {
+                Wait { reason: format!("{source} is restoring"), time_max: RESTORE_TIME_MAX }
+            }
+            Progress::SourceDown => short_wait(format!(
+                "{source} is not running. Start it. If it is lost, restart the other nodes, and add --lost {source}"
+            )),
+            Progress::NoLeader => {
+                short_wait("the new cluster has no leader. Check that its nodes run".into())
+            }
+            Progress::Awaiting(name) => {
+                short_wait(format!("{name} is not ready. Check that it runs, and its log"))
+            }
+            Progress::Add { leader, nodes } => add(local, leader, &nodes).await,
+        };
+
+        if wait.time_max != last_time_max {
+            last_time_max = wait.time_max;
+            waiting_since = Instant::now();
+        }
+        if waiting_since.elapsed() > wait.time_max {
+            return refuse(format!(
+                "the recovery is not finished: {}. Then run this command again",
+                wait.reason
+            ));
+        }
+        if Instant::now() >= notice_due {
+            notice_due = Instant::now() + NOTICE_INTERVAL;
+            say(&format!("Waiting: {}.", wait.reason))?;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn milestones(request: &Request, leader: &Node, expected: &[String]) -> Vec<String> {
+    let mut lines = vec![format!("{} leads the new cluster {}.", leader.seed.name, request.new.short())];
+    for member in &leader.report.members {
+        let name = &member.seed.name;
+        if member.is_voter && expected.contains(name) && *name != request.source.name {
+            lines.push(format!("{name} has joined."));
+        }
+    }
+    lines
+}
+
+/// Tries each node, so that one which cannot join does not keep the others out.
+async fn add(local: &LocalNode, leader: &Node, nodes: &[&Node]) -> Wait {
+    let members = &leader.report.members;
+    let mut reason = "nodes are joining".to_owned();
+    for node in nodes {
+        match local.caller.add(&leader.seed, members, &node.seed, node.report.node).await {
+            Ok(()) => break,
+            Err(error) => reason = format!("{} has not joined: {}", node.seed.name, error.reason),
+        }
+    }
+
+    // A learner is receiving the data, which takes about as long as the restore.
+    let is_learner = |node: &&Node| members.iter().any(|member| member.node == node.report.node);
+    Wait { reason, time_max: if nodes.iter().any(is_learner) { RESTORE_TIME_MAX } else { STEP_TIME_MAX } }
+}

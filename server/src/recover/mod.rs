@@ -1,0 +1,292 @@
+//! `vaylix recover`: survey, plan, question, progress, result.
+//!
+//! [`plan`] makes the decisions, and [`vaylix_consensus::recover`] describes what the nodes do.
+
+mod clean;
+mod collect;
+mod environment;
+mod follow;
+mod local;
+mod options;
+mod plan;
+pub(crate) mod restart;
+mod show;
+
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+use nix::unistd::{User, gethostname, getuid};
+use tokio::time::{Instant, sleep};
+use vaylix_archive::{Patience, shown_time};
+use vaylix_consensus::ClusterId;
+use vaylix_consensus::recover::{self, Query, Request};
+use vaylix_settings::timestamp::now_ms;
+
+use self::local::LocalNode;
+pub(crate) use self::options::Recover;
+use self::plan::{Decision, Intent, Plan, Refusal, Silence, Survey, missing_members};
+use crate::archive::{self, options::StoreOptions};
+use crate::error::{ServerError, refuse};
+use crate::offline::print;
+use crate::options::ParsedSettings;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the command waits for an election or a start that may be in progress.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long it waits for a node that loads or receives the data. The node goes on without the command.
+const RESTORE_TIME_MAX: Duration = Duration::from_secs(1800);
+/// The object store may be a victim of the same disaster.
+const ARCHIVE_PATIENCE: Patience = Patience::Limited(Duration::from_secs(15));
+
+pub(crate) fn run(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), ServerError> {
+    environment::adopt(arguments, parsed)?;
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(ServerError::Runtime)?;
+    let result = runtime.block_on(Box::pin(execute(arguments, parsed)));
+    // The lookup of a lost host's name may still hang.
+    runtime.shutdown_background();
+    result
+}
+
+async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), ServerError> {
+    let dir = arguments.data_dir.as_ref().unwrap_or(&parsed.options.data_dir);
+    let mut local = LocalNode::new(dir, parsed).await?;
+    if arguments.clean {
+        return clean::run(&local, arguments).await;
+    }
+
+    let intent = arguments.intent();
+    local.read_if_stopped(&parsed.options, intent.folder.as_deref()).await?;
+    let (survey, decision) = decide(&local, &intent).await?;
+    for node in &survey.nodes {
+        if let Some((_, cause)) = &node.report.failure {
+            say(&format!("An earlier recovery has failed on {}: {cause}.", node.seed.name))?;
+        }
+    }
+
+    match decision {
+        Decision::Healthy => {
+            say(&show::nodes(&survey, &intent, None))?;
+            say(
+                "The cluster has a leader, so there is nothing to recover. To go back in time, add --at TIME.",
+            )
+        }
+        Decision::Finish(request) => finish(&local, arguments, &survey, &request).await,
+        Decision::Recover(plan) => {
+            say(&show::headline(&survey, &plan))?;
+            say(&show::nodes(&survey, &intent, Some(&plan)))?;
+            if plan.may_lack_writes(&survey, &intent) {
+                compare_with_archive(&parsed.options.archive.store, &intent, &plan).await?;
+            }
+            say(&show::consequences(&survey, &intent, &plan))?;
+
+            if confirm(arguments)? { carry_out(&local, &intent, &plan).await } else { Ok(()) }
+        }
+    }
+}
+
+async fn survey(local: &LocalNode, intent: &Intent) -> Result<Survey, ServerError> {
+    collect::all(local, Query { inspects_files: true, folder: intent.folder.clone(), probe: None }).await
+}
+
+/// Surveys the nodes until no start or election is in progress.
+async fn decide(local: &LocalNode, intent: &Intent) -> Result<(Survey, Decision), ServerError> {
+    let begun = Instant::now();
+    let mut has_waited = false;
+    loop {
+        let survey = survey(local, intent).await?;
+        let decision = plan::decide(&survey, intent, now_ms());
+        let time_max = match &decision {
+            Err(Refusal::LocalSilent(silent))
+                if silent.silence == Silence::Listens && recover::is_in_progress(&local.dir)? =>
+            {
+                RESTORE_TIME_MAX
+            }
+            Err(refusal) if refusal.may_pass(&survey) => SETTLE_TIME_MAX,
+            Ok(Decision::Recover(plan)) if plan.may_elect => SETTLE_TIME_MAX,
+            _ => Duration::ZERO,
+        };
+
+        if begun.elapsed() >= time_max {
+            if decision.is_err() {
+                say(&show::nodes(&survey, intent, None))?;
+            }
+            return Ok((survey, decision?));
+        }
+        if !has_waited {
+            has_waited = true;
+            say("Waiting for a start or an election that may be in progress.")?;
+        }
+        sleep(POLL_INTERVAL * 3).await;
+    }
+}
+
+/// Refuses if a rebuild might lose less, unless the operator has chosen the source.
+async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan) -> Result<(), ServerError> {
+    let Some(location) = store.archive.clone() else { return Ok(()) };
+    let store = store.clone();
+    let cluster = plan.extent.cluster.unwrap_or(plan.old);
+    let read = tokio::task::spawn_blocking(move || -> Result<_, ServerError> {
+        let archive = archive::open(&location, &store, archive::keys(&store)?)?;
+        Ok(archive.with_patience(ARCHIVE_PATIENCE).last_write(cluster)?)
+    });
+
+    let source = &plan.source.name;
+    let problem = match read.await.map_err(|error| ServerError::Runtime(error.into()))? {
+        Ok(Some(last)) if last.index > plan.extent.last.index => format!(
+            "the archive has later writes than {source}, up to entry {} at {}",
+            last.index,
+            shown_time(last.time_ms)
+        ),
+        Ok(Some(_)) => return say("The archive has no later writes."),
+        Ok(None) => return say("The archive has nothing of this cluster."),
+        Err(error) => format!("the archive may have later writes, but cannot be read: {error}"),
+    };
+
+    if intent.from.is_some() {
+        return say(&format!("Warning: {problem}."));
+    }
+    refuse(format!(
+        "{problem}. To keep those writes, rebuild the cluster from the archive (docs/recovery.md). To recover \
+         without them, add --from {source}"
+    ))
+}
+
+/// Whether to go on. It is an error if the operator declines, or cannot be asked.
+fn confirm(arguments: &Recover) -> Result<bool, ServerError> {
+    if arguments.dry_run {
+        say("Dry run: nothing was changed.")?;
+        return Ok(false);
+    }
+    if arguments.yes {
+        return Ok(true);
+    }
+    if !io::stdin().is_terminal() {
+        return refuse(
+            "nothing was changed, because there is no terminal to ask for confirmation. Add --yes",
+        );
+    }
+
+    print("Continue? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(ServerError::Runtime)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(true),
+        _ => refuse("nothing was changed. To go on, run the command again and answer y"),
+    }
+}
+
+async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Result<(), ServerError> {
+    let (survey, decision) = decide(local, intent).await?;
+    let request = match decision {
+        Decision::Recover(plan) if confirmed.covers(&plan, intent) => request(&survey, intent, *plan)?,
+        Decision::Finish(other) if other.old == confirmed.old && intent.repeats(&other) => {
+            say(&format!("{} has just requested the same recovery.", other.operator))?;
+            return complete(local, &other, &missing_members(&survey, &other)).await;
+        }
+        Decision::Recover(_) => {
+            return refuse(
+                "nothing was changed, because the nodes no longer match the plan. Run the command again",
+            );
+        }
+        Decision::Healthy | Decision::Finish(_) => {
+            return refuse(
+                "nothing was changed, because the cluster has a leader now. Check `vaylixctl status`",
+            );
+        }
+    };
+
+    if let Some(stopped) = &local.stopped {
+        let undo = format!("{}:replaced/{}", request.source.name, request.old.short());
+        let file = local.store(stopped, request)?;
+        say(&format!("The server recovers at its next start. To cancel that, delete {}.", file.display()))?;
+        say(&format!("Its old files will be in {undo}, which --from can restore."))?;
+        return say(if local.is_standalone() {
+            "Start the server, check its log for the result, and restart your applications."
+        } else {
+            "Start this server, and no other node with old data. Then run this command again to add empty nodes."
+        });
+    }
+
+    let source = &request.source.name;
+    match local.caller.begin(&request).await {
+        Err(error) if error.code.is_some() => {
+            return refuse(format!("nothing was changed: {}. Run the command again", error.reason));
+        }
+        // The restart can close the connection before the response. The source's next report tells the outcome.
+        Ok(()) | Err(_) => say(&format!("Asked {source} to restart and restore its data."))?,
+    }
+    complete(local, &request, &missing_members(&survey, &request)).await
+}
+
+fn request(survey: &Survey, intent: &Intent, plan: Plan) -> Result<Request, ServerError> {
+    Ok(Request {
+        old: plan.old,
+        new: ClusterId::generate().map_err(ServerError::Randomness)?,
+        replaces: plan.replaces,
+        source: plan.source,
+        folder: intent.folder.clone(),
+        at_ms: intent.at_ms,
+        last_index: plan.extent.last.index,
+        participants: plan.participants,
+        members: plan.members,
+        revision: survey.nodes.iter().map(|node| node.report.revision).max().unwrap_or(0),
+        time_ms: now_ms(),
+        operator: operator(),
+    })
+}
+
+/// `USER@HOST`. A container may have no name for its user.
+fn operator() -> String {
+    let of_system = || User::from_uid(getuid()).ok().flatten().map(|user| user.name);
+    let user = std::env::var("SUDO_USER").ok().or_else(of_system).unwrap_or_else(|| getuid().to_string());
+    format!("{user}@{}", gethostname().unwrap_or_default().display())
+}
+
+/// Continues a request that an earlier run of the command has made.
+async fn finish(
+    local: &LocalNode,
+    arguments: &Recover,
+    survey: &Survey,
+    request: &Request,
+) -> Result<(), ServerError> {
+    let time = shown_time(request.time_ms);
+    let leader = survey.leader(Some(request.new));
+    say(&match leader {
+        Some(_) => {
+            format!("The cluster was recovered at {time}, and has a leader. Nothing is restored again.")
+        }
+        None => format!("This recovery is in progress: {} requested it at {time}.", request.operator),
+    })?;
+    say(&show::nodes(survey, &arguments.intent(), None))?;
+
+    let expected = missing_members(survey, request);
+    if !expected.is_empty() {
+        say(&format!("These nodes will be added: {}.", expected.join(", ")))?;
+    } else if let Some(leader) = leader {
+        return say(&show::result(survey, request, leader));
+    }
+    if confirm(arguments)? { complete(local, request, &expected).await } else { Ok(()) }
+}
+
+async fn complete(local: &LocalNode, request: &Request, expected: &[String]) -> Result<(), ServerError> {
+    follow::run(local, request, expected).await?;
+
+    // Lost nodes may have returned meanwhile, and lead the old cluster.
+    let (survey, _) = decide(local, &Intent::default()).await?;
+    match survey.leader(Some(request.new)) {
+        Some(leader) => say(&show::result(&survey, request, leader)),
+        None => refuse("the new cluster has lost its leader. Check `vaylixctl status`"),
+    }
+}
+
+fn say(text: &str) -> Result<(), ServerError> {
+    print(&format!("{text}\n"))
+}
+
+impl From<Refusal> for ServerError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Arguments(refusal.to_string())
+    }
+}

@@ -1,0 +1,135 @@
+//! The arguments of `vaylix recover`.
+
+use std::path::PathBuf;
+
+use vaylix_archive::{parse_cluster, shown_time};
+use vaylix_settings::{clean, timestamp};
+
+use super::plan::Intent;
+use crate::value_parser::{path, time};
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+    Run the command on any node, with the settings of its server. It reads /etc/vaylix/vaylix.toml unless a\n\
+    settings file or a data directory is given. Other server options go before `recover`.\n\
+    Leave the nodes of a cluster running, but stop a standalone server. The command is safe to repeat.\n\n\
+    Examples:\n  \
+      # Recover from quorum loss\n  \
+      vaylix recover --lost db-1,db-2\n  \
+      # Go back to a point in time\n  \
+      vaylix recover --at 2026-01-31T08:00:00Z\n  \
+      # Undo that recovery\n  \
+      vaylix recover --from db-3:replaced/cec2919e")]
+pub(crate) struct Recover {
+    /// Members that do not answer, separated by commas. Make sure that they stay stopped.
+    #[arg(long, value_name = "NAMES")]
+    lost: Vec<String>,
+
+    /// Restore the state at this time, such as 2026-01-31T08:00:00Z, and discard all later writes.
+    #[arg(long, value_name = "TIME", value_parser = absolute_time)]
+    at: Option<u64>,
+
+    /// Restore the data of this node, even if another node or the archive has later writes. Append
+    /// :replaced/ID or :damaged to restore the old files in that folder.
+    #[arg(long, value_name = "NODE", value_parser = source)]
+    from: Option<Source>,
+
+    /// Delete the old files of earlier recoveries on all members.
+    #[arg(long, conflicts_with_all = ["lost", "at", "from"])]
+    pub(super) clean: bool,
+
+    /// Show the plan, and change nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+
+    /// Do not ask for confirmation. Required without a terminal.
+    #[arg(long, short = 'y')]
+    pub(super) yes: bool,
+
+    /// Settings file of the server. The variables in credentials.env beside it are read too.
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub(super) config: Option<PathBuf>,
+
+    /// Data directory of the server [default: that of its settings].
+    #[arg(long, value_parser = path())]
+    pub(super) data_dir: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Source {
+    node: String,
+    folder: Option<String>,
+}
+
+impl Recover {
+    pub(super) fn intent(&self) -> Intent {
+        Intent {
+            at_ms: self.at,
+            from: self.from.as_ref().map(|source| source.node.clone()),
+            folder: self.from.as_ref().and_then(|source| source.folder.clone()),
+            lost: self
+                .lost
+                .iter()
+                .flat_map(|names| vaylix_settings::list(names))
+                .map(str::to_owned)
+                .collect(),
+        }
+    }
+}
+
+/// A relative time would mean another time in each run, so a repeated command would restore again.
+fn absolute_time(text: &str) -> Result<u64, String> {
+    let ms = time(text)
+        .map_err(|_| "expected a time such as 2026-01-31T08:00:00Z (UTC, unless it has an offset)")?;
+    if text.parse() == Ok(ms) || timestamp::parse_time(text, 0) == Ok(ms) {
+        return Ok(ms);
+    }
+    Err(format!("give an absolute time, so that the command can be repeated: --at {}", shown_time(ms)))
+}
+
+fn source(text: &str) -> Result<Source, &'static str> {
+    let text = clean(text).trim_end_matches('/');
+    // The name of a node may contain a colon.
+    let (node, folder) = if let Some((node, name)) = text.split_once(":replaced/") {
+        let name = parse_cluster(name).map_or_else(|_| name.to_owned(), |cluster| cluster.short());
+        (node, Some(format!("replaced/{name}")))
+    } else if let Some(node) = text.strip_suffix(":damaged") {
+        (node, Some("damaged".to_owned()))
+    } else {
+        (text, None)
+    };
+
+    if node.is_empty() || node.starts_with("replaced/") {
+        return Err("expected NODE, NODE:replaced/ID or NODE:damaged");
+    }
+    Ok(Source { node: node.to_owned(), folder })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_absolute_times_are_accepted() {
+        for text in ["1970-01-01T00:01:00Z", "1970-01-01 01:01+01", "60000"] {
+            assert_eq!(absolute_time(text), Ok(60_000), "{text}");
+        }
+        for text in ["15m", "1h ago", "0s"] {
+            assert!(absolute_time(text).unwrap_err().contains("--at 20"), "{text}");
+        }
+        assert!(absolute_time("noon").unwrap_err().starts_with("expected"));
+    }
+
+    #[test]
+    fn a_source_is_a_node_or_one_of_its_folders() {
+        for (text, node, folder) in [
+            ("a:1", "a:1", None),
+            ("n1:damaged/", "n1", Some("damaged")),
+            ("n1:replaced/cec2919e.2", "n1", Some("replaced/cec2919e.2")),
+            ("n1:replaced/cec2919e000000000000000000000000", "n1", Some("replaced/cec2919e")),
+        ] {
+            assert_eq!(source(text), Ok(Source { node: node.into(), folder: folder.map(Into::into) }));
+        }
+        source("replaced/cec2919e").unwrap_err();
+    }
+}

@@ -1,0 +1,112 @@
+//! The decisions after a request has been made: what to wait for, which node to add, and when to clean up.
+
+use vaylix_consensus::recover::Request;
+
+use super::{Node, Refusal, Silence, Survey};
+
+/// How far a request has come.
+#[derive(Debug)]
+pub(crate) enum Progress<'a> {
+    /// The source reserves the other nodes, restarts or restores.
+    Restoring,
+    /// The source does not run, or is between two starts.
+    SourceDown,
+    /// The source has given up, for this reason.
+    Failed(&'a str),
+    /// The new cluster exists, but has no leader.
+    NoLeader,
+    /// These nodes have no vote in the new cluster yet.
+    Add {
+        leader: &'a Node,
+        nodes: Vec<&'a Node>,
+    },
+    /// This node has yet to set its files aside, to restart, or to become ready.
+    Awaiting(&'a str),
+    Done,
+}
+
+/// `expected` names the nodes that must be voters in the end. Other nodes may stay away.
+pub(crate) fn progress<'a>(survey: &'a Survey, request: &Request, expected: &'a [String]) -> Progress<'a> {
+    let new = Some(request.new);
+    if survey.nodes_of(new).next().is_none() {
+        return progress_of_source(survey, request);
+    }
+    let Some(leader) = survey.leader(new) else { return Progress::NoLeader };
+
+    let mut nodes = Vec::new();
+    let mut awaited = None;
+    for name in expected {
+        let may_join = |node: &&Node| node.report.cluster.is_none() || node.report.cluster == new;
+        match survey.named(name).filter(may_join) {
+            Some(node) if !is_voter(leader, node) => nodes.push(node),
+            Some(node) if node.report.is_ready => {}
+            _ => awaited = Some(name),
+        }
+    }
+
+    if !nodes.is_empty() {
+        return Progress::Add { leader, nodes };
+    }
+    awaited.map_or(Progress::Done, |name| Progress::Awaiting(name))
+}
+
+fn progress_of_source<'a>(survey: &'a Survey, request: &Request) -> Progress<'a> {
+    let Some(source) = survey.named(&request.source.name) else {
+        return match survey.silent_at(&request.source.address) {
+            Some(silent) if silent.silence == Silence::Listens => Progress::Restoring,
+            _ => Progress::SourceDown,
+        };
+    };
+
+    match (&source.report.pending, &source.report.failure) {
+        (Some(pending), _) if pending.new == request.new => Progress::Restoring,
+        (_, Some((failed, cause))) if *failed == request.new => Progress::Failed(cause),
+        _ => Progress::Failed("it has given up the request, or has restarted without it; see its log"),
+    }
+}
+
+fn is_voter(leader: &Node, node: &Node) -> bool {
+    leader.report.members.iter().any(|member| member.node == node.report.node && member.is_voter)
+}
+
+/// The running nodes that the cluster of this request should have, and that have no vote in it yet.
+pub(crate) fn missing_members(survey: &Survey, request: &Request) -> Vec<String> {
+    let leader = survey.leader(Some(request.new));
+    let is_missing = |node: &Node| match node.report.cluster {
+        None => true,
+        Some(cluster) if cluster != request.new => {
+            request.participants.iter().any(|participant| participant.node == node.report.node)
+        }
+        // A node that the operator has removed since stays out.
+        Some(_) => leader.is_some_and(|leader| {
+            leader.report.members.iter().any(|member| member.node == node.report.node && !member.is_voter)
+        }),
+    };
+    // A participant may be between its two starts.
+    let is_restarting = |name: &str| {
+        let is_member = |leader: &Node| leader.report.members.iter().any(|member| member.seed.name == name);
+        let participant = request.participants.iter().find(|participant| participant.seed.name == name);
+        let silent = participant.and_then(|participant| survey.silent_at(&participant.seed.address));
+        !leader.is_some_and(is_member) && silent.is_some_and(|silent| silent.silence == Silence::Listens)
+    };
+
+    let invited = request.invited(leader.map_or(&[], |leader| &leader.report.members));
+    let names = invited.iter().map(|seed| seed.name.clone());
+    names.filter(|name| survey.named(name).map_or_else(|| is_restarting(name), is_missing)).collect()
+}
+
+/// The leader, if the old files may be deleted: every voter of its cluster is ready.
+pub(crate) fn check_clean(survey: &Survey) -> Result<&Node, Refusal> {
+    let cluster = survey.check()?;
+    if let Some(pending) = survey.nodes.iter().find_map(|node| node.report.pending.as_ref()) {
+        return Err(Refusal::OtherRequest(Box::new(pending.clone())));
+    }
+    let leader = survey.leader(cluster).ok_or(Refusal::CleanWithoutLeader)?;
+
+    for voter in leader.report.members.iter().filter(|member| member.is_voter) {
+        if !survey.nodes.iter().any(|node| node.report.node == voter.node && node.report.is_ready) {
+            return Err(Refusal::CleanUnready(voter.seed.name.clone()));
+        }
+    }
+    Ok(leader)
+}

@@ -1,0 +1,176 @@
+//! Why the command changes nothing. Each message names the next step.
+
+use vaylix_archive::shown_time;
+use vaylix_consensus::ClusterId;
+use vaylix_consensus::recover::Request;
+
+use super::{Silence, Silent, Survey};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    // The command's own node.
+    #[error(
+        "the data directory is in use, but {} does not answer at {}: {}. Wait until the server has started, and \
+         give this command the server's settings. If the node's address has changed, stop the server first",
+        .0.seed.name, .0.seed.address, .0.reason
+    )]
+    LocalSilent(Silent),
+    #[error(
+        "this data directory is not that of the server which the cluster knows as {0}. Run the command on a \
+         member that has data, and add a host with a new name or address with `vaylixctl member add`. If the \
+         only survivor has a new address, stop its server first. To rehearse on a copy, \
+         cut the copy off from the cluster's network"
+    )]
+    Copy(String),
+    #[error(
+        "this node is stopped, and its cluster has the leader {0}. Start this node, or run the command on {0}. \
+         To rehearse on a copy, cut the copy off from the cluster's network"
+    )]
+    StoppedBesideLeader(String),
+    #[error(
+        "this node is stopped, so it cannot recover from {0}, which has the data to restore. Start this node, \
+         or run the command on {0}"
+    )]
+    StoppedIsNotSource(String),
+    #[error(
+        "the cluster of this node has already been replaced. Move the data directory aside, start the node, and \
+         run `vaylix recover` to add it"
+    )]
+    Replaced,
+
+    // The other nodes.
+    #[error(
+        "{name} is running, but the connection was rejected: {reason}. Give this command the server's cluster \
+         secret and TLS settings. If {name} has the wrong ones, correct them or stop it"
+    )]
+    Rejected { name: String, reason: String },
+    #[error("two servers answer as {0}. Stop the one that is a copy")]
+    SameName(String),
+    #[error("the nodes belong to unrelated clusters: {}. Stop those of the wrong cluster", clusters(.0))]
+    Unrelated(Vec<(String, ClusterId)>),
+    #[error(
+        "{0} still leads the cluster that was replaced, so there are two clusters. Stop the nodes of the one that \
+         you do not want"
+    )]
+    OldClusterLeads(String),
+    #[error("{0} runs release 0.16 or earlier. Upgrade and restart it, which needs no quorum")]
+    EarlierRelease(String),
+    #[error(
+        "no answer from {}. If you can, bring the nodes back with their data: that loses nothing. Otherwise make \
+         sure that they stay stopped, and add --lost {}",
+        .0.join(", "), .0.join(",")
+    )]
+    Silent(Vec<String>),
+    #[error("--lost: there is no member {name:?}. Choose from: {}", .known.join(", "))]
+    UnknownLost { name: String, known: Vec<String> },
+    #[error(
+        "{name} cannot replace its files, because {obstacle}. Correct that, or follow the manual steps in \
+         docs/reference/recovery.md"
+    )]
+    Obstacle { name: String, obstacle: String },
+
+    // False alarms.
+    #[error(
+        "{0} knows of a leader that this command cannot confirm. Run the command on that leader, or again in a \
+         moment"
+    )]
+    LeaderUnconfirmed(String),
+    #[error(
+        "a quorum of nodes has its data, but elects no leader. Check their logs, their disks and the network \
+         between them. To recover anyway, add --from NODE"
+    )]
+    QuorumHasData,
+    #[error(
+        "a quorum has its data, so start this server instead. To go back in time, add --at TIME. If the \
+         directory is a copy or the server cannot start, add --from NODE"
+    )]
+    StartSuffices,
+
+    // The data.
+    #[error(
+        "no node that answers has data. Run the command on a node that has, which need not be in \
+         --cluster-peers, or rebuild the cluster from its archive (docs/recovery.md){}",
+        offer(.0)
+    )]
+    NoData(Vec<String>),
+    #[error("--from: no node {name:?} of this cluster answers. Choose from: {}", .known.join(", "))]
+    UnknownSource { name: String, known: Vec<String> },
+    #[error("{name} has no such data. Choose another node with --from{}", offer(.folders))]
+    SourceIsEmpty { name: String, folders: Vec<String> },
+    #[error(
+        "{name} cannot read all of its data: {damage}. Rebuild the cluster from its archive, or add --from NODE \
+         to recover what that node can read"
+    )]
+    Damaged { name: String, damage: String },
+    #[error("{} is in the future: it is now {}. Check the time zone", shown_time(*.at_ms), shown_time(*.now_ms))]
+    FutureTime { at_ms: u64, now_ms: u64 },
+    #[error(
+        "that time is not retained: the earliest is {}. Choose a later time, or rebuild the cluster from its \
+         archive (docs/recovery.md)",
+        .0.map_or_else(|| "unknown".to_owned(), shown_time)
+    )]
+    NotRetained(Option<u64>),
+
+    // Earlier requests.
+    #[error(
+        "another recovery is in progress, which {} has requested. To finish it, start {} if it is stopped, and \
+         run `vaylix recover {}` on a running node. If that node is lost, restart the others",
+        .0.operator, .0.source.name, arguments(.0)
+    )]
+    OtherRequest(Box<Request>),
+    #[error(
+        "this recovery was already done at {}, and a repetition would discard all writes since. Start the \
+         servers. If the quorum is lost again, run the command without --at and --from",
+        shown_time(*.0)
+    )]
+    AlreadyDone(u64),
+    #[error(
+        "that time is before the recovery at {}. Only the old files and the archive have earlier times{}",
+        shown_time(*.began_ms), offer(.folders)
+    )]
+    BeforeRecovery { began_ms: u64, folders: Vec<String> },
+    #[error("the cluster has no leader, so it may need its old files. Start its nodes, or recover it first")]
+    CleanWithoutLeader,
+    #[error("{0} is not ready, so the cluster may need its old files. Bring that node back, or remove it")]
+    CleanUnready(String),
+}
+
+impl Refusal {
+    /// Whether an election or a start that is in progress would explain it.
+    pub(crate) fn may_pass(&self, survey: &Survey) -> bool {
+        match self {
+            Self::LocalSilent(_)
+            | Self::LeaderUnconfirmed(_)
+            | Self::QuorumHasData
+            | Self::OldClusterLeads(_) => true,
+            Self::NoData(_) | Self::Silent(_) => {
+                survey.silent.iter().any(|node| node.silence == Silence::Listens)
+            }
+            _ => false,
+        }
+    }
+}
+
+fn clusters(nodes: &[(String, ClusterId)]) -> String {
+    let nodes = nodes.iter().map(|(name, cluster)| format!("{name} to {}", cluster.short()));
+    nodes.collect::<Vec<_>>().join(", ")
+}
+
+fn offer(folders: &[String]) -> String {
+    if folders.is_empty() {
+        return String::new();
+    }
+    format!(". To use old files, add --from with one of: {}", folders.join(", "))
+}
+
+/// The arguments that repeat a request.
+fn arguments(request: &Request) -> String {
+    let mut arguments = format!("--from {}", request.source.name);
+    if let Some(folder) = &request.folder {
+        arguments += &format!(":{folder}");
+    }
+    if let Some(at_ms) = request.at_ms {
+        arguments += &format!(" --at {}", shown_time(at_ms));
+    }
+    arguments
+}

@@ -1,0 +1,187 @@
+//! What all nodes have reported, and whether that describes one deployment.
+
+use vaylix_consensus::recover::{Report, Request};
+use vaylix_consensus::{ClusterId, Seed};
+
+use super::Refusal;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Survey {
+    /// The node whose settings and data directory the command has.
+    pub(crate) own: Seed,
+    /// Whether that node is stopped, so that its report comes from its files.
+    pub(crate) is_stopped: bool,
+    /// The nodes that have answered, by name. Each appears once, even if it has several addresses.
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) silent: Vec<Silent>,
+    /// The addresses at which the local server has answered.
+    pub(crate) local_addresses: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    pub(crate) seed: Seed,
+    pub(crate) report: Report,
+}
+
+/// An address that gave no report.
+#[derive(Clone, Debug)]
+pub(crate) struct Silent {
+    pub(crate) seed: Seed,
+    pub(crate) silence: Silence,
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Silence {
+    /// Nothing accepts connections.
+    Down,
+    /// The port is open, as during a start.
+    Listens,
+    /// A server runs, but has another secret or certificate, for example.
+    Rejects,
+}
+
+impl Node {
+    pub(crate) fn name(&self) -> String {
+        self.seed.name.clone()
+    }
+
+    /// The nodes that this one knows of, with the addresses that its cluster has for them.
+    pub(crate) fn known_nodes(&self) -> Vec<&Seed> {
+        let report = &self.report;
+        let mut known: Vec<_> = report.members.iter().map(|member| &member.seed).collect();
+
+        // Older records count only for other names, because a member may have moved since.
+        let requested =
+            report.pending.iter().chain(&report.recovered_by).flat_map(|request| &request.members);
+        let of_folder = report.extent.iter().flat_map(|extent| &extent.members).map(|member| &member.seed);
+        for seed in requested.chain(of_folder) {
+            if known.iter().all(|other| other.name != seed.name) {
+                known.push(seed);
+            }
+        }
+        known.retain(|seed| !seed.address.is_empty());
+        known
+    }
+}
+
+impl Survey {
+    /// Checks that the command may act on these nodes. Returns their current cluster; `None` if all are empty.
+    pub(crate) fn check(&self) -> Result<Option<ClusterId>, Refusal> {
+        let local = self.local()?;
+        if let Some([one, _]) = self.nodes.array_windows().find(|[one, next]| one.seed.name == next.seed.name)
+        {
+            return Err(if one.seed.name == local.seed.name {
+                Refusal::Copy(one.name())
+            } else {
+                Refusal::SameName(one.name())
+            });
+        }
+
+        let cluster = self.current_cluster()?;
+        let is_old = |node: &Node| node.report.cluster.is_some() && node.report.cluster != cluster;
+        if let Some(leader) = self.nodes.iter().find(|node| is_old(node) && node.report.leads) {
+            return Err(Refusal::OldClusterLeads(leader.name()));
+        }
+
+        if !self.is_stopped {
+            self.check_not_a_copy(local, cluster)?;
+        } else if is_old(local) {
+            return Err(Refusal::Replaced);
+        }
+        Ok(cluster)
+    }
+
+    fn local(&self) -> Result<&Node, Refusal> {
+        if let Some(local) = self.nodes.iter().find(|node| node.report.is_local) {
+            return Ok(local);
+        }
+
+        let name = self.own.name.clone();
+        Err(match self.silent_at(&self.own.address) {
+            Some(Silent { silence: Silence::Rejects, reason, .. }) => {
+                Refusal::Rejected { name, reason: reason.clone() }
+            }
+            Some(silent) => Refusal::LocalSilent(silent.clone()),
+            None if self.named(&name).is_some_and(|node| node.report.is_earlier_release) => {
+                Refusal::EarlierRelease(name)
+            }
+            None => Refusal::Copy(name),
+        })
+    }
+
+    /// The one cluster that no other has replaced.
+    fn current_cluster(&self) -> Result<Option<ClusterId>, Refusal> {
+        let recoveries = || self.nodes.iter().filter_map(|node| node.report.recovered_by.as_ref());
+        let mut current = Vec::new();
+        for node in &self.nodes {
+            if let Some(cluster) = node.report.cluster
+                && !recoveries().any(|request| request.replaces.contains(&cluster))
+            {
+                current.push((node.name(), cluster));
+            }
+        }
+
+        let first = current.first().map(|(_, cluster)| *cluster);
+        if current.iter().any(|(_, cluster)| Some(*cluster) != first) {
+            return Err(Refusal::Unrelated(current));
+        }
+        Ok(first)
+    }
+
+    /// A rehearsal can have the name, the id, the seeds and the secret of a member, but not its address.
+    fn check_not_a_copy(&self, local: &Node, cluster: Option<ClusterId>) -> Result<(), Refusal> {
+        // A copy may have changed its own records, so those of another node take precedence.
+        let others = self.nodes_of(cluster).filter(|node| !node.report.is_local);
+        let authority = others.filter(|node| !node.report.members.is_empty()).max_by_key(|node| rank(node));
+        let with_folder = || self.nodes.iter().find(|node| node.report.extent.is_some());
+        let Some(authority) = authority.or(self.newest(cluster)).or_else(with_folder) else { return Ok(()) };
+
+        let is_local =
+            |seed: &&Seed| seed.name == local.seed.name && self.local_addresses.contains(&seed.address);
+        if authority.known_nodes().iter().any(is_local) { Ok(()) } else { Err(Refusal::Copy(local.name())) }
+    }
+
+    pub(crate) fn nodes_of(&self, cluster: Option<ClusterId>) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(move |node| cluster.is_some() && node.report.cluster == cluster)
+    }
+
+    pub(crate) fn leader(&self, cluster: Option<ClusterId>) -> Option<&Node> {
+        self.nodes_of(cluster).find(|node| node.report.leads)
+    }
+
+    /// The node that knows most: the leader, or else the one with the greatest log.
+    pub(crate) fn newest(&self, cluster: Option<ClusterId>) -> Option<&Node> {
+        self.nodes_of(cluster).filter(|node| node.report.log_end.is_some()).max_by_key(|node| rank(node))
+    }
+
+    pub(crate) fn last_recovery(&self, cluster: Option<ClusterId>) -> Option<&Request> {
+        self.nodes_of(cluster).find_map(|node| node.report.recovered_by.as_ref())
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.seed.name == name)
+    }
+
+    pub(crate) fn has_id(&self, id: u64) -> bool {
+        self.nodes.iter().any(|node| node.report.node == id)
+    }
+
+    pub(crate) fn silent_at(&self, address: &str) -> Option<&Silent> {
+        self.silent.iter().find(|silent| silent.seed.address == address)
+    }
+
+    /// The folders of old files, as `--from` takes them.
+    pub(crate) fn folders(&self) -> Vec<String> {
+        let mut folders = Vec::new();
+        for node in &self.nodes {
+            folders.extend(node.report.kept.iter().map(|kept| format!("{}:{}", node.seed.name, kept.path)));
+        }
+        folders
+    }
+}
+
+fn rank(node: &Node) -> impl Ord + use<> {
+    (node.report.leads, node.report.log_end)
+}

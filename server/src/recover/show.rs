@@ -1,0 +1,172 @@
+//! The text that the operator reads.
+
+use std::collections::BTreeMap;
+
+use vaylix_archive::shown_time;
+use vaylix_consensus::recover::{Extent, Request};
+
+use super::plan::{Intent, Node, Plan, Silence, Survey};
+
+/// The nodes, and what the plan does with each of them.
+pub(super) fn nodes(survey: &Survey, intent: &Intent, plan: Option<&Plan>) -> String {
+    let mut rows = BTreeMap::new();
+    for silent in &survey.silent {
+        let name = &silent.seed.name;
+        let is_excluded = plan.is_some_and(|plan| plan.excluded.contains(name));
+        let state = match silent.silence {
+            Silence::Down => "no answer",
+            Silence::Listens => "no answer, port open",
+            Silence::Rejects => "rejects the connection",
+        };
+        rows.insert(
+            name,
+            [name.as_str(), state, "-", if is_excluded { "exclude" } else { "-" }].map(str::to_owned),
+        );
+    }
+    for node in &survey.nodes {
+        let last_entry = node.report.extent.as_ref().map_or_else(|| "-".to_owned(), last_entry);
+        let action = plan.map_or("-", |plan| action(survey, plan, node));
+        rows.insert(&node.seed.name, [node.name(), state(survey, node).into(), last_entry, action.into()]);
+    }
+
+    let last_entry = if intent.folder.is_some() { "LAST ENTRY IN THE FOLDER" } else { "LAST ENTRY" };
+    let header = ["NODE", "STATE", last_entry, "PLAN"].map(str::to_owned);
+    let column_count = if plan.is_some() { 4 } else { 3 };
+    table([header].into_iter().chain(rows.into_values()).map(|row| row[..column_count].to_vec()).collect())
+}
+
+fn state(survey: &Survey, node: &Node) -> &'static str {
+    let report = &node.report;
+    if survey.is_stopped && report.is_local {
+        "stopped"
+    } else if report.pending.is_some() {
+        "recovering"
+    } else if report.leads {
+        "leader"
+    } else if report.cluster.is_some() {
+        "has data"
+    } else {
+        "empty"
+    }
+}
+
+fn action(survey: &Survey, plan: &Plan, node: &Node) -> &'static str {
+    if node.seed.name == plan.source.name {
+        "recover from this node"
+    } else if plan.participants.iter().any(|participant| participant.seed == node.seed) {
+        "set its data aside, add"
+    } else if node.report.cluster.is_some() {
+        "stop, keeping its data"
+    } else if !plan.members.contains(&node.seed) {
+        "not a member"
+    } else if survey.is_stopped {
+        "add later"
+    } else {
+        "add"
+    }
+}
+
+fn last_entry(extent: &Extent) -> String {
+    let time = extent.newest_ms.map(|ms| format!(", {}", shown_time(ms))).unwrap_or_default();
+    format!("{} (term {}){time}", extent.last.index, extent.last.term)
+}
+
+pub(super) fn table(rows: Vec<Vec<String>>) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let line = |row: &Vec<String>| {
+        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}  ", width(column)));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
+    let cluster = plan.old.short();
+    match survey.leader(Some(plan.old)) {
+        Some(leader) => format!("Cluster {cluster} is running, with the leader {}.", leader.seed.name),
+        None if survey.is_stopped => format!("This server of cluster {cluster} is stopped."),
+        None => format!("Cluster {cluster} has no quorum."),
+    }
+}
+
+/// What the operator must know before confirming the plan.
+pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan) -> String {
+    let mut lines = Vec::new();
+    let reaches_time = plan.reaches_time(intent);
+    for Node { seed, report } in &survey.nodes {
+        let name = &seed.name;
+        if let Some(damage) = &report.damage {
+            lines.push(format!("Warning: {name} cannot read all of its data: {damage}."));
+        }
+        let is_newer = report.extent.as_ref().is_some_and(|extent| extent.last > plan.extent.last);
+        if is_newer && intent.from.is_some() && !reaches_time {
+            lines.push(format!("Warning: {name} has later entries than {}.", plan.source.name));
+        }
+        if !intent.goes_back() && report.kept.iter().any(|kept| kept.is_damaged()) {
+            lines.push(format!(
+                "{name} has set damaged files aside. To see them: --from {name}:damaged --dry-run"
+            ));
+        }
+    }
+    for silent in survey.silent.iter().filter(|silent| silent.silence == Silence::Listens) {
+        if plan.excluded.contains(&silent.seed.name) {
+            lines.push(format!("Warning: the port of {} is open, so it may be starting.", silent.seed.name));
+        }
+    }
+
+    let restored_ms = if reaches_time { intent.at_ms } else { plan.extent.newest_ms };
+    let time = restored_ms.map(|ms| format!(" as of {}", shown_time(ms))).unwrap_or_default();
+    let folder = intent.folder.as_ref().map(|folder| format!(":{folder}")).unwrap_or_default();
+    lines.push(format!("The new cluster gets the data of {}{folder}{time}.", plan.source.name));
+    lines.push("Later writes and revocations are lost. Clients lose their locks.".to_owned());
+    if !plan.excluded.is_empty() {
+        lines.push(format!(
+            "Make sure that the excluded nodes serve no clients: {}.",
+            plan.excluded.join(", ")
+        ));
+    }
+    lines.join("\n")
+}
+
+/// The condition of a recovered cluster, and what is left to do.
+pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> String {
+    let members = &leader.report.members;
+    let voters: Vec<_> = members.iter().filter(|member| member.is_voter).collect();
+    let present_count = voters.iter().filter(|voter| survey.has_id(voter.node)).count();
+    let may_fail = present_count.saturating_sub(voters.len() / 2 + 1);
+    let mut lines = vec![format!("Voters: {} ({may_fail} may fail).", voters.len())];
+
+    for seed in request.absent_members(members) {
+        let name = &seed.name;
+        lines.push(match survey.named(name) {
+            Some(node) if node.report.cluster == Some(request.new) => continue,
+            Some(_) => format!("{name} is running, but has not joined. If it has old data, stop it now."),
+            None => format!("Start {name} with an empty data directory, and run this command again."),
+        });
+    }
+    if request.invited(members).is_empty() {
+        let source = &request.source.name;
+        lines.push(format!("The address of {source} has changed, so add nodes with `vaylixctl member add`."));
+    }
+    for node in survey.nodes.iter().filter(|node| node.report.cluster.is_none()) {
+        if !request.members.contains(&node.seed) {
+            let seed = &node.seed;
+            lines.push(format!("To add {0}, run `vaylixctl member add {0} {1}`.", seed.name, seed.address));
+        }
+    }
+    if voters.len() * 2 <= request.members.len() {
+        lines.push(
+            "Restart your applications, unless most of the nodes in their URLs have joined.".to_owned(),
+        );
+    }
+
+    let folder = format!("{}:replaced/{}", request.source.name, request.old.short());
+    if survey.folders().contains(&folder) {
+        lines.push(format!("The old files are in {folder}. `vaylix recover --clean` deletes them."));
+        if request.goes_back() {
+            lines
+                .push(format!("To undo this recovery, or with another --at: vaylix recover --from {folder}"));
+        }
+    }
+    lines.join("\n")
+}
