@@ -95,7 +95,7 @@ impl Entry {
         let head = Head { modified, age, version, key_len: key_len | flags };
         let key_at = optional.len() * OPTIONAL_BYTES;
         let value_at = key_at + key.len();
-        let mut entry = ThinArc::from_header_and_iter(head, (0..value_at + value.len()).map(|_| 0));
+        let mut entry = ThinArc::from_header_and_iter(head, std::iter::repeat_n(0, value_at + value.len()));
         entry.with_arc_mut(|entry| {
             let bytes = Arc::get_mut(entry).expect("a new entry is not shared").slice_mut();
             bytes[..key_at].copy_from_slice(optional.as_flattened());
