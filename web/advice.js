@@ -32,14 +32,17 @@ export function sentence({ code, title, detail }) {
   return `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
 }
 
+/** It is conditional, because one node cannot tell quorum loss from a partition or an election. */
+export const QUORUM_LOSS_ADVICE =
+  "If the cluster has lost its quorum, first bring the missing nodes back with their data. If they are lost for good, run “vaylix recover” on a remaining node; it can lose recent writes.";
+
 const BY_CODE = {
   "ENG-012": "Nothing was changed. Check the folder and the time.",
   "ENG-002": "Check the node's disk, which may be full or failing. Nothing was changed.",
   "ENG-004": "The file is not a Vaylix backup, or it has been modified. Nothing was changed.",
   "SRV-004":
     "Check the node's disk and logs. Administrative requests are blocked while the audit log cannot be written.",
-  "SRV-005":
-    "The node is starting or stopping, or has no leader. Try again in a moment, or use another node.",
+  "SRV-005": `The node is starting or stopping, or has no leader. Try again in a moment, or use another node. ${QUORUM_LOSS_ADVICE}`,
   "SRV-007":
     "Log in again. Sessions expire after a node restart, a period of inactivity or a password change.",
   "SRV-008":

@@ -1,5 +1,6 @@
 // What stands around every page: the top bar, the navigation, and notices about the node.
 
+import { QUORUM_LOSS_ADVICE } from "./advice.js";
 import { staleReads } from "./api.js";
 import { announce, fill, h, setText } from "./dom.js";
 import { visible } from "./format.js";
@@ -139,10 +140,12 @@ function notices(page) {
       ? `${silentText(status)} Check these nodes and the network.`
       : "This node cannot reach a quorum.";
     const reason = status.reason === "awaiting_leader" ? "" : `: ${reasonText(status.reason)}`;
+    // A removed node has no leader even if its former cluster is healthy.
+    const advice = status.clustered && status.reason !== "removed" ? ` ${QUORUM_LOSS_ADVICE}` : "";
     found.push([
       "bad",
       "no-quorum",
-      `No leader${reason}. ${silent} Writes are unavailable until quorum is restored. Acknowledged writes are not lost.`,
+      `No leader${reason}. ${silent} Writes are unavailable until quorum is restored.${advice}`,
     ]);
   } else if (!status.ready) {
     found.push(["bad", "not-ready", `${withheld(status)}: ${reasonText(status.reason)}.`]);

@@ -30,6 +30,9 @@ fn main() -> ExitCode {
                 // If standard error is gone too, the error cannot be reported.
                 drop(output::print_status(&format!("vaylixctl: {error}")));
             }
+            if let Some(hint) = commands::hint(&options.command, &error) {
+                drop(output::print_status(hint));
+            }
             ExitCode::from(error.exit_status())
         }
     }

@@ -34,6 +34,14 @@ const CHANGE_RETRY_EVERY: Duration = Duration::from_millis(250);
 /// How the leader's refusal ends when a new member has not caught up in time.
 const STILL_BEHIND: &str = "entries behind; retry later";
 
+/// The reasons for not being ready that a node without a quorum reports.
+const LEADERLESS_REASONS: [&str; 3] = ["awaiting_leader", "election_in_progress", "replication_stale"];
+
+/// It is conditional, because one node cannot tell quorum loss from a partition or an election.
+pub(super) const QUORUM_LOSS_HINT: &str = "\
+hint: if the cluster has lost its quorum, first bring the missing nodes back with their data.
+hint: if they are lost for good, run `vaylix recover` on a remaining node; it can lose recent writes.";
+
 /// Headings and widths of `status --watch`.
 const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY", "VOTERS", "REASON"];
 const WATCH_WIDTHS: [usize; 8] = [20, 8, 9, 6, 8, 5, 6, 0];
@@ -44,7 +52,12 @@ pub(super) async fn status(mut session: Session) -> Result<(), Error> {
     let header = answer.header.clone().unwrap_or_default();
     let status = answer.status.clone().unwrap_or_default();
     let text = format!("{}\n\n{}", details(&header, &status), members_table(&status.members));
-    session.ui.show(&answer, &text)
+    session.ui.show(&answer, &text)?;
+
+    if session.ui.is_table() && status.clustered && LEADERLESS_REASONS.contains(&status.reason.as_str()) {
+        print_status(QUORUM_LOSS_HINT)?;
+    }
+    Ok(())
 }
 
 pub(super) async fn get_status(client: &mut Client) -> Result<GetStatusResponse, Error> {

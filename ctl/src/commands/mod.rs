@@ -129,6 +129,14 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
     outcome
 }
 
+/// The advice to print after the error of a command.
+pub(crate) fn hint(command: &Command, error: &Error) -> Option<&'static str> {
+    // Without a quorum, an empty node or one that has crashed cannot load its users, so it reports no status.
+    let lacks_status =
+        matches!(command, Command::Status { watch: false }) && error.is(Code::EngineWorkerClosed);
+    lacks_status.then_some(cluster::QUORUM_LOSS_HINT)
+}
+
 /// Finds the cluster and the login that the options name. It may ask for a password.
 fn open_session(
     global: &Global,

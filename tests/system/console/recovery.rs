@@ -50,6 +50,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     silent.sort_unstable();
     let silent = format!("n{} and n{} are not responding", silent[0], silent[1]);
     scene.browser.await_text("[data-notice=no-quorum]", &silent);
+    scene.browser.await_text("[data-notice=no-quorum]", "vaylix recover");
     scene.browser.await_text(".glance", &silent);
     scene.browser.await_none("#glance + span + a");
     scene.browser.await_text("#pulse.bad", "No leader");

@@ -217,7 +217,9 @@ fn the_name_of_a_dropped_user_gets_advice() {
 
 #[test]
 fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
-    let mut cluster = Cluster::start(2, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
+    let flags =
+        [&vaylix_testkit::timeouts::STABLE_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat();
+    let mut cluster = Cluster::start(2, &flags).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     let at = cluster.admin_address(1 - leader).unwrap().to_string();
     let await_health = |status: i32| {
@@ -228,6 +230,7 @@ fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
     ctl(&at, &["prefix", "set", "f/", "--flags", "shop"]).ok();
     ctl(&at, &["flag", "create", "a"]).ok();
     assert!(!ctl(&at, &["flag", "list"]).stderr.contains(warning));
+    assert_eq!(ctl(&at, &["status"]).stderr, "");
     cluster.kill(leader).unwrap();
     await_health(1);
     ctl(&at, &["flag", "list"]).fails(0, &[warning]);
@@ -236,6 +239,35 @@ fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
     ctl(&at, &["key", "get", "missing"]).fails(1, &[warning]);
     ctl(&at, &["user", "list"]).fails(0, &[warning]);
     assert!(!ctl(&at, &["status"]).stderr.contains(warning));
+
+    nodes_without_a_quorum_point_to_recovery(&mut cluster, 1 - leader);
+}
+
+/// Only `survivor` is running. It loses its data during the check.
+fn nodes_without_a_quorum_point_to_recovery(cluster: &mut Cluster, survivor: usize) {
+    let hints = ["first bring the missing nodes back", "`vaylix recover`"];
+    let metrics =
+        |cluster: &Cluster| http::get(cluster.metrics_address(survivor).unwrap(), "/metrics").unwrap().text();
+
+    let at = cluster.admin_address(survivor).unwrap().to_string();
+    let status = ctl(&at, &["status"]);
+    status.fails(0, &hints);
+    assert!(!status.stdout.contains("hint"), "{status:?}");
+    let status = ctl(&at, &["status", "--output", "json"]);
+    assert_eq!(status.stderr, "");
+    let sample = format!("vaylix_cluster_info{{id={}}} 1\n", status.json()["header"]["clusterId"]);
+    assert!(metrics(cluster).contains(&sample), "{sample}");
+
+    cluster.kill(survivor).unwrap();
+    cluster.wipe(survivor).unwrap();
+    cluster.start_node(survivor).unwrap();
+    let page = wait::until("the empty node has metrics", || {
+        Some(metrics(cluster)).filter(|page| page.contains("vaylix_build_info"))
+    });
+    assert!(!page.contains("vaylix_cluster_info"), "{page}");
+    let status = ctl(&cluster.admin_address(survivor).unwrap().to_string(), &["status"]);
+    status.fails(1, &["SRV-005"]);
+    status.fails(1, &hints);
 }
 
 #[test]
