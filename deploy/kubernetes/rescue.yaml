@@ -1,4 +1,4 @@
-# Serves a copy of one surviving volume, so that you can save a backup. docs/kubernetes.md has the steps.
+# Serves a copy of one surviving volume, so that you can save a backup. docs/reference/kubernetes.md has the steps.
 # Set the image and the claim, and the names of the Secrets if yours differ. On OpenShift, remove the three ids.
 apiVersion: v1
 kind: Pod

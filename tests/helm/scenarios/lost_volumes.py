@@ -45,7 +45,7 @@ def a_survivor_restores_the_cluster(release: Release, application: Application) 
     release.lose_volumes(1, 2)
     rescue = Path("deploy/kubernetes/rescue.yaml")
     rescue.write_text(rescue.read_text().replace("REGISTRY/vaylix:TAG", IMAGE))
-    with section("Lost volumes") as take:
+    with section("Saving a backup from a surviving volume") as take:
         for words in "delete statefulset", "create", "wait", "backup save", "backup verify", "delete pod":
             shell(take(words))
     release.uninstall()

@@ -9,7 +9,7 @@ use vaylix_testkit::wire::{self, Connection};
 use crate::page_shell::{Shell, section};
 
 const CLUSTERING: &str = include_str!("../../../docs/clustering.md");
-const RECOVERY: &str = include_str!("../../../docs/recovery.md");
+const RECOVERY: &str = include_str!("../../../docs/reference/recovery.md");
 
 /// The commands of a section that need no root, for the directory `data`. The script stops at a failure.
 fn script(page: &str, heading: &str) -> String {
@@ -58,12 +58,22 @@ fn recover_twice(heading: &str, example: &str, field: &str) {
 
 #[test]
 fn a_second_point_in_time_recovery_restores_the_current_directory() {
-    recover_twice("Point-in-time recovery", "2026-12-28T09:04:18Z", "newest_restorable_at");
+    recover_twice("Manual steps for point-in-time recovery", "2026-12-28T09:04:18Z", "newest_restorable_at");
 }
 
 #[test]
 fn a_second_recovery_from_quorum_loss_restores_the_current_directory() {
-    recover_twice("Recovering from quorum loss", "18", "newest_restorable_sequence");
+    recover_twice("Manual steps for quorum loss", "18", "newest_restorable_sequence");
+}
+
+#[test]
+fn the_steps_for_quorum_loss_keep_the_record_of_the_administrator() {
+    let mut shell = Shell::start();
+    write(&shell, "march");
+    shell.run("echo record > data/administrator.bin");
+
+    shell.run(&script(RECOVERY, "Manual steps for quorum loss").replace("18", "1"));
+    shell.run("cmp data.old/administrator.bin data/administrator.bin");
 }
 
 #[test]
