@@ -269,7 +269,8 @@ fn a_snapshot_is_taken_while_it_still_fits() {
 #[test]
 fn the_log_leaves_space_for_a_snapshot_that_fails_for_a_while() {
     let Some(mount) = Mount::new(32) else { return };
-    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    let server = Server::start_in(&mount.data_dir(), &["--etcd-port", "0"]).unwrap();
+    let etcd = Etcd::of_admin(&server);
     let mut connection = Connection::login(server.address()).unwrap();
     let obstacle = mount.data_dir().join("snapshot.bin.tmp");
     std::fs::create_dir(&obstacle).unwrap();
@@ -277,7 +278,9 @@ fn the_log_leaves_space_for_a_snapshot_that_fails_for_a_while() {
     let refusal =
         (0..1_000).find_map(|number| put(&mut connection, &format!("key:{}", number % 60), number).err());
     check_refusal(&refusal.unwrap());
-    assert_eq!(health(&mut connection, "reason"), "disk_full");
+    assert_eq!(health(&mut connection, "reason"), "disk_failing");
+    let refusal = etcd.put(b"refused", &"v".repeat(2 * VALUE_BYTES)).unwrap_err();
+    assert!(refusal.contains("etcdserver: request timed out"), "{refusal}");
     assert_eq!(call(&mut connection, &Command::Del { keys: vec!["key:0".into()] }), Ok(Reply::Count(1)));
 
     std::fs::remove_dir(&obstacle).unwrap();
