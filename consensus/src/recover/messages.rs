@@ -34,6 +34,8 @@ pub struct Request {
     pub at_ms: Option<u64>,
     /// The last entry that the source could restore when the plan was made.
     pub last_index: u64,
+    /// The end of the newest log of `old` when the plan was made.
+    pub newest_log_end: Option<Position>,
     /// The running nodes that give up their files, by name. Empty if the source was stopped.
     pub participants: Vec<Participant>,
     /// The nodes that the new cluster should have in the end.

@@ -1,6 +1,7 @@
 //! The steps of a recovery that change files. They run before the node starts.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use vaylix_engine::pitr::{self, RecoveryTarget};
@@ -120,11 +121,10 @@ async fn become_source(
         host::trim_heap();
         staged
     };
-    blocking(dir, restore).await?;
+    let administrator = blocking(dir, restore).await?;
 
     check_members(&Caller::unattached(transport, &request.source.name)?, &request).await?;
 
-    let administrator = if request.goes_back() { Administrator::Forgotten } else { Administrator::Kept };
     blocking(dir, move |dir| Ok(replacement::commit(dir, &folder_name, administrator)?)).await
 }
 
@@ -135,7 +135,7 @@ fn stage(
     origin: EncodeOrigin,
     mut marker: Marker,
     member: Member,
-) -> Result<(), StartError> {
+) -> Result<Administrator, StartError> {
     if marker.attempts >= RESTORE_ATTEMPTS_MAX {
         return Err(obsolete(
             "the server has ended twice during the restore, perhaps for lack of memory".into(),
@@ -164,12 +164,22 @@ fn stage(
     rebuilt.raised_later.push(ReachedRevision { revision: request.revision, time_ms: request.time_ms });
     request.time_ms = host::wall_ms();
     let parent = readable_cluster(&source, &keyring)?.unwrap_or(request.old);
-    let origin = origin(parent, &Restored::of(&rebuilt), &request);
+    let restored = Restored::of(&rebuilt);
+    let origin = origin(parent, &restored, &request);
     rebuilt.root.set_origin(origin.into());
 
     let identity = Identity { cluster: request.new, ..Identity::generate_unattached()? };
     let keyring = Keyring::open_or_create_with(&staged, kek, host::wall_ms())?;
-    write_restored(&staged, keyring, &rebuilt, identity, member)
+    write_restored(&staged, keyring, &rebuilt, identity, member)?;
+
+    let is_kept = !request.goes_back() || has_recorded_administrator_before(dir, restored.time_ms);
+    Ok(if is_kept { Administrator::Kept } else { Administrator::Forgotten })
+}
+
+/// If so, the state of that time has this node's configured password, or a newer one that the node must not replace.
+fn has_recorded_administrator_before(dir: &DataDir, time_ms: u64) -> bool {
+    let recorded = dir.root().join("administrator.bin").metadata().and_then(|file| file.modified());
+    recorded.is_ok_and(|recorded| recorded < UNIX_EPOCH + Duration::from_millis(time_ms))
 }
 
 /// Checks that the old cluster has not gone on since the request was made, which may be long ago.
@@ -190,6 +200,9 @@ async fn check_members(caller: &Caller, request: &Request) -> Result<(), StartEr
         let Ok(report) = report else { continue };
         if report.cluster == Some(request.old) && report.knows_leader {
             return Err(obsolete(format!("the old cluster has a leader again, as {name} reports")));
+        }
+        if report.cluster == Some(request.old) && report.log_end > request.newest_log_end {
+            return Err(obsolete(format!("{name} has later entries than the plan showed")));
         }
         if report.pending.or(report.recovered_by).is_some_and(|other| other.replaces.contains(&request.old)) {
             return Err(obsolete(format!("{name} is part of another recovery")));

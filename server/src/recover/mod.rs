@@ -105,6 +105,7 @@ async fn decide(local: &LocalNode, intent: &Intent) -> Result<(Survey, Decision)
             }
             Err(refusal) if refusal.may_pass(&survey) => SETTLE_TIME_MAX,
             Ok(Decision::Recover(plan)) if plan.may_elect => SETTLE_TIME_MAX,
+            Ok(Decision::Healthy | Decision::Finish(_)) if plan::may_lose_leader(&survey) => SETTLE_TIME_MAX,
             _ => Duration::ZERO,
         };
 
@@ -229,6 +230,7 @@ fn request(survey: &Survey, intent: &Intent, plan: Plan) -> Result<Request, Serv
         folder: intent.folder.clone(),
         at_ms: intent.at_ms,
         last_index: plan.extent.last.index,
+        newest_log_end: survey.nodes_of(Some(plan.old)).filter_map(|node| node.report.log_end).max(),
         participants: plan.participants,
         members: plan.members,
         revision: survey.nodes.iter().map(|node| node.report.revision).max().unwrap_or(0),

@@ -160,8 +160,8 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
         );
     }
 
-    let folder = format!("{}:replaced/{}", request.source.name, request.old.short());
-    if survey.folders().contains(&folder) {
+    // Only the cluster's copy of the request has the ends of the logs at their reservation.
+    if let Some(folder) = newest_old_files(survey, leader.report.recovered_by.as_ref().unwrap_or(request)) {
         lines.push(format!("The old files are in {folder}. `vaylix recover --clean` deletes them."));
         if request.goes_back() {
             lines
@@ -169,4 +169,15 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
         }
     }
     lines.join("\n")
+}
+
+/// The old cluster can acknowledge writes after a follower has been reserved, so the source may lack some.
+fn newest_old_files(survey: &Survey, request: &Request) -> Option<String> {
+    let mut participants: Vec<_> = request.participants.iter().collect();
+    participants.sort_by_key(|one| (one.log_end, one.seed == request.source));
+
+    let existing = survey.folders();
+    let nodes = participants.iter().rev().map(|one| &one.seed).chain([&request.source]);
+    let mut folders = nodes.map(|node| format!("{}:replaced/{}", node.name, request.old.short()));
+    folders.find(|folder| existing.contains(folder))
 }

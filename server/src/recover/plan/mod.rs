@@ -269,6 +269,11 @@ fn nothing_to_restore(survey: &Survey, node: &Node) -> Refusal {
     }
 }
 
+/// Whether a node leads although no quorum of its voters has answered. A leader's lease briefly outlasts its quorum.
+pub(super) fn may_lose_leader(survey: &Survey) -> bool {
+    survey.nodes.iter().any(|node| node.report.leads && !has_quorum_with_data(survey, &node.report.members))
+}
+
 fn has_quorum_with_data(survey: &Survey, listed: &[Listed]) -> bool {
     let voters: Vec<_> = listed.iter().filter(|member| member.is_voter).collect();
     let present = voters.iter().filter(|voter| survey.has_id(voter.node));

@@ -24,6 +24,7 @@ fn request() -> Request {
         folder: None,
         at_ms: Some(200),
         last_index: 10,
+        newest_log_end: None,
         participants: [1, 2].map(|node| Participant { seed: seed(node), node, log_end: None }).into(),
         members: [1, 2, 3].map(seed).into(),
         revision: 0,

@@ -93,7 +93,7 @@ impl Recovery {
 
     async fn report(&self, query: Query) -> ClusterResult<Report> {
         let mut report = Report::from(self.peers.own_report().ok_or(ClusterError::Stopping)?);
-        if report.leads && !self.local.state.are_reads_open() {
+        if report.leads {
             let confirmed = timeout(CONFIRMATION_TIME_MAX, self.replication.confirm_by_heartbeats()).await;
             report.leads = matches!(confirmed, Ok(Ok(_)));
         }
@@ -155,6 +155,7 @@ impl Recovery {
         for participant in &mut request.participants {
             if participant.node == self.local.id() {
                 self.reserve(&planned).await?;
+                participant.log_end = self.log_end();
                 continue;
             }
             let reserved = caller.reserve(&participant.seed.address, &planned).await;
