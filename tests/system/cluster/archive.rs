@@ -17,7 +17,7 @@ use vaylix_testkit::{Server, http};
 use crate::support::{Cluster, until};
 
 /// A directory for an archive, beside two keys.
-struct Place {
+pub(crate) struct Place {
     root: TempDir,
     location: String,
     key: String,
@@ -25,7 +25,7 @@ struct Place {
 }
 
 impl Place {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let root = TempDir::new().unwrap();
         let path = |name: &str| root.path().join(name).display().to_string();
         fs::create_dir(path("archive")).unwrap();
@@ -39,7 +39,7 @@ impl Place {
         }
     }
 
-    fn flags(&self) -> [&str; 4] {
+    pub(crate) fn flags(&self) -> [&str; 4] {
         ["--archive", &self.location, "--archive-key-file", &self.key]
     }
 

@@ -23,6 +23,7 @@ mod membership;
 mod outdated_seed;
 mod programming;
 mod readiness;
+mod recover;
 mod setup;
 mod shared_connection;
 mod shutdown;

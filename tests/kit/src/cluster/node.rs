@@ -126,6 +126,12 @@ impl Node {
         self.try_wipe().expect("the directory is removed");
     }
 
+    /// The flags of its next start.
+    #[must_use]
+    pub fn flags(&self) -> &[String] {
+        &self.flags
+    }
+
     /// Gives the node more flags for its next start.
     pub fn add_flags(&mut self, flags: &[&str]) {
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
