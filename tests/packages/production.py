@@ -144,17 +144,25 @@ def move_clocks(hosts: list[Host]) -> None:
     await_writes(hosts[0])
 
 
-def main() -> None:
+def boot_hosts() -> list[Host]:
+    """Each host has the package file, and the first one has `ssh`."""
     for command in ("link set lo up", "link add hub type bridge", "link set hub up"):
         subprocess.run(["ip", *command.split()], check=True)
     hosts = [Host(sys.argv[3], number, sys.argv[2]) for number in range(1, HOST_COUNT + 1)]
     for host in hosts:
         host.answers("systemctl is-system-running --wait", "running")
         host.download(WORK / "packages" / PACKAGE)
-        prepare_clock(host)
     first = hosts[0]
     first.must("mkdir ssh; cat > /usr/local/bin/ssh; chmod 755 /usr/local/bin/ssh", SSH.encode())
     threading.Thread(target=relay_ssh, args=[hosts], daemon=True).start()
+    return hosts
+
+
+def main() -> None:
+    hosts = boot_hosts()
+    first = hosts[0]
+    for host in hosts:
+        prepare_clock(host)
     store = start_store(hosts, sys.argv[4])
 
     follow_page(first)
