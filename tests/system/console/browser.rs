@@ -266,6 +266,37 @@ impl Browser {
         self.with_element("click", selector, async |element| element.click().await);
     }
 
+    /// Like [`click`](Self::click), by a script. The driver's input is too slow for tests with hundreds of steps.
+    #[track_caller]
+    pub(crate) fn quick_click(&self, selector: &str) {
+        self.with_reachable(selector, "one.click()");
+    }
+
+    /// Like [`type_into`](Self::type_into), by a script.
+    #[track_caller]
+    pub(crate) fn quick_type(&self, selector: &str, text: &str) {
+        let insert = format!("one.select(); document.execCommand('insertText', false, {})", json!(text));
+        self.with_reachable(selector, &insert);
+    }
+
+    /// Waits until an element is enabled, visible and not covered. Then focuses it, and runs statements on it as `one`.
+    #[track_caller]
+    fn with_reachable(&self, selector: &str, statements: &str) {
+        let expression = format!(
+            "((one) => {{
+               if (!one || one.disabled) return false;
+               one.scrollIntoView({{ block: 'nearest' }});
+               const {{ x, y, width, height }} = one.getBoundingClientRect();
+               if (!one.contains(document.elementFromPoint(x + width / 2, y + height / 2))) return false;
+               one.focus();
+               {statements};
+               return true;
+             }})(document.querySelector({}))",
+            json!(selector)
+        );
+        self.until(&format!("{selector} is reachable"), &expression);
+    }
+
     /// Opens a menu, and clicks on one of its entries.
     #[track_caller]
     pub(crate) fn pick(&self, menu: &str, entry: &str) {
