@@ -106,6 +106,7 @@ async fn decide(local: &LocalNode, intent: &Intent) -> Result<(Survey, Decision)
             Err(refusal) if refusal.may_pass(&survey) => SETTLE_TIME_MAX,
             Ok(Decision::Recover(plan)) if plan.may_elect => SETTLE_TIME_MAX,
             Ok(Decision::Healthy | Decision::Finish(_)) if plan::may_lose_leader(&survey) => SETTLE_TIME_MAX,
+            Ok(Decision::Finish(request)) if plan::is_between_steps(&survey, request) => SETTLE_TIME_MAX,
             _ => Duration::ZERO,
         };
 

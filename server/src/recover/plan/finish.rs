@@ -69,6 +69,18 @@ fn is_voter(leader: &Node, node: &Node) -> bool {
     leader.report.members.iter().any(|member| member.node == node.report.node && member.is_voter)
 }
 
+/// Whether a participant may be restarting, or has yet to learn that the source has given up.
+pub(crate) fn is_between_steps(survey: &Survey, request: &Request) -> bool {
+    if matches!(progress(survey, request, &[]), Progress::Failed(_)) {
+        return true;
+    }
+
+    let members = survey.newest(Some(request.new)).map_or(&[][..], |node| &node.report.members);
+    request.absent_members(members).filter(|seed| **seed != request.source).any(|seed| {
+        survey.named(&seed.name).is_none() && request.participants.iter().any(|one| one.seed == *seed)
+    })
+}
+
 /// The running nodes that the cluster of this request should have, and that have no vote in it yet.
 pub(crate) fn missing_members(survey: &Survey, request: &Request) -> Vec<String> {
     let leader = survey.leader(Some(request.new));

@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use vaylix_consensus::recover::{Extent, Listed, Participant, Request};
 use vaylix_consensus::{ClusterId, Seed};
 
-pub(super) use self::finish::{Progress, check_clean, missing_members, progress};
+pub(super) use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress};
 pub(super) use self::refusal::Refusal;
 pub(super) use self::survey::{Node, Silence, Silent, Survey};
 
