@@ -30,7 +30,7 @@ def shell(command: str) -> str:
 
 def on_survivor(command: str, expected: str) -> None:
     def succeeds() -> bool:
-        done = try_shell(f"docker compose exec {SURVIVOR} {command}")
+        done = try_shell(f"docker compose exec -e VAYLIXCTL_ENDPOINTS={SURVIVOR} {SURVIVOR} {command}")
         return done.returncode == 0 and expected in done.stdout
 
     wait_for(f"{command} prints {expected!r}", succeeds)

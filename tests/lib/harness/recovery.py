@@ -42,7 +42,7 @@ class LockHolder:
 
     def __init__(self, url: str, on_survivor: OnSurvivor) -> None:
         assert url.startswith("vaylixs://"), "the cluster has no TLS"
-        on_survivor("vaylixctl status --endpoint localhost", "wrapped")
+        on_survivor("vaylixctl status", "wrapped")
         on_survivor("vaylixctl prefix set shop/config/", "")
 
         self.on_survivor = on_survivor
@@ -55,16 +55,16 @@ class LockHolder:
         """The block loses two volumes, and recovers the cluster."""
         self._write("Rome")
         self._write("Oslo")
-        self.on_survivor("vaylixctl backup create before-the-loss.json --endpoint localhost", "")
-        self.on_survivor("vaylixctl key get shop/config/city --endpoint localhost", "Oslo")
+        self.on_survivor("vaylixctl backup create before-the-loss.json", "")
+        self.on_survivor("vaylixctl key get shop/config/city", "Oslo")
         yield
 
         self.check_recovered("Oslo")
         self._write("Lima")
         self.on_survivor("vaylixctl key history shop/config/city", "Rome -> Oslo")
         for event in "before-the-loss.json", "cluster_recovered":
-            self.on_survivor("vaylixctl audit tail --lines 1000 --json --endpoint localhost", event)
-        self.on_survivor("vaylixctl audit verify --endpoint localhost", "")
+            self.on_survivor("vaylixctl audit tail --lines 1000 --json", event)
+        self.on_survivor("vaylixctl audit verify", "")
 
     @contextlib.contextmanager
     def across_mistake(self) -> Iterator[str]:
@@ -89,7 +89,7 @@ class LockHolder:
         found = when_available("reading", lambda: self.client.get("shop/config/city"))
         assert found == city.encode(), f"the value is {found!r}, not {city}"
         self._await_mirror(city)
-        self.on_survivor("vaylixctl status --endpoint localhost", "wrapped")
+        self.on_survivor("vaylixctl status", "wrapped")
         self.on_survivor("vaylixctl status", "3 (majority 2, 1 may fail)")
 
     def _acquire(self) -> vaylix.Lock:
