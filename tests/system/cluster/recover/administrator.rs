@@ -37,7 +37,6 @@ fn expect_new_password(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "run by `tests/slow recover`"]
 fn outdated_settings_of_the_source_have_no_effect() {
     let (mut cluster, _) = rotated();
     lose_disks(&mut cluster, &[0, 1]);

@@ -4,7 +4,7 @@ use vaylix_testkit::Stall;
 use vaylix_testkit::process::{Process, isolated};
 
 use super::steps::{
-    REFUSED, await_line, command, expect_one_cluster, lose_disks, now, recover, start, write,
+    REFUSED, await_line, command, expect_one_cluster, last_change, lose_disks, recover, start, write,
 };
 use crate::support::{Cluster, Node};
 
@@ -100,7 +100,7 @@ fn lose_quorum(cluster: &mut Cluster) -> String {
 }
 
 fn write_by_mistake(cluster: &mut Cluster) -> String {
-    let time = now();
+    let time = last_change(cluster);
     write(cluster, b"mistake");
     format!("--at {time}")
 }

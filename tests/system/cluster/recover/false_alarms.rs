@@ -79,7 +79,6 @@ fn a_stopped_node_drops_its_request_if_the_quorum_has_returned() {
 }
 
 #[test]
-#[ignore = "run by `tests/slow recover`"]
 fn a_stopped_node_drops_its_request_if_the_old_cluster_has_gone_on_and_has_no_leader() {
     let mut cluster = start(3, &[]);
     cluster.nodes.iter_mut().for_each(Node::kill);

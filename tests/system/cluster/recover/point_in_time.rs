@@ -6,8 +6,8 @@ use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::wire::{self, set_command};
 
 use super::steps::{
-    REFUSED, SMALL_SEGMENTS, assert_contains, command_in, expect_one_cluster, now, old_files, recover,
-    replaced_count, start, write,
+    REFUSED, SMALL_SEGMENTS, assert_contains, command_in, expect_one_cluster, last_change, now, old_files,
+    recover, replaced_count, start, write,
 };
 use crate::support::{TIMEOUT, until};
 use crate::upstream::await_value;
@@ -15,9 +15,9 @@ use crate::upstream::await_value;
 #[test]
 fn a_cluster_goes_back_once_and_keeps_its_old_files_until_they_are_cleaned() {
     let mut cluster = start(3, &[]);
-    let earlier = now();
+    let earlier = last_change(&cluster);
     write(&cluster, b"good");
-    let arguments = format!("--at {} --yes", now());
+    let arguments = format!("--at {} --yes", last_change(&cluster));
     write(&cluster, b"mistake");
 
     let output = recover(&cluster.nodes[1], &arguments).ok();
@@ -53,7 +53,7 @@ fn undoing_a_recovery_under_writes_brings_back_every_acknowledged_write() {
         let source = &cluster.nodes[(leader + round / 3) % 3];
         cluster.promote(leader, TIMEOUT).unwrap();
         write(&cluster, b"good");
-        let arguments = format!("--at {} --from {} --yes", now(), source.name);
+        let arguments = format!("--at {} --from {} --yes", last_change(&cluster), source.name);
         write(&cluster, b"0");
 
         // The connection ends with its server's process, so it never writes to the new cluster.

@@ -8,8 +8,8 @@ use vaylix_testkit::{Mount, scratch};
 
 use super::crashes::Breakpoint;
 use super::steps::{
-    REFUSED, assert_contains, audit_log, await_line, command, expect_one_cluster, lose_disks, now, recover,
-    replaced_count, start, write,
+    REFUSED, assert_contains, audit_log, await_line, command, expect_one_cluster, last_change, lose_disks,
+    now, recover, replaced_count, start, write,
 };
 use crate::disks::stop_and_move;
 use crate::healing::flip;
@@ -95,12 +95,14 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     for number in 0..40 {
         cluster.set(&format!("large{number}"), &noise(200_000, number));
     }
-    let arguments = format!("--from n1 --at {} --yes", now());
+    let arguments = format!("--from n1 --at {} --yes", last_change(&cluster));
     write(&cluster, b"later");
 
     // The disk is full before the request, and then fills up during the restore.
     mount.fill();
-    recover(&cluster.nodes[0], &arguments).fails(REFUSED, &["space"]);
+    let refusal = recover(&cluster.nodes[0], &arguments).failed(REFUSED, "SRV-030");
+    // The plan refuses, unless the node has just freed some of its own files.
+    assert!(refusal.contains("has no room") || refusal.contains("No space left"), "{refusal}");
     mount.free();
     expect_one_cluster(&cluster, b"later");
 

@@ -1,16 +1,18 @@
 //! A copy of a node, with the name, seeds, secret and archive of production, never changes production.
 
+use vaylix_proto::{Command, Reply};
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::isolated;
+use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Link, Party, Server, ctl, scratch, wire};
 
 use super::archive::{flush, flush_at, rebuild};
 use super::steps::{
-    REFUSED, SMALL_SEGMENTS, assert_contains, assert_untouched, command_in, expect_one_cluster, now, write,
+    REFUSED, SMALL_SEGMENTS, assert_contains, assert_untouched, command_in, expect_one_cluster, last_change,
+    write,
 };
 use crate::archive::Place;
 use crate::support::{Cluster, FAST_ELECTIONS, free_port, until};
-use crate::upstream::await_value;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Advertised {
@@ -23,7 +25,7 @@ fn rehearse(advertised: Advertised, goes_back: bool) {
     let mut production =
         Cluster::start_with_proxies(&[&place.flags()[..], &SMALL_SEGMENTS, &FAST_ELECTIONS].concat());
     write(&production, b"old");
-    let at = if goes_back { format!("--at {}", now()) } else { String::new() };
+    let at = if goes_back { format!("--at {}", last_change(&production)) } else { String::new() };
     write(&production, b"copied");
 
     let parent = scratch::directory().unwrap();
@@ -56,9 +58,13 @@ fn rehearse(advertised: Advertised, goes_back: bool) {
     for node in 0..3 {
         production.network().set_both(Party::Clients, Party::Node(node), Link::Reset);
     }
-    run().ok();
+    let output = run().ok();
     let copy = Server::start_in(&dir, &flags).unwrap();
-    await_value(&copy, if goes_back { "old" } else { "copied" });
+    let value = until("a read of the copy", || {
+        Connection::login(address).ok()?.call(&Command::Get { key: "k".into() }).ok()?.ok()
+    });
+    let expected = if goes_back { "old" } else { "copied" };
+    assert_eq!(value, Reply::Value(expected.into()), "{output}{:#?}", copy.startup_log());
     until("a write to the copy", || wire::set(address, "k", b"rehearsal").ok());
     flush_at(&ctl::admin_address(&copy));
     assert_contains(&rebuild(&place, &[]).unwrap_err().to_string(), "has several clusters");

@@ -51,7 +51,13 @@ pub(super) fn lose_disks(cluster: &mut Cluster, lost: &[usize]) {
     }
 }
 
-/// A value for `--at` that is after all writes so far, and before all later ones.
+/// A value for `--at` that includes all writes so far, and no later one. A cluster's log can lag the wall clock.
+pub(super) fn last_change(cluster: &Cluster) -> String {
+    let survey = recover(&cluster.nodes[0], "--dry-run").ok();
+    survey.lines().filter_map(|line| Some(line.split_once("), ")?.1)).max().expect(&survey).to_owned()
+}
+
+/// The time of the wall clock, in a millisecond that is over on return.
 pub(super) fn now() -> String {
     let next_millisecond = || {
         let begun_ms = now_ms();
