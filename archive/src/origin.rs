@@ -180,7 +180,9 @@ fn encode(origin: &impl Serialize) -> Vec<u8> {
 /// The last write of a cluster that an archive has.
 #[derive(Clone, Copy, Debug)]
 pub struct LastWrite {
-    /// Its log entry.
+    /// The term of its log entry; 0 if only a base has it.
+    pub term: u64,
+    /// The index of that entry.
     pub index: u64,
     /// Its time, in milliseconds since 1970.
     pub time_ms: u64,
@@ -199,12 +201,26 @@ impl Archive {
         folder.head(&base)?;
         last_write_since(&folder, &base).map(Some)
     }
+
+    /// Of the clusters that were restored from `ancestor`, the one with the latest write, and that write.
+    ///
+    /// # Errors
+    /// When the archive cannot be read.
+    pub fn last_write_of_descendants(&self, ancestor: ClusterId) -> Result<Option<(ClusterId, LastWrite)>> {
+        let mut writes = Vec::new();
+        for folder in self.descendants(ancestor)? {
+            writes.extend(self.last_write(folder.cluster)?.map(|write| (folder.cluster, write)));
+        }
+        Ok(writes.into_iter().max_by_key(|(_, write)| write.time_ms))
+    }
 }
 
 fn last_write_since(folder: &Folder, base: &Object) -> Result<LastWrite> {
     Ok(match folder.last_record(base.number, is_write)? {
-        Some((_, record)) => LastWrite { index: record.id.index, time_ms: record.time_ms },
-        None => LastWrite { index: base.number, time_ms: base.time_ms },
+        Some((_, record)) => {
+            LastWrite { term: record.id.term, index: record.id.index, time_ms: record.time_ms }
+        }
+        None => LastWrite { term: 0, index: base.number, time_ms: base.time_ms },
     })
 }
 
@@ -215,7 +231,7 @@ pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<
     };
     let folder = archive.folder(cluster);
     let Some(base) = folder.bases()?.pop() else { return Ok(None) };
-    let LastWrite { index, time_ms } = last_write_since(&folder, &base)?;
+    let LastWrite { index, time_ms, .. } = last_write_since(&folder, &base)?;
     Ok((index > restored).then(|| {
         format!(
             "the archive has later writes than the state that this cluster was restored to: the log entries \

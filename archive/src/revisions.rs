@@ -23,6 +23,15 @@ impl Archive {
         ancestor: ClusterId,
         tracker: &ProgressTracker,
     ) -> Result<Vec<ReachedRevision>> {
+        let mut reached = Vec::new();
+        for folder in self.descendants(ancestor)? {
+            reached.extend(folder.revisions_after(0, tracker)?);
+        }
+        Ok(reached)
+    }
+
+    /// The clusters that were restored from `ancestor`, directly or not.
+    pub(crate) fn descendants(&self, ancestor: ClusterId) -> Result<Vec<Folder>> {
         let mut others = Vec::new();
         for folder in self.folders()?.into_iter().filter(|folder| folder.cluster != ancestor) {
             if let Some(origin) = unless_damaged(folder.life())?.and_then(|life| life.origin) {
@@ -30,13 +39,13 @@ impl Archive {
             }
         }
         let mut family = vec![ancestor.to_string()];
-        let mut reached = Vec::new();
+        let mut descendants = Vec::new();
         while let Some(position) = others.iter().position(|(parent, _)| family.contains(parent)) {
             let (_, folder) = others.swap_remove(position);
-            reached.extend(folder.revisions_after(0, tracker)?);
             family.push(folder.cluster.to_string());
+            descendants.push(folder);
         }
-        Ok(reached)
+        Ok(descendants)
     }
 }
 

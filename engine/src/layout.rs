@@ -231,7 +231,9 @@ impl DataDir {
         self.disk().replace(&self.administrator(), record)
     }
 
-    pub(crate) fn administrator(&self) -> PathBuf {
+    /// The file of that record.
+    #[must_use]
+    pub fn administrator(&self) -> PathBuf {
         self.0.root.join(ADMINISTRATOR_FILE)
     }
 

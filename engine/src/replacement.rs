@@ -84,6 +84,27 @@ pub fn abandon(dir: &DataDir) -> Result<()> {
     remove_durably(dir, &request_file(dir.root()))
 }
 
+/// The bytes that the disk lacks for [`stage`] and [`commit`], if the restored state is as large as the last snapshot.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn missing_space(dir: &DataDir) -> Result<u64> {
+    let space = dir.space().map_err(failed_to("stat the file system", dir.root()))?;
+    if space.total_bytes == 0 {
+        return Ok(0);
+    }
+
+    let size = |path: &Path| -> Result<u64> {
+        let found = if_exists(path.metadata()).map_err(failed_to("stat the file", path))?;
+        Ok(found.map_or(0, |found| found.len()))
+    };
+    let mut available = space.free_bytes;
+    for path in set_aside::preallocated_files(dir)? {
+        available += size(&path)?;
+    }
+    Ok((2 * size(&dir.snapshot())? + START_BYTES).saturating_sub(available))
+}
+
 /// A new directory for the restored files, with the keyring of `source`.
 ///
 /// # Errors

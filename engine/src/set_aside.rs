@@ -99,12 +99,13 @@ fn move_all(dir: &DataDir) -> Result<()> {
 
 /// Preallocated space is no evidence, and a full disk needs it for the next steps. The log must be closed.
 pub(crate) fn release_preallocated(dir: &DataDir) -> Result<()> {
-    for path in list_directory(&dir.wal())? {
-        if path.extension().is_some_and(|extension| extension == "tmp") {
-            dir.disk().remove(&path)?;
-        }
-    }
-    Ok(())
+    preallocated_files(dir)?.iter().try_for_each(|path| dir.disk().remove(path))
+}
+
+pub(crate) fn preallocated_files(dir: &DataDir) -> Result<Vec<PathBuf>> {
+    let mut files = list_directory(&dir.wal())?;
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "tmp"));
+    Ok(files)
 }
 
 /// Moves the Raft files between two places in `dir` that have its layout: the vote first, and the keyring last.

@@ -5,8 +5,8 @@ use std::path::Path;
 use vaylix_engine::error::unless_damaged;
 use vaylix_engine::lock::LockMode;
 use vaylix_engine::pitr::{self, RecoveryTarget};
-use vaylix_engine::wal::RecordId;
-use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, set_aside, verify};
+use vaylix_engine::wal::{ReadOnlyLog, RecordId};
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, set_aside, snapshot, verify};
 use vaylix_proto::Code;
 
 use super::marker::{Action, Marker};
@@ -86,6 +86,18 @@ impl From<RecordId> for Position {
     }
 }
 
+/// Reads all that the next start needs. Nothing may be appended to the log meanwhile.
+pub(crate) fn check_startable(dir: &DataDir, kek: Option<Kek>) -> Result<(), StorageError> {
+    let keyring = Keyring::open(dir, kek)?;
+    HardState::load(dir, &keyring)?;
+
+    let covered = snapshot::covered(dir, &keyring)?;
+    if covered.is_some() {
+        snapshot::check_last(dir, &keyring)?;
+    }
+    ReadOnlyLog::open(dir, &keyring, covered.map_or(0, |last| last.index), &mut |_| Ok(())).map(drop)
+}
+
 /// Like [`inspect`], for files that are in use. The report must have its `log_end` already.
 pub(crate) fn inspect_running(
     report: &mut Report,
@@ -116,6 +128,7 @@ fn inspect(
     folder: Option<&str>,
 ) -> Result<(), StorageError> {
     report.obstacle = set_aside::obstacle(dir)?;
+    report.missing_space = replacement::missing_space(dir)?;
     report.kept = kept_folders(dir.root())?;
 
     let found = match folder {

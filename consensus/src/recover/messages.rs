@@ -119,6 +119,8 @@ pub struct Report {
     pub knows_leader: bool,
     /// Whether it is a voter that can write, and has caught up.
     pub is_ready: bool,
+    /// Whether a full disk keeps it from being ready.
+    pub has_full_disk: bool,
     /// Whether it runs 0.16 or earlier. Such a node reports none of the following.
     pub is_earlier_release: bool,
     /// `None` without a log.
@@ -141,6 +143,8 @@ pub struct Report {
     pub kept: Vec<KeptFolder>,
     /// Why it could not replace its files.
     pub obstacle: Option<String>,
+    /// An estimate of the bytes that its disk would lack as the source.
+    pub missing_space: u64,
 }
 
 /// A member of a cluster.

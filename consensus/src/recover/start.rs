@@ -12,8 +12,8 @@ use vaylix_proto::Code;
 
 use super::files::{open_folder, readable_cluster};
 use super::marker::{Action, Marker, reason_to_stop};
-use super::{Caller, Query, Request};
-use crate::config::Config;
+use super::{Caller, Query, Report, Request};
+use crate::config::{Config, Seed};
 use crate::error::StartError;
 use crate::identity::{ClusterId, Identity};
 use crate::offline::Restored;
@@ -42,7 +42,8 @@ pub struct Outcome {
 /// Carries out the request in the directory, if there is one. Dropping the future is as safe as a crash.
 ///
 /// # Errors
-/// [`StartError::OldCopy`] if the cluster was replaced without this node. After other errors, the next start resumes.
+/// [`StartError::OldCopy`] if the cluster was replaced, or has gone on, without this node.
+/// After other errors, the next start resumes.
 pub fn resume<'a>(
     dir: &'a DataDir,
     config: &'a Config,
@@ -51,14 +52,16 @@ pub fn resume<'a>(
 ) -> BoxFuture<'a, Result<Option<Outcome>, StartError>> {
     Box::pin(async move {
         let kek = config.kek.clone();
-        if let Some((marker, folder_name)) = blocking(dir, move |dir| find_request(dir, kek)).await? {
+        let uncommitted = blocking(dir, move |dir| find_request(dir, kek)).await?;
+        let is_commit_recent = uncommitted.is_some();
+        if let Some((marker, folder_name)) = uncommitted {
             let request = marker.request.clone();
             if marker.action == Action::Reset {
                 let commit =
                     move |dir: &DataDir| Ok(replacement::commit(dir, &folder_name, Administrator::Kept)?);
                 blocking(dir, commit).await?;
             } else if let Err(error) =
-                become_source(dir, config, transport, origin, marker, folder_name).await
+                become_source(dir, config, transport.clone(), origin, marker, folder_name).await
             {
                 let cause = blocking(dir, move |dir| give_up(dir, error)).await?;
                 return Ok(Some(Outcome { request, failure: Some(cause) }));
@@ -67,10 +70,14 @@ pub fn resume<'a>(
 
         let finish = |dir: &DataDir| {
             replacement::finish(dir)?;
-            let Some(bytes) = replacement::finished(dir)? else { return Ok(None) };
-            Ok(Some(Outcome { request: Marker::decode(&bytes, dir.root())?.request, failure: None }))
+            Ok(replacement::finished(dir)?.map(|bytes| Marker::decode(&bytes, dir.root())).transpose()?)
         };
-        blocking(dir, finish).await
+        let Some(Marker { request, action, .. }) = blocking(dir, finish).await? else { return Ok(None) };
+
+        if !is_commit_recent && action != Action::Reset {
+            check_late_source(&Caller::unattached(transport, &request.source.name)?, &request).await?;
+        }
+        Ok(Some(Outcome { request, failure: None }))
     })
 }
 
@@ -178,37 +185,66 @@ fn stage(
 
 /// If so, the state of that time has this node's configured password, or a newer one that the node must not replace.
 fn has_recorded_administrator_before(dir: &DataDir, time_ms: u64) -> bool {
-    let recorded = dir.root().join("administrator.bin").metadata().and_then(|file| file.modified());
+    let recorded = dir.administrator().metadata().and_then(|file| file.modified());
     recorded.is_ok_and(|recorded| recorded < UNIX_EPOCH + Duration::from_millis(time_ms))
 }
 
 /// Checks that the old cluster has not gone on since the request was made, which may be long ago.
 async fn check_members(caller: &Caller, request: &Request) -> Result<(), StartError> {
-    let others: Vec<_> = request.members.iter().filter(|seed| seed.name != request.source.name).collect();
-    let reports = join_all(others.iter().map(|seed| caller.report(&seed.address, Query::default()))).await;
-
-    for (seed, report) in others.into_iter().zip(reports) {
-        let name = &seed.name;
-        let pending = report.as_ref().ok().and_then(|report| report.pending.as_ref());
-        if pending.is_some_and(|pending| pending.new == request.new) {
-            continue;
+    for (seed, report) in unreserved_members(caller, request).await {
+        if request.participants.iter().any(|participant| participant.seed.name == seed.name) {
+            return Err(obsolete(format!("{} has stopped or restarted during the recovery", seed.name)));
         }
-        if request.participants.iter().any(|participant| participant.seed.name == *name) {
-            return Err(obsolete(format!("{name} has stopped or restarted during the recovery")));
-        }
-
-        let Ok(report) = report else { continue };
-        if report.cluster == Some(request.old) && report.knows_leader {
-            return Err(obsolete(format!("the old cluster has a leader again, as {name} reports")));
-        }
-        if report.cluster == Some(request.old) && report.log_end > request.newest_log_end {
-            return Err(obsolete(format!("{name} has later entries than the plan showed")));
-        }
-        if report.pending.or(report.recovered_by).is_some_and(|other| other.replaces.contains(&request.old)) {
-            return Err(obsolete(format!("{name} is part of another recovery")));
+        if let Some(reason) = report.and_then(|report| sign_of_going_on(&report, request)) {
+            return Err(obsolete(reason));
         }
     }
     Ok(())
+}
+
+/// An earlier process has committed the request, but has never served. The operator may have given this node up
+/// since, and its new cluster would then stop a working one.
+async fn check_late_source(caller: &Caller, request: &Request) -> Result<(), StartError> {
+    let members = unreserved_members(caller, request).await;
+    let Some(reason) = members.iter().find_map(|(_, report)| sign_of_going_on(report.as_ref()?, request))
+    else {
+        return Ok(());
+    };
+
+    let message = format!(
+        "a recovery was interrupted on this node, and the other nodes have gone on without it: {reason}. Move the \
+         data directory aside, and start the node with an empty one. To finish the recovery instead, stop the \
+         other nodes first"
+    );
+    Err(StartError::OldCopy(StorageError::new(Code::InvalidArguments, message)))
+}
+
+/// The other members that are not known to be reserved for this request, with the reports of those that answer.
+async fn unreserved_members<'a>(caller: &Caller, request: &'a Request) -> Vec<(&'a Seed, Option<Report>)> {
+    let others: Vec<_> = request.members.iter().filter(|seed| seed.name != request.source.name).collect();
+    let reports = join_all(others.iter().map(|seed| caller.report(&seed.address, Query::default()))).await;
+
+    let is_reserved =
+        |report: &Report| report.pending.as_ref().is_some_and(|pending| pending.new == request.new);
+    let members = others.into_iter().zip(reports.into_iter().map(Result::ok));
+    members.filter(|(_, report)| !report.as_ref().is_some_and(is_reserved)).collect()
+}
+
+fn sign_of_going_on(report: &Report, request: &Request) -> Option<String> {
+    let name = &report.name;
+    let is_old = report.cluster == Some(request.old);
+    let known_end = request.participants.iter().map(|one| one.log_end).fold(request.newest_log_end, Ord::max);
+    let other = report.pending.as_ref().or(report.recovered_by.as_ref());
+
+    if is_old && report.knows_leader {
+        Some(format!("the old cluster has a leader again, as {name} reports"))
+    } else if is_old && report.log_end > known_end {
+        Some(format!("{name} has later entries than the plan showed"))
+    } else if other.is_some_and(|other| other.new != request.new && other.replaces.contains(&request.old)) {
+        Some(format!("{name} is part of another recovery"))
+    } else {
+        None
+    }
 }
 
 /// Removes the request, and returns the cause for the operator.

@@ -130,19 +130,28 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
     let store = store.clone();
     let cluster = plan.extent.cluster.unwrap_or(plan.old);
     let read = tokio::task::spawn_blocking(move || -> Result<_, ServerError> {
-        let archive = archive::open(&location, &store, archive::keys(&store)?)?;
-        Ok(archive.with_patience(ARCHIVE_PATIENCE).last_write(cluster)?)
+        let archive =
+            archive::open(&location, &store, archive::keys(&store)?)?.with_patience(ARCHIVE_PATIENCE);
+        Ok((archive.last_write(cluster)?, archive.last_write_of_descendants(cluster)?))
     });
 
     let source = &plan.source.name;
     let problem = match read.await.map_err(|error| ServerError::Runtime(error.into()))? {
-        Ok(Some(last)) if last.index > plan.extent.last.index => format!(
-            "the archive has later writes than {source}, up to entry {} at {}",
-            last.index,
+        Ok((_, Some((successor, last)))) if Some(last.time_ms) > plan.extent.newest_ms => format!(
+            "the archive has later writes than {source} in cluster {successor}, which was restored from this \
+             one, up to {}",
             shown_time(last.time_ms)
         ),
-        Ok(Some(_)) => return say("The archive has no later writes."),
-        Ok(None) => return say("The archive has nothing of this cluster."),
+        // The log of a deposed leader can be longer, and still lack committed entries.
+        Ok((Some(last), _)) if last.index > plan.extent.last.index || last.term > plan.extent.last.term => {
+            format!(
+                "the archive has later writes than {source}, up to entry {} at {}",
+                last.index,
+                shown_time(last.time_ms)
+            )
+        }
+        Ok((Some(_), _)) => return say("The archive has no later writes."),
+        Ok((None, _)) => return say("The archive has nothing of this cluster."),
         Err(error) => format!("the archive may have later writes, but cannot be read: {error}"),
     };
 

@@ -85,6 +85,12 @@ pub(crate) enum ClusterError {
     RecoveryInProgress,
     #[error("the cluster has changed since the plan was made")]
     PlanOutdated,
+    #[error(
+        "{name} could not start on its files: {damage}. Keep it running, and repair them from its memory with \
+         `vaylixctl storage verify` on that node. If that fails, choose another node with --from, or stop {name} \
+         to recover what is readable"
+    )]
+    NotStartable { name: String, damage: String },
     #[error("{name} cannot take part: {reason}")]
     NotReserved { name: String, reason: String },
     #[error(

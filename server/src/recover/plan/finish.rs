@@ -115,8 +115,10 @@ pub(crate) fn check_clean(survey: &Survey) -> Result<&Node, Refusal> {
     }
     let leader = survey.leader(cluster).ok_or(Refusal::CleanWithoutLeader)?;
 
+    // The old files may be what fills a disk.
+    let has_data = |node: &Node| node.report.is_ready || node.report.has_full_disk;
     for voter in leader.report.members.iter().filter(|member| member.is_voter) {
-        if !survey.nodes.iter().any(|node| node.report.node == voter.node && node.report.is_ready) {
+        if !survey.nodes.iter().any(|node| node.report.node == voter.node && has_data(node)) {
             return Err(Refusal::CleanUnready(voter.seed.name.clone()));
         }
     }

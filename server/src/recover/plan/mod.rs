@@ -100,7 +100,9 @@ pub(super) fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<De
     let last_recovery = survey.last_recovery(cluster);
 
     if let Some(pending) = survey.nodes.iter().find_map(|node| node.report.pending.as_ref()) {
-        if survey.is_stopped || !intent.repeats(pending) {
+        let is_source_lost =
+            intent.lost.contains(&pending.source.name) && survey.named(&pending.source.name).is_none();
+        if survey.is_stopped || is_source_lost || !intent.repeats(pending) {
             return Err(Refusal::OtherRequest(Box::new(pending.clone())));
         }
         return Ok(Decision::Finish(Box::new(pending.clone())));
@@ -172,6 +174,10 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
             let seed = node.seed.clone();
             participants.push(Participant { seed, node: node.report.node, log_end: node.report.log_end });
         }
+    }
+
+    if source.report.missing_space > 0 && intent.from.is_none() {
+        return Err(Refusal::NoSpace { name: source.name(), bytes: source.report.missing_space });
     }
 
     // The sort is stable, so each name keeps the address at which it answers.

@@ -68,6 +68,12 @@ pub(crate) enum Refusal {
          docs/reference/recovery.md"
     )]
     Obstacle { name: String, obstacle: String },
+    #[error(
+        "{name} has no room for the restored data and its next snapshot. Free about {} MiB. If the restored \
+         state is smaller than the present one, try --from {name}",
+        .bytes.div_ceil(1 << 20)
+    )]
+    NoSpace { name: String, bytes: u64 },
 
     // False alarms.
     #[error(

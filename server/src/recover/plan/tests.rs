@@ -86,6 +86,8 @@ fn survey(text: &str) -> Survey {
                 "pending" => report.pending = Some(request()),
                 "failed" => report.failure = Some((id(2), "disk full".into())),
                 "full" => report.obstacle = Some(String::new()),
+                "short" => report.missing_space = 1,
+                "no-space" => report.has_full_disk = true,
                 "damaged" => report.damage = Some(String::new()),
                 "stopped" => survey.is_stopped = true,
                 "remote" => report.is_local = false,
@@ -176,6 +178,8 @@ fn after_quorum_loss_the_newest_node_is_the_source() {
          data, empty, empty                                | from=n2       | SourceIsEmpty
          data, empty, empty                                | from=n9       | UnknownSource
          data, full, empty, empty, empty                   |               | Obstacle
+         short, empty, empty                               |               | NoSpace
+         short, empty, empty                               | from=n1       | n1 [n1]
          data, 0.16, empty, empty, empty                   |               | EarlierRelease",
     );
 }
@@ -348,6 +352,7 @@ fn old_files_are_deleted_only_while_every_voter_is_ready() {
     let table = "new leads, new, down           | | n1
                  new leads, new, new down       | | CleanUnready
                  new leads, new, new unready    | | CleanUnready
+                 new leads, new unready no-space | | n1
                  new, new down, new down        | | CleanWithoutLeader
                  new leads, pending, new        | | OtherRequest
                  new elsewhere, new leads, new  | | Copy";

@@ -79,3 +79,21 @@ fn later_writes_in_the_archive_need_consent_and_the_new_cluster_can_be_rebuilt()
     });
     await_value(&rebuilt.unwrap(), "recovered");
 }
+
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn the_writes_of_an_earlier_recovery_count_as_later_writes() {
+    let place = Place::new();
+    let mut cluster = start(3, &place.flags());
+    flush(&cluster);
+    for node in 0..3 {
+        cluster.kill(node);
+    }
+    recover(&cluster.nodes[2], "--lost n1,n2 --from n3 --yes").ok();
+    cluster.nodes[2].start();
+    write(&cluster, b"recovered");
+    flush(&cluster);
+    cluster.kill(2);
+
+    recover(&cluster.nodes[0], "--lost n2,n3 --yes").fails(REFUSED, &["which was restored from this one"]);
+}

@@ -147,24 +147,41 @@ fn all_servers_are_killed_while_going_back() {
     kill_at_each_step(start(3, &[]), &[SOURCE, PARTICIPANT, JOINER], write_by_mistake);
 }
 
-#[test]
-#[ignore = "run by `tests/slow recover`"]
-fn a_source_that_returns_late_gives_up_its_request() {
+/// The source dies after this system call, and the other nodes go on without it.
+fn lose_source_after(call: &str, path: &str) -> Option<Cluster> {
     let mut cluster = start(3, &[]);
     let arguments = format!("{} --from n1 --yes", write_by_mistake(&mut cluster));
-    let Some(breakpoint) = Breakpoint::set(&cluster.nodes[SOURCE], "mkdir", "restoring") else { return };
+    let breakpoint = Breakpoint::set(&cluster.nodes[SOURCE], call, path)?;
     let operator = Process::spawn(command(&cluster.nodes[JOINER], &arguments)).unwrap();
     breakpoint.wait();
     drop(operator);
     cluster.kill(SOURCE);
 
-    recover(&cluster.nodes[JOINER], "--lost n1 --yes").fails(REFUSED, &["restart the others"]);
+    recover(&cluster.nodes[JOINER], &format!("{arguments} --lost n1"))
+        .fails(REFUSED, &["restart the others"]);
     for node in &mut cluster.nodes[PARTICIPANT..] {
         node.stop();
         node.start();
     }
     write(&cluster, b"later");
+    Some(cluster)
+}
 
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn a_source_that_returns_late_with_replaced_files_stops_no_working_cluster() {
+    let Some(mut cluster) = lose_source_after("rename", "keyring.bin") else { return };
+    for _ in 0..2 {
+        let error = cluster.nodes[SOURCE].try_start().unwrap_err().to_string();
+        assert!(error.contains("exit status: 3") && error.contains("gone on without it"), "{error}");
+    }
+    expect_one_cluster(&cluster, b"later");
+}
+
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn a_source_that_returns_late_gives_up_its_request() {
+    let Some(mut cluster) = lose_source_after("mkdir", "restoring") else { return };
     cluster.nodes[SOURCE].start();
     expect_one_cluster(&cluster, b"later");
 }

@@ -4,6 +4,7 @@ mod administrator;
 mod applications;
 mod archive;
 mod crashes;
+mod damage;
 mod false_alarms;
 mod old_nodes;
 mod point_in_time;

@@ -10,6 +10,7 @@ use crate::identity::{ClusterId, Identity};
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::raft::Member;
 use crate::raft::cluster::error::RpcError;
+use crate::readiness::Obstacle;
 use crate::recover::messages::Call;
 use crate::recover::{Listed, Query, Report, Request};
 use crate::transport::{NodeIdentity, Peer, PeerTransport, Unreachable};
@@ -154,6 +155,7 @@ impl From<NodeInfo> for Report {
             leads: info.leader == Some(info.node),
             knows_leader: info.leader.is_some(),
             is_ready: info.leader.is_some() && info.can_serve() && !info.is_catching_up,
+            has_full_disk: info.reason_not_to_lead.as_deref() == Some(Obstacle::DiskFull.name()),
             node: info.node,
             cluster: ClusterId::from_bytes(info.cluster).known(),
             members: info.members.into_iter().map(Listed::from).collect(),

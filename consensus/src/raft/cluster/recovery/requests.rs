@@ -135,6 +135,7 @@ impl Recovery {
 
         let begun = async {
             self.reserve_all(&mut request).await?;
+            self.check_startable().await?;
             self.restart_for(&request, Action::Restore).await
         };
         let Err(error) = begun.await else { return Ok(()) };
@@ -142,6 +143,20 @@ impl Recovery {
         self.release(&request, error.to_string()).await;
         self.participation.requests.lock().own = None;
         Err(error)
+    }
+
+    async fn check_startable(&self) -> ClusterResult {
+        let check = || {
+            let kek = self.participation.kek.clone();
+            self.on_disk(move |dir| Ok(files::check_startable(dir, kek)))
+        };
+        // An append or a snapshot that began before the reservation can look like damage once.
+        if check().await?.is_ok() {
+            return Ok(());
+        }
+
+        let name = self.local.config.name.clone();
+        check().await?.map_err(|damage| ClusterError::NotStartable { name, damage: damage.summary() })
     }
 
     /// Reserves the participants, and records where their logs have stopped.
