@@ -89,6 +89,12 @@ impl Users {
             && self.gateway.node.is_initialized()
             && self.gateway.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
         if self.gateway.node.is_newcomer() || is_upgraded {
+            // A recovery empties a node but keeps this record, and the next recovery depends on its age.
+            if let Some(Ok(known)) = stored.map(|stored| record::decode("administrator.bin", &stored))
+                && self.is_pair_of(administrator, &known).await?
+            {
+                return Ok(Pair::Unchanged);
+            }
             let password_hash = self.gateway.auth.hasher.hash(administrator.password.clone()).await?;
             self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
             return Ok(Pair::Unchanged);

@@ -265,7 +265,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
     if stored.is_none() {
         require_fresh(&dir, log.found())?;
     }
-    require_no_gap(&dir, log.found(), snapshot_index)?;
+    require_no_gap(&dir, log.found().purged, snapshot_index)?;
     let applied_state = Arc::new(applied_state);
     // A snapshot may free space. A follower needs this callback: unlike the leader's worker, it does not ask
     // for a snapshot when the log has no space.
@@ -326,8 +326,12 @@ fn require_fresh(dir: &DataDir, found: &wal::Recovery) -> Result<(), StorageErro
 }
 
 /// The log must begin at or before the end of the snapshot.
-fn require_no_gap(dir: &DataDir, found: &wal::Recovery, applied: u64) -> Result<(), StorageError> {
-    match &found.purged {
+pub(crate) fn require_no_gap(
+    dir: &DataDir,
+    purged: Option<wal::RecordId>,
+    applied: u64,
+) -> Result<(), StorageError> {
+    match purged {
         Some(purged) if purged.index > applied => Err(StorageError::new(
             Code::WalDeserializationFailure,
             format!("the log begins after entry {}, but the snapshot ends with {applied}", purged.index),

@@ -6,7 +6,7 @@ use vaylix_engine::error::unless_damaged;
 use vaylix_engine::lock::LockMode;
 use vaylix_engine::pitr::{self, RecoveryTarget};
 use vaylix_engine::wal::{ReadOnlyLog, RecordId};
-use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, set_aside, snapshot, verify};
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, set_aside, snapshot, verify, vote};
 use vaylix_proto::Code;
 
 use super::marker::{Action, Marker};
@@ -15,6 +15,7 @@ use crate::identity::ClusterId;
 use crate::offline;
 use crate::raft::hard_state::HardState;
 use crate::raft::offline::{RaftContent, stored_members};
+use crate::raft::start::require_no_gap;
 
 const DAMAGED_FOLDER: &str = "damaged";
 
@@ -89,13 +90,16 @@ impl From<RecordId> for Position {
 /// Reads all that the next start needs. Nothing may be appended to the log meanwhile.
 pub(crate) fn check_startable(dir: &DataDir, kek: Option<Kek>) -> Result<(), StorageError> {
     let keyring = Keyring::open(dir, kek)?;
-    HardState::load(dir, &keyring)?;
+    HardState::load(dir, &keyring)?.ok_or_else(|| vote::missing(dir))?;
 
     let covered = snapshot::covered(dir, &keyring)?;
     if covered.is_some() {
         snapshot::check_last(dir, &keyring)?;
     }
-    ReadOnlyLog::open(dir, &keyring, covered.map_or(0, |last| last.index), &mut |_| Ok(())).map(drop)
+
+    let covered = covered.map_or(0, |last| last.index);
+    let log = ReadOnlyLog::open(dir, &keyring, covered, &mut |_| Ok(()))?;
+    require_no_gap(dir, log.purged(), covered)
 }
 
 /// Like [`inspect`], for files that are in use. The report must have its `log_end` already.

@@ -20,7 +20,7 @@
 //! - **A stored request can go stale.** Reservations end with their process, and lost nodes can return. So the source
 //!   asks the members again before step 5, and gives up unless all participants are still reserved, and no other
 //!   member has a leader or later entries. A participant that restarts later takes step 6 only if its log has not
-//!   changed. A source that crashes between step 5 and its first answer asks again, and exits if they have gone on.
+//!   changed. The source asks once more just before its first answer, and exits if they have gone on.
 //! - **The source verifies its files before step 3**, because its memory may hold the only intact copy.
 //! - **No other node gives up its files before the new cluster exists**, and only [`Caller::clean`] deletes them.
 //! - **Any other old node stops** when a member's address answers for a cluster that

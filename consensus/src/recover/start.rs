@@ -37,13 +37,14 @@ pub struct Outcome {
     pub request: Request,
     /// Why the node keeps its files; `None` if it has replaced them.
     pub failure: Option<String>,
+    /// The members that [`confirm`](Self::confirm) asks.
+    to_ask: Vec<Seed>,
 }
 
 /// Carries out the request in the directory, if there is one. Dropping the future is as safe as a crash.
 ///
 /// # Errors
-/// [`StartError::OldCopy`] if the cluster was replaced, or has gone on, without this node.
-/// After other errors, the next start resumes.
+/// [`StartError::OldCopy`] if the cluster was replaced without this node. After other errors, the next start resumes.
 pub fn resume<'a>(
     dir: &'a DataDir,
     config: &'a Config,
@@ -61,10 +62,10 @@ pub fn resume<'a>(
                     move |dir: &DataDir| Ok(replacement::commit(dir, &folder_name, Administrator::Kept)?);
                 blocking(dir, commit).await?;
             } else if let Err(error) =
-                become_source(dir, config, transport.clone(), origin, marker, folder_name).await
+                become_source(dir, config, transport, origin, marker, folder_name).await
             {
                 let cause = blocking(dir, move |dir| give_up(dir, error)).await?;
-                return Ok(Some(Outcome { request, failure: Some(cause) }));
+                return Ok(Some(Outcome { request, failure: Some(cause), to_ask: Vec::new() }));
             }
         }
 
@@ -74,10 +75,14 @@ pub fn resume<'a>(
         };
         let Some(Marker { request, action, .. }) = blocking(dir, finish).await? else { return Ok(None) };
 
-        if !is_commit_recent && action != Action::Reset {
-            check_late_source(&Caller::unattached(transport, &request.source.name)?, &request).await?;
+        let mut to_ask = request.members.clone();
+        if action == Action::Reset {
+            to_ask.clear();
+        } else if is_commit_recent {
+            // The excluded nodes have just been asked, and each costs a timeout.
+            to_ask.retain(|seed| request.participants.iter().any(|participant| participant.seed == *seed));
         }
-        Ok(Some(Outcome { request, failure: None }))
+        Ok(Some(Outcome { request, failure: None, to_ask }))
     })
 }
 
@@ -191,7 +196,7 @@ fn has_recorded_administrator_before(dir: &DataDir, time_ms: u64) -> bool {
 
 /// Checks that the old cluster has not gone on since the request was made, which may be long ago.
 async fn check_members(caller: &Caller, request: &Request) -> Result<(), StartError> {
-    for (seed, report) in unreserved_members(caller, request).await {
+    for (seed, report) in unreserved_members(caller, request, &request.members).await {
         if request.participants.iter().any(|participant| participant.seed.name == seed.name) {
             return Err(obsolete(format!("{} has stopped or restarted during the recovery", seed.name)));
         }
@@ -202,26 +207,37 @@ async fn check_members(caller: &Caller, request: &Request) -> Result<(), StartEr
     Ok(())
 }
 
-/// An earlier process has committed the request, but has never served. The operator may have given this node up
-/// since, and its new cluster would then stop a working one.
-async fn check_late_source(caller: &Caller, request: &Request) -> Result<(), StartError> {
-    let members = unreserved_members(caller, request).await;
-    let Some(reason) = members.iter().find_map(|(_, report)| sign_of_going_on(report.as_ref()?, request))
-    else {
-        return Ok(());
-    };
+impl Outcome {
+    /// Checks that the old cluster has not gone on since the commit, because the new one would then stop a working
+    /// cluster. Call it when the node has loaded its state, just before it first answers.
+    ///
+    /// # Errors
+    /// [`StartError::OldCopy`] if it has.
+    pub fn confirm(&self, transport: Arc<dyn PeerTransport>) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            let request = &self.request;
+            let caller = Caller::unattached(transport, &request.source.name)?;
+            let members = unreserved_members(&caller, request, &self.to_ask).await;
+            let sign = members.iter().find_map(|(_, report)| sign_of_going_on(report.as_ref()?, request));
+            let Some(reason) = sign else { return Ok(()) };
 
-    let message = format!(
-        "a recovery was interrupted on this node, and the other nodes have gone on without it: {reason}. Move the \
-         data directory aside, and start the node with an empty one. To finish the recovery instead, stop the \
-         other nodes first"
-    );
-    Err(StartError::OldCopy(StorageError::new(Code::InvalidArguments, message)))
+            let message = format!(
+                "a recovery was interrupted on this node, and the other nodes have gone on without it: {reason}. \
+                 Move the data directory aside, and start the node with an empty one. To finish the recovery \
+                 instead, stop the other nodes first"
+            );
+            Err(StartError::OldCopy(StorageError::new(Code::InvalidArguments, message)))
+        })
+    }
 }
 
 /// The other members that are not known to be reserved for this request, with the reports of those that answer.
-async fn unreserved_members<'a>(caller: &Caller, request: &'a Request) -> Vec<(&'a Seed, Option<Report>)> {
-    let others: Vec<_> = request.members.iter().filter(|seed| seed.name != request.source.name).collect();
+async fn unreserved_members<'a>(
+    caller: &Caller,
+    request: &Request,
+    members: &'a [Seed],
+) -> Vec<(&'a Seed, Option<Report>)> {
+    let others: Vec<_> = members.iter().filter(|seed| seed.name != request.source.name).collect();
     let reports = join_all(others.iter().map(|seed| caller.report(&seed.address, Query::default()))).await;
 
     let is_reserved =

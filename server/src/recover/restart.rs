@@ -65,7 +65,7 @@ impl Events {
 
     /// Audits what this start has done.
     pub(crate) async fn audit_start(&self, access: &Access, dir: &DataDir) -> Result<(), ServerError> {
-        let Some(Outcome { request, failure }) = &self.outcome else { return Ok(()) };
+        let Some(Outcome { request, failure, .. }) = &self.outcome else { return Ok(()) };
         if let Some(cause) = failure {
             audit(access, "recovery_abandoned", request, Some(cause)).await;
             return Ok(());

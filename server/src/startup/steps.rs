@@ -219,10 +219,15 @@ impl Bound {
         let start = async {
             let (dir, audit) = open_for_start(config).await?;
             let outcome = recover::resume(&dir, &settings, transport.clone(), origin_of_recovery).await;
-            let (recovery, hooks) = restart::Events::new(outcome.map_err(ServerError::Start)?);
+            let outcome = outcome.map_err(ServerError::Start)?;
+            let (recovery, hooks) = restart::Events::new(outcome.clone());
             settings.recovery = Some(hooks);
             settings.held = Some(dir);
-            let node = Node::start_clustered(settings, transport).await.map_err(ServerError::Start)?;
+            let node =
+                Node::start_clustered(settings, transport.clone()).await.map_err(ServerError::Start)?;
+            if let Some(outcome) = outcome {
+                outcome.confirm(transport).await.map_err(ServerError::Start)?;
+            }
             Ok(Some(Started { node, audit, recovery }))
         };
         tokio::select! {

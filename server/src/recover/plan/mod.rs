@@ -170,14 +170,17 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
         if let Some(obstacle) = &node.report.obstacle {
             return Err(Refusal::Obstacle { name: node.seed.name.clone(), obstacle: obstacle.clone() });
         }
+        if node.report.missing_space > 0 && intent.from.is_none() {
+            return Err(Refusal::NoSpace {
+                name: node.name(),
+                bytes: node.report.missing_space,
+                source_name: source.name(),
+            });
+        }
         if !survey.is_stopped {
             let seed = node.seed.clone();
             participants.push(Participant { seed, node: node.report.node, log_end: node.report.log_end });
         }
-    }
-
-    if source.report.missing_space > 0 && intent.from.is_none() {
-        return Err(Refusal::NoSpace { name: source.name(), bytes: source.report.missing_space });
     }
 
     // The sort is stable, so each name keeps the address at which it answers.

@@ -70,10 +70,10 @@ pub(crate) enum Refusal {
     Obstacle { name: String, obstacle: String },
     #[error(
         "{name} has no room for the restored data and its next snapshot. Free about {} MiB. If the restored \
-         state is smaller than the present one, try --from {name}",
+         state is smaller than the present one, try --from {source_name}",
         .bytes.div_ceil(1 << 20)
     )]
-    NoSpace { name: String, bytes: u64 },
+    NoSpace { name: String, bytes: u64, source_name: String },
 
     // False alarms.
     #[error(

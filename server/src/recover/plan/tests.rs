@@ -180,6 +180,7 @@ fn after_quorum_loss_the_newest_node_is_the_source() {
          data, full, empty, empty, empty                   |               | Obstacle
          short, empty, empty                               |               | NoSpace
          short, empty, empty                               | from=n1       | n1 [n1]
+         data, short, empty, empty, empty                  |               | NoSpace
          data, 0.16, empty, empty, empty                   |               | EarlierRelease",
     );
 }

@@ -61,3 +61,14 @@ fn a_state_from_before_the_change_gets_the_configured_password() {
     recover(&cluster.nodes[0], &format!("--from n1 --at {before} --yes")).ok();
     expect_new_password(&cluster);
 }
+
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn outdated_settings_have_no_effect_in_an_undo_from_a_node_that_was_reset() {
+    let (cluster, _) = rotated();
+    let output = recover(&cluster.nodes[0], &format!("--from n1 --at {} --yes", now())).ok();
+    let (_, folder) = old_files(&output).split_once(':').unwrap();
+
+    recover(&cluster.nodes[0], &format!("--from n3:{folder} --yes")).ok();
+    expect_new_password(&cluster);
+}
