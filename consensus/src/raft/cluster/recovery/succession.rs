@@ -137,7 +137,11 @@ impl Recovery {
     /// Keeps empty nodes at the former members' addresses from bootstrapping a cluster. Returns when all of them
     /// have joined, or the operator has deleted this node's old files.
     async fn call_former_members(&self) {
-        while self.local.has_replaced_files {
+        if !self.local.has_replaced_files {
+            return;
+        }
+
+        loop {
             match self.on_disk(|dir| replacement::folders(dir.root())).await {
                 Ok(folders) if folders.is_empty() => return,
                 Ok(_) => {}
