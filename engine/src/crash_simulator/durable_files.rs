@@ -204,13 +204,23 @@ impl DurableFiles {
 
 /// The directories in a data directory.
 const DIRECTORIES: [&str; 2] = ["wal", "snapshots"];
-/// Those that exist only after files were set aside.
-const DAMAGED_DIRECTORIES: [&str; 3] = ["damaged", "damaged/wal", "damaged/snapshots"];
+/// Those that exist only after damage or a recovery. They have directories of their own.
+const TREES: [&str; 3] = ["damaged", "replaced", "restoring"];
 
 /// The data directory and those of the directories in it that exist.
 fn directories(root: &Path) -> impl Iterator<Item = PathBuf> {
-    let inner = DIRECTORIES.into_iter().chain(DAMAGED_DIRECTORIES).map(|name| root.join(name));
-    std::iter::once(root.to_owned()).chain(inner).filter(|directory| directory.is_dir())
+    let inner = DIRECTORIES.into_iter().map(|name| root.join(name));
+    let trees = TREES.into_iter().flat_map(|name| tree(root.join(name)));
+    std::iter::once(root.to_owned()).chain(inner).filter(|directory| directory.is_dir()).chain(trees)
+}
+
+/// This directory and all below it, in a fixed order.
+fn tree(top: PathBuf) -> Vec<PathBuf> {
+    if !top.is_dir() {
+        return Vec::new();
+    }
+    let entries: BTreeSet<_> = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path()).collect();
+    std::iter::once(top).chain(entries.into_iter().flat_map(tree)).collect()
 }
 
 /// A file as it is now.

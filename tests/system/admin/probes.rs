@@ -242,7 +242,7 @@ pub(crate) fn client_input_creates_no_metric_labels(cluster: &Cluster, leader: u
             .collect();
         assert!(!pages.to_lowercase().contains(CLIENT_INPUT), "{pages}");
         let labels = labels(&pages);
-        let all = BTreeSet::from(["class", "git_sha", "le", "member", "surface", "version"]);
+        let all = BTreeSet::from(["class", "git_sha", "id", "le", "member", "surface", "version"]);
         assert!(labels.is_subset(&all), "{labels:?}");
         (labels == all).then_some(())
     });

@@ -34,6 +34,7 @@ Exit on a disk error | engine/src/disk.rs | a_directory_is_opened_once_and_faili
 Exit as an old copy | tests/system/cluster/false_alarms.rs | a_member_that_has_only_missed_writes_is_no_old_copy
 Exit with other writes | consensus/src/raft/cluster/tests/false_alarms.rs | uncommitted_entries_of_another_leader_end_no_node
 Exit after a recovery | tests/system/cluster/recover/rehearsals.rs | a_recovered_copy_at_another_address_stops_no_node
+Exit after an interrupted recovery | tests/system/cluster/recover/crashes.rs | the_source_is_killed_after_quorum_loss
 Exit from an empty cluster | tests/system/cluster/membership.rs | an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one_goes_on
 ";
 

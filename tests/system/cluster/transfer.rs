@@ -86,7 +86,11 @@ fn write_and_purge(leader: &Node) {
         let write = set_command(&format!("big{at}"), noise(200_000, at));
         assert_eq!(writer.call(&write).unwrap(), Ok(Reply::Ok));
     }
-    assert_eq!(writer.call(&Command::Save).unwrap(), Ok(Reply::Ok));
+    purge(leader);
+}
+
+fn purge(leader: &Node) {
+    assert_eq!(leader.call(&Command::Save), Ok(Reply::Ok));
     until("the log is purged", || {
         (leader.entries(&Command::ShowReplication).get("retention_floor_sequence")? != "1").then_some(())
     });
@@ -143,7 +147,8 @@ fn an_idle_etcd_watch_continues_when_its_node_installs_a_snapshot() {
     cluster.nodes[behind].expect("other", b"1");
     cluster.network().isolate(behind, Link::Reset);
     cluster.set("a", b"1");
-    write_and_purge(&cluster.nodes[leader]);
+    // The snapshot is small, because a node ends its watches once it has applied nothing for two election timeouts.
+    purge(&cluster.nodes[leader]);
     cluster.network().heal();
     server.wait_for_log("installing a snapshot from the leader").unwrap();
     let missed = next();
