@@ -73,7 +73,8 @@ fn a_stopped_node_drops_its_request_if_the_quorum_has_returned() {
     write(&cluster, b"later");
 
     cluster.nodes[0].start();
-    assert_contains(&cluster.log(0).join("\n"), "the old cluster has a leader again");
+    // The cause is the leader, or during an election the later entries.
+    assert_contains(&cluster.log(0).join("\n"), "the recovery has failed: starting with the data as it was");
     expect_one_cluster(&cluster, b"later");
     assert_untouched(&cluster);
 }

@@ -106,6 +106,11 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     mount.free();
     expect_one_cluster(&cluster, b"later");
 
+    // On the full disk, the node may have deleted the history with the first time.
+    write(&cluster, b"old");
+    let arguments = format!("--from n1 --at {} --yes", last_change(&cluster));
+    write(&cluster, b"later");
+
     let Some(breakpoint) = Breakpoint::set(&cluster.nodes[0], "mkdir", "restoring") else { return };
     let operator = Process::spawn(command(&cluster.nodes[0], &arguments)).unwrap();
     breakpoint.wait();
