@@ -280,7 +280,7 @@ impl NodeIdentity {
         match (self.cluster(), other.cluster()) {
             (Some(own), Some(theirs)) if own != theirs => Err(refused(format!(
                 "node {} belongs to cluster {own}, node {} to cluster {theirs}: one of them has the wrong \
-                 data directory",
+                 data directory, unless a recovery is in progress",
                 self.name, other.name
             ))),
             _ => Ok(()),

@@ -33,7 +33,7 @@ const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 /// | `committed.bin` | on a cluster node that serves flags, [a record that is committed](crate::committed) |
 /// | `old-copy` | on a cluster node, the vote of [an old copy](crate::vote::mark_old_copy) |
 /// | `rejoining`, `damaged/` | on a cluster node, files are being [set aside](crate::set_aside); those files |
-/// | `recovering`, `replacing`, `recovered`, `restoring/`, `replaced/` | the steps of a [recovery](crate::replacement); its old files |
+/// | `recovery.request`, `recovery.commit`, `recovery.done`, `recovery.staging/`, `replaced/` | the steps of a [recovery](crate::replacement); its old files |
 /// | `ca.pem`, `tls-secret` | with automatic TLS: the authority for clients, and the secret of a single server |
 /// | `*.tmp` | the next content of a file; never read, and may be overwritten or removed |
 ///

@@ -6,14 +6,14 @@
 //! # Steps, and a crash after each
 //! | Step | The next start finds |
 //! |---|---|
-//! | 1. Write the request to `recovering` | the request, and all files in place |
-//! | 2. [`stage`] the restored files in `restoring/` | the same |
-//! | 3. [`commit`]: write the name of the folder to `replacing` | that it must [`finish`] |
+//! | 1. Write the request to `recovery.request` | the request, and all files in place |
+//! | 2. [`stage`] the restored files in `recovery.staging/` | the same |
+//! | 3. [`commit`]: write the name of the folder to `recovery.commit` | that it must [`finish`] |
 //! | 4. Move the old files to the folder, the keyring last | some of them |
 //! | 5. Move the staged files up | the keyring in the folder, so it skips step 4 |
-//! | 6. Rename `recovering` to `recovered`, and remove `replacing` | the new node |
+//! | 6. Rename `recovery.request` to `recovery.done`, and remove `recovery.commit` | the new node |
 //!
-//! Each step is durable before the next one begins. Up to step 2, deleting `recovering` cancels the request.
+//! Each step is durable before the next one begins. Up to step 2, deleting `recovery.request` cancels the request.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,12 +26,13 @@ use crate::layout::DataDir;
 use crate::pitr::copy_keyring;
 use crate::set_aside::{self, has_same_content, move_files, move_raft_files, same_name_in};
 
-const REQUEST_FILE: &str = "recovering";
-const COMMIT_FILE: &str = "replacing";
-const FINISHED_FILE: &str = "recovered";
-const STAGING_DIR: &str = "restoring";
+// Every start acts on these files, so their names must differ from any that an operator would give to a copy.
+const REQUEST_FILE: &str = "recovery.request";
+const COMMIT_FILE: &str = "recovery.commit";
+const FINISHED_FILE: &str = "recovery.done";
+const STAGING_DIR: &str = "recovery.staging";
 const REPLACED_DIR: &str = "replaced";
-/// The second line of `replacing` for [`Administrator::Forgotten`].
+/// The second line of `recovery.commit` for [`Administrator::Forgotten`].
 const FORGETS_ADMINISTRATOR: &str = "forgets the administrator";
 
 const MARKER_BYTES_MAX: u64 = 1 << 20;
@@ -318,7 +319,7 @@ mod tests {
                 let is_finished = finished(&dir).unwrap().is_some();
                 assert_eq!(request(dir.root()).unwrap().is_none(), is_finished, "{what}");
                 for name in &old {
-                    let new = staged.filter(|_| STAGED.contains(name));
+                    let new = if STAGED.contains(name) { staged } else { None };
                     let expected = if is_finished { [new, Some("old")] } else { [Some("old"), None] };
                     let found = [read(name), read(&format!("replaced/id.2/{name}"))];
                     assert_eq!(found.each_ref().map(Option::as_deref), expected, "{what}: {name}");

@@ -87,7 +87,7 @@ impl From<RecordId> for Position {
     }
 }
 
-/// Reads all that the next start needs. Nothing may be appended to the log meanwhile.
+/// Reads the Raft files that the next start needs. Nothing may be appended to the log meanwhile.
 pub(crate) fn check_startable(dir: &DataDir, kek: Option<Kek>) -> Result<(), StorageError> {
     let keyring = Keyring::open(dir, kek)?;
     HardState::load(dir, &keyring)?.ok_or_else(|| vote::missing(dir))?;

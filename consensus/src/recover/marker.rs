@@ -27,8 +27,10 @@ pub(crate) enum Action {
     RestoreStopped { last_index: u64 },
     /// Become an empty node.
     Reset,
-    /// Refuse to start.
+    /// Refuse to start, because the new cluster has replaced that of this node.
     Stop,
+    /// Refuse to start the new cluster, because the old one has gone on after this source replaced its files.
+    StopLateSource,
 }
 
 impl Marker {

@@ -20,7 +20,8 @@
 //! - **A stored request can go stale.** Reservations end with their process, and lost nodes can return. So the source
 //!   asks the members again before step 5, and gives up unless all participants are still reserved, and no other
 //!   member has a leader or later entries. A participant that restarts later takes step 6 only if its log has not
-//!   changed. The source asks once more just before its first answer, and exits if they have gone on.
+//!   changed. The source asks once more just before its first answer, and refuses this and later starts if they have
+//!   gone on.
 //! - **The source verifies its files before step 3**, because its memory may hold the only intact copy.
 //! - **No other node gives up its files before the new cluster exists**, and only [`Caller::clean`] deletes them.
 //! - **Any other old node stops** when a member's address answers for a cluster that
@@ -34,7 +35,10 @@ pub(crate) mod marker;
 pub(crate) mod messages;
 mod start;
 
+use std::sync::Arc;
+
 use tokio::sync::mpsc;
+use vaylix_engine::DataDir;
 
 pub use self::files::{StoppedNode, kept_folders};
 pub use self::marker::is_in_progress;
@@ -49,7 +53,12 @@ pub struct Hooks {
     pub events: mpsc::Sender<Event>,
     /// The result of [`resume`] during this start.
     pub outcome: Option<Outcome>,
+    /// Called on the source before it reserves any node.
+    pub check_restart: RestartCheck,
 }
+
+/// Checks the files that a start needs besides those of Raft. An error names the cause and the remedy. Blocks.
+pub type RestartCheck = Arc<dyn Fn(&DataDir) -> Result<(), String> + Send + Sync>;
 
 /// A step of a recovery on a running node.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use crate::raft::Member;
 use crate::raft::hard_state::HardState;
 use crate::raft::offline::{RaftContent, write_restored};
 use crate::transport::PeerTransport;
-use crate::{BoxFuture, host};
+use crate::{BoxFuture, Node, host};
 
 /// A restore that ends its process, as for lack of memory, must not keep the old cluster reserved for ever.
 const RESTORE_ATTEMPTS_MAX: u32 = 2;
@@ -107,6 +107,9 @@ fn find_request(dir: &DataDir, kek: Option<Kek>) -> Result<Option<(Marker, Strin
     if marker.action == Action::Stop {
         let error = StorageError::new(Code::InvalidArguments, reason_to_stop(&marker.request));
         return Err(StartError::OldCopy(error));
+    }
+    if marker.action == Action::StopLateSource {
+        return Err(late_source(dir));
     }
 
     let cluster = identity.and_then(|identity| identity.cluster.known());
@@ -212,8 +215,12 @@ impl Outcome {
     /// cluster. Call it when the node has loaded its state, just before it first answers.
     ///
     /// # Errors
-    /// [`StartError::OldCopy`] if it has.
-    pub fn confirm(&self, transport: Arc<dyn PeerTransport>) -> BoxFuture<'_, Result<(), StartError>> {
+    /// [`StartError::OldCopy`] if it has. Later starts fail too.
+    pub fn confirm<'a>(
+        &'a self,
+        node: &'a Node,
+        transport: Arc<dyn PeerTransport>,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
         Box::pin(async move {
             let request = &self.request;
             let caller = Caller::unattached(transport, &request.source.name)?;
@@ -221,14 +228,29 @@ impl Outcome {
             let sign = members.iter().find_map(|(_, report)| sign_of_going_on(report.as_ref()?, request));
             let Some(reason) = sign else { return Ok(()) };
 
-            let message = format!(
-                "a recovery was interrupted on this node, and the other nodes have gone on without it: {reason}. \
-                 Move the data directory aside, and start the node with an empty one. To finish the recovery \
-                 instead, stop the other nodes first"
-            );
-            Err(StartError::OldCopy(StorageError::new(Code::InvalidArguments, message)))
+            tracing::warn!(reason, "recovery: the old cluster has gone on");
+
+            // A later start could take the members' silence for consent, for example after a reboot of all nodes.
+            let marker = Marker {
+                request: request.clone(),
+                action: Action::StopLateSource,
+                node: Some(node.identity().node.get()),
+                attempts: 0,
+            };
+            blocking(node.data_dir(), move |dir| Ok(marker.store(dir)?)).await?;
+            Err(late_source(node.data_dir()))
         })
     }
+}
+
+fn late_source(dir: &DataDir) -> StartError {
+    let message = format!(
+        "a recovery was interrupted on this node, and the other nodes have gone on without it. If they have a \
+         quorum, move the data directory aside, and start the node with an empty one. To finish the recovery \
+         instead, and give up their later writes, stop the other nodes and delete {}",
+        replacement::request_file(dir.root()).display()
+    );
+    StartError::OldCopy(StorageError::new(Code::InvalidArguments, message))
 }
 
 /// The other members that are not known to be reserved for this request, with the reports of those that answer.
@@ -289,4 +311,45 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, StartError> {
     let dir = dir.clone();
     host::blocking(move || work(&dir)).await.map_err(|error| StartError::Consensus(error.to_string()))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recover::Position;
+
+    #[test]
+    fn a_leader_later_entries_or_another_recovery_each_show_that_the_old_cluster_has_gone_on() {
+        let [old, new, other] = [1, 2, 3].map(|byte| ClusterId::from_bytes([byte; 16]));
+        let end = |index| Some(Position { term: 1, leader: 1, index });
+        let request = Request {
+            old,
+            new,
+            replaces: vec![old],
+            source: Seed { name: "n1".into(), address: "n1:9173".into() },
+            folder: None,
+            at_ms: None,
+            last_index: 7,
+            newest_log_end: end(7),
+            participants: Vec::new(),
+            members: Vec::new(),
+            revision: 0,
+            time_ms: 0,
+            operator: String::new(),
+        };
+        let idle = || Report { cluster: Some(old), log_end: end(7), ..Report::default() };
+        let sign = |report| sign_of_going_on(&report, &request);
+
+        assert_eq!(sign(idle()), None);
+        assert_eq!(sign(Report { pending: Some(request.clone()), ..idle() }), None);
+        assert_eq!(
+            sign(Report { cluster: Some(other), knows_leader: true, log_end: end(8), ..idle() }),
+            None
+        );
+
+        assert!(sign(Report { knows_leader: true, ..idle() }).unwrap().contains("has a leader"));
+        assert!(sign(Report { log_end: end(8), ..idle() }).unwrap().contains("later entries"));
+        let rival = Request { new: other, ..request.clone() };
+        assert!(sign(Report { pending: Some(rival), ..idle() }).unwrap().contains("another recovery"));
+    }
 }

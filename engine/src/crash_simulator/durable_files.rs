@@ -205,7 +205,7 @@ impl DurableFiles {
 /// The directories in a data directory.
 const DIRECTORIES: [&str; 2] = ["wal", "snapshots"];
 /// Those that exist only after damage or a recovery. They have directories of their own.
-const TREES: [&str; 3] = ["damaged", "replaced", "restoring"];
+const TREES: [&str; 3] = ["damaged", "replaced", "recovery.staging"];
 
 /// The data directory and those of the directories in it that exist.
 fn directories(root: &Path) -> impl Iterator<Item = PathBuf> {

@@ -8,12 +8,14 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use vaylix_access::Access;
+use vaylix_access::audit::{self, VerifyError};
 use vaylix_archive::shown_time;
-use vaylix_consensus::recover::{Event, Hooks, Outcome, Request};
-use vaylix_engine::{DataDir, replacement};
+use vaylix_consensus::recover::{Event, Hooks, Outcome, Request, RestartCheck};
+use vaylix_engine::{BackupDir, DataDir, replacement};
 
 use crate::error::ServerError;
 use crate::logging;
@@ -51,6 +53,22 @@ pub(crate) fn single_use_file(options: &Options) -> Option<&Path> {
     files.map(PathBuf::as_path).find(|file| !file.is_file())
 }
 
+/// Repeats the checks that a start makes before it reads the Raft files.
+pub(crate) fn check_of(backups: PathBuf, audit_log: PathBuf) -> RestartCheck {
+    Arc::new(move |dir| {
+        BackupDir::check(&backups, dir).map_err(|error| format!("it could not start again: {error}"))?;
+
+        match audit::verify(&audit_log) {
+            Ok(_) | Err(VerifyError::Missing { .. }) => Ok(()),
+            Err(error) => Err(format!(
+                "it could not start again: {error}. Choose another node with --from, or move all files of {} \
+                 aside and restart the node",
+                audit_log.display()
+            )),
+        }
+    })
+}
+
 /// What the node reports of recoveries.
 pub(crate) struct Events {
     outcome: Option<Outcome>,
@@ -58,9 +76,9 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    pub(crate) fn new(outcome: Option<Outcome>) -> (Self, Hooks) {
+    pub(crate) fn new(outcome: Option<Outcome>, check_restart: RestartCheck) -> (Self, Hooks) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        (Self { outcome: outcome.clone(), receiver }, Hooks { events, outcome })
+        (Self { outcome: outcome.clone(), receiver }, Hooks { events, outcome, check_restart })
     }
 
     /// Audits what this start has done.

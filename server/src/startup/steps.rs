@@ -220,13 +220,14 @@ impl Bound {
             let (dir, audit) = open_for_start(config).await?;
             let outcome = recover::resume(&dir, &settings, transport.clone(), origin_of_recovery).await;
             let outcome = outcome.map_err(ServerError::Start)?;
-            let (recovery, hooks) = restart::Events::new(outcome.clone());
+            let check_restart = restart::check_of(config.backup_dir(), audit.path.clone());
+            let (recovery, hooks) = restart::Events::new(outcome.clone(), check_restart);
             settings.recovery = Some(hooks);
             settings.held = Some(dir);
             let node =
                 Node::start_clustered(settings, transport.clone()).await.map_err(ServerError::Start)?;
             if let Some(outcome) = outcome {
-                outcome.confirm(transport).await.map_err(ServerError::Start)?;
+                outcome.confirm(&node, transport).await.map_err(ServerError::Start)?;
             }
             Ok(Some(Started { node, audit, recovery }))
         };

@@ -33,8 +33,8 @@ pub(crate) enum RuleVerb {
         /// Variant to serve to the selected users
         #[arg(long, default_value = "on")]
         variant: String,
-        /// Serve the variant to only this percentage of the matching users. Change it later with `flag rollout
-        /// --rule`
+        /// Serve the variant to only this percentage of the matching users; the others get another variant. Change it
+        /// later with `flag rollout --rule`
         #[arg(long, value_parser = percentage)]
         percent: Option<f64>,
         /// Position at which to insert the rule, starting at 1 [default: after the last rule]

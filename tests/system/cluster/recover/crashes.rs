@@ -16,21 +16,21 @@ const JOINER: usize = 2;
 /// A node, a system call, and its path in the data directory.
 const STEPS: [(usize, &str, &str); 14] = [
     // The nodes are reserved, and then the request is stored.
-    (SOURCE, "open", "recovering.tmp"),
-    (SOURCE, "rename", "recovering.tmp"),
+    (SOURCE, "open", "recovery.request.tmp"),
+    (SOURCE, "rename", "recovery.request.tmp"),
     // The restore.
-    (SOURCE, "rename", "restoring/snapshot.bin.tmp"),
+    (SOURCE, "rename", "recovery.staging/snapshot.bin.tmp"),
     // The swap.
-    (SOURCE, "rename", "replacing.tmp"),
+    (SOURCE, "rename", "recovery.commit.tmp"),
     (SOURCE, "rename", "keyring.bin"),
-    (SOURCE, "rename", "restoring/snapshot.bin"),
-    (SOURCE, "rename", "recovering"),
-    (SOURCE, "unlink", "recovered"),
+    (SOURCE, "rename", "recovery.staging/snapshot.bin"),
+    (SOURCE, "rename", "recovery.request"),
+    (SOURCE, "unlink", "recovery.done"),
     // The reset.
-    (PARTICIPANT, "open", "recovering.tmp"),
-    (PARTICIPANT, "rename", "recovering.tmp"),
+    (PARTICIPANT, "open", "recovery.request.tmp"),
+    (PARTICIPANT, "rename", "recovery.request.tmp"),
     (PARTICIPANT, "rename", "wal/origin.bin"),
-    (PARTICIPANT, "unlink", "replacing"),
+    (PARTICIPANT, "unlink", "recovery.commit"),
     // The joins.
     (PARTICIPANT, "rename", "snapshot.bin.tmp"),
     (JOINER, "rename", "manifest.bin.tmp"),
@@ -171,17 +171,30 @@ fn lose_source_after(call: &str, path: &str) -> Option<Cluster> {
 #[ignore = "run by `tests/slow recover`"]
 fn a_source_that_returns_late_with_replaced_files_stops_no_working_cluster() {
     let Some(mut cluster) = lose_source_after("rename", "keyring.bin") else { return };
-    for _ in 0..2 {
-        let error = cluster.nodes[SOURCE].try_start().unwrap_err().to_string();
+    let expect_refusal = |source: &mut Node| {
+        let error = source.try_start().unwrap_err().to_string();
         assert!(error.contains("exit status: 3") && error.contains("gone on without it"), "{error}");
-    }
+    };
+    expect_refusal(&mut cluster.nodes[SOURCE]);
     expect_one_cluster(&cluster, b"later");
+
+    // After a reboot of all nodes, the source starts first.
+    cluster.nodes[PARTICIPANT..].iter_mut().for_each(Node::kill);
+    expect_refusal(&mut cluster.nodes[SOURCE]);
+    cluster.nodes[PARTICIPANT..].iter_mut().for_each(Node::start);
+    expect_one_cluster(&cluster, b"later");
+
+    // The operator decides to finish the recovery, as the message describes.
+    cluster.nodes[PARTICIPANT..].iter_mut().for_each(Node::kill);
+    std::fs::remove_file(cluster.data_dir(SOURCE).join("recovery.request")).unwrap();
+    cluster.nodes[SOURCE].start();
+    expect_one_cluster(&cluster, b"old");
 }
 
 #[test]
 #[ignore = "run by `tests/slow recover`"]
 fn a_source_that_returns_late_gives_up_its_request() {
-    let Some(mut cluster) = lose_source_after("mkdir", "restoring") else { return };
+    let Some(mut cluster) = lose_source_after("mkdir", "recovery.staging") else { return };
     cluster.nodes[SOURCE].start();
     expect_one_cluster(&cluster, b"later");
 }

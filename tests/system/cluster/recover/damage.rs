@@ -3,7 +3,10 @@
 use vaylix_testkit::ctl;
 use vaylix_testkit::noise::noise;
 
-use super::steps::{REFUSED, assert_contains, expect_one_cluster, lose_disks, recover, start};
+use super::steps::{
+    REFUSED, assert_contains, assert_untouched, expect_one_cluster, last_change, lose_disks, recover, start,
+    write,
+};
 use crate::healing::flip;
 use crate::support::{Node, until};
 
@@ -39,5 +42,39 @@ fn a_survivor_with_damaged_files_keeps_running_until_it_is_repaired() {
 
     repair(survivor);
     assert_contains(&recover(survivor, "--yes").ok(), "Voters: 3");
+    expect_one_cluster(&cluster, b"old");
+}
+
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn a_source_that_could_not_start_again_reserves_no_node() {
+    let mut cluster = start(3, &[]);
+    let arguments = format!("--at {} --from n1 --yes", last_change(&cluster));
+    write(&cluster, b"mistake");
+    let dir = cluster.nodes[0].dir().to_owned();
+
+    let backups = dir.join("backups");
+    std::fs::remove_dir_all(&backups).unwrap();
+    std::fs::write(&backups, "").unwrap();
+    recover(&cluster.nodes[1], &arguments).fails(REFUSED, &["could not start again", "backup directory"]);
+    std::fs::remove_file(backups).unwrap();
+
+    let audit_log = dir.join("audit.log");
+    let edited = format!("edited{}", std::fs::read_to_string(&audit_log).unwrap());
+    std::fs::write(&audit_log, edited + "\n").unwrap();
+    recover(&cluster.nodes[1], &arguments).fails(REFUSED, &["could not start again", "audit.log"]);
+    assert_untouched(&cluster);
+    expect_one_cluster(&cluster, b"mistake");
+
+    for entry in std::fs::read_dir(&dir).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name.starts_with("audit.log") {
+            std::fs::rename(dir.join(&name), dir.join(format!("kept-{name}"))).unwrap();
+        }
+    }
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    write(&cluster, b"another mistake");
+    recover(&cluster.nodes[1], &arguments).ok();
     expect_one_cluster(&cluster, b"old");
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::{Process, isolated};
-use vaylix_testkit::skip;
+use vaylix_testkit::{Server, scratch, skip};
 
 use super::steps::{
     REFUSED, assert_contains, assert_untouched, await_line, command, command_in, expect_one_cluster, now,
@@ -96,4 +96,16 @@ fn a_stopped_node_drops_its_request_if_the_old_cluster_has_gone_on_and_has_no_le
     cluster.nodes[0].start();
     assert_untouched(&cluster);
     expect_one_cluster(&cluster, b"later");
+}
+
+#[test]
+fn a_start_keeps_the_copies_of_an_operator_in_the_data_directory() {
+    let dir = scratch::directory().unwrap();
+    let copies = ["restoring", "recovering", "recovered", "replacing"].map(|name| dir.path().join(name));
+    for copy in &copies {
+        std::fs::create_dir(copy).unwrap();
+    }
+
+    let _server = Server::start_in(dir.path(), &[]).unwrap();
+    assert!(copies.iter().all(|copy| copy.is_dir()));
 }

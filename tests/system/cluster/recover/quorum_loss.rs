@@ -111,7 +111,7 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     let arguments = format!("--from n1 --at {} --yes", last_change(&cluster));
     write(&cluster, b"later");
 
-    let Some(breakpoint) = Breakpoint::set(&cluster.nodes[0], "mkdir", "restoring") else { return };
+    let Some(breakpoint) = Breakpoint::set(&cluster.nodes[0], "mkdir", "recovery.staging") else { return };
     let operator = Process::spawn(command(&cluster.nodes[0], &arguments)).unwrap();
     breakpoint.wait();
     mount.fill();
@@ -119,7 +119,7 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     await_line(&operator, "All nodes keep their data");
     mount.free();
     expect_one_cluster(&cluster, b"later");
-    assert!(!cluster.data_dir(0).join("restoring").exists());
+    assert!(!cluster.data_dir(0).join("recovery.staging").exists());
     until("the audit event", || audit_log(&cluster.nodes[1]).contains("recovery_abandoned").then_some(()));
 
     recover(&cluster.nodes[0], &arguments).ok();

@@ -122,7 +122,7 @@ pub(super) fn audit_log(node: &Node) -> String {
 #[track_caller]
 pub(super) fn assert_untouched(cluster: &Cluster) {
     for node in &cluster.nodes {
-        for name in ["recovering", "restoring", "replaced", "old-copy"] {
+        for name in ["recovery.request", "recovery.staging", "replaced", "old-copy"] {
             assert!(!node.dir().join(name).exists(), "{} has {name}", node.name);
         }
         assert!(!audit_log(node).contains("recovery_requested"), "{}", node.name);

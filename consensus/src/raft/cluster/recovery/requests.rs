@@ -134,6 +134,7 @@ impl Recovery {
         }
 
         let begun = async {
+            self.check_server_files().await?;
             self.reserve_all(&mut request).await?;
             self.check_startable().await?;
             self.restart_for(&request, Action::Restore).await
@@ -143,6 +144,16 @@ impl Recovery {
         self.release(&request, error.to_string()).await;
         self.participation.requests.lock().own = None;
         Err(error)
+    }
+
+    /// A source that fails to start would leave the other nodes reserved.
+    async fn check_server_files(&self) -> ClusterResult {
+        let hooks = self.participation.hooks.as_ref().ok_or(ClusterError::CannotRestart)?;
+        let check = hooks.check_restart.clone();
+        let checked = self.on_disk(move |dir| Ok(check(dir))).await?;
+
+        let name = self.local.config.name.clone();
+        checked.map_err(|reason| ClusterError::NotReserved { name, reason })
     }
 
     async fn check_startable(&self) -> ClusterResult {
