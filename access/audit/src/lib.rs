@@ -76,7 +76,7 @@ pub use limits::AUDIT_RESERVED_PER_USER_MAX;
 pub use log::{AuditReservation, Log, Settings, stdout_lag};
 pub use rate_limit::SuppressionKind;
 pub use read::{AuditCursor, AuditEvent, AuditPage, may_have_executed};
-pub use verify::{IncompleteLine, Summary, VerifyError, verify};
+pub use verify::{IncompleteLine, Summary, VerifyError, check_reopen, verify};
 pub use writer::AuditFile;
 
 #[cfg(test)]

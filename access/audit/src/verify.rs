@@ -1,6 +1,6 @@
 //! Verifies the chain from its first line to its last.
 
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
@@ -159,6 +159,27 @@ pub fn verify(path: &Path) -> Result<Summary, VerifyError> {
         last_hash: chain.head.hash,
         torn: chain.active.torn,
     })
+}
+
+/// Checks that the server which is writing this log could open it again. It reads the chain only once, so that it
+/// ends on a busy server, and therefore misses a broken chain if the files rotate meanwhile.
+///
+/// # Errors
+/// As [`verify`], except that the log may be missing. Also if it is not writable.
+pub fn check_reopen(path: &Path) -> Result<(), VerifyError> {
+    let failed = |source| VerifyError::Io { path: path.to_owned(), source };
+    match OpenOptions::new().read(true).append(true).open(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+        _ => {}
+    }
+    if !vaylix_files::directory_of(path).try_exists().map_err(failed)? {
+        return Ok(());
+    }
+
+    let before = files::closed(path).map_err(failed)?;
+    let chain = read(path);
+    let has_rotated = files::closed(path).map_err(failed)? != before;
+    if has_rotated { Ok(()) } else { chain.map(drop) }
 }
 
 /// Reads the whole chain, and retries if a server has rotated the files meanwhile: the read is then

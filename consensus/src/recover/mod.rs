@@ -53,7 +53,7 @@ pub struct Hooks {
     pub events: mpsc::Sender<Event>,
     /// The result of [`resume`] during this start.
     pub outcome: Option<Outcome>,
-    /// Called on the source before it reserves any node.
+    /// Its error becomes the [obstacle](Report::obstacle) of a report that inspects the files.
     pub check_restart: RestartCheck,
 }
 

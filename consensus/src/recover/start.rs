@@ -247,7 +247,8 @@ fn late_source(dir: &DataDir) -> StartError {
     let message = format!(
         "a recovery was interrupted on this node, and the other nodes have gone on without it. If they have a \
          quorum, move the data directory aside, and start the node with an empty one. To finish the recovery \
-         instead, and give up their later writes, stop the other nodes and delete {}",
+         instead, and give up their later writes, stop the other nodes, delete {}, and start this node. Then \
+         start the others with empty data directories, and run `vaylix recover`",
         replacement::request_file(dir.root()).display()
     );
     StartError::OldCopy(StorageError::new(Code::InvalidArguments, message))

@@ -56,16 +56,17 @@ pub(crate) fn single_use_file(options: &Options) -> Option<&Path> {
 /// Repeats the checks that a start makes before it reads the Raft files.
 pub(crate) fn check_of(backups: PathBuf, audit_log: PathBuf) -> RestartCheck {
     Arc::new(move |dir| {
-        BackupDir::check(&backups, dir).map_err(|error| format!("it could not start again: {error}"))?;
+        BackupDir::check(&backups, dir).map_err(|error| error.to_string())?;
 
-        match audit::verify(&audit_log) {
-            Ok(_) | Err(VerifyError::Missing { .. }) => Ok(()),
-            Err(error) => Err(format!(
-                "it could not start again: {error}. Choose another node with --from, or move all files of {} \
-                 aside and restart the node",
-                audit_log.display()
-            )),
-        }
+        audit::check_reopen(&audit_log).map_err(|error| match error {
+            VerifyError::Broken { .. } => {
+                format!(
+                    "{error} (to start a new log, move {}* aside, and restart the node)",
+                    audit_log.display()
+                )
+            }
+            error => error.to_string(),
+        })
     })
 }
 

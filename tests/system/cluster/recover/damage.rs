@@ -47,22 +47,28 @@ fn a_survivor_with_damaged_files_keeps_running_until_it_is_repaired() {
 
 #[test]
 #[ignore = "run by `tests/slow recover`"]
-fn a_source_that_could_not_start_again_reserves_no_node() {
+fn no_node_is_reserved_while_one_could_not_start_again() {
     let mut cluster = start(3, &[]);
-    let arguments = format!("--at {} --from n1 --yes", last_change(&cluster));
+    let time = last_change(&cluster);
     write(&cluster, b"mistake");
     let dir = cluster.nodes[0].dir().to_owned();
+    let expect_refusal = |cause| {
+        for source in ["n1", "n2"] {
+            recover(&cluster.nodes[1], &format!("--at {time} --from {source} --yes"))
+                .fails(REFUSED, &["n1 cannot", "could not start again", cause]);
+        }
+    };
 
     let backups = dir.join("backups");
     std::fs::remove_dir_all(&backups).unwrap();
     std::fs::write(&backups, "").unwrap();
-    recover(&cluster.nodes[1], &arguments).fails(REFUSED, &["could not start again", "backup directory"]);
+    expect_refusal("backup directory");
     std::fs::remove_file(backups).unwrap();
 
     let audit_log = dir.join("audit.log");
     let edited = format!("edited{}", std::fs::read_to_string(&audit_log).unwrap());
     std::fs::write(&audit_log, edited + "\n").unwrap();
-    recover(&cluster.nodes[1], &arguments).fails(REFUSED, &["could not start again", "audit.log"]);
+    expect_refusal("audit.log* aside");
     assert_untouched(&cluster);
     expect_one_cluster(&cluster, b"mistake");
 
@@ -75,6 +81,6 @@ fn a_source_that_could_not_start_again_reserves_no_node() {
     cluster.nodes[0].stop();
     cluster.nodes[0].start();
     write(&cluster, b"another mistake");
-    recover(&cluster.nodes[1], &arguments).ok();
+    recover(&cluster.nodes[1], &format!("--at {time} --from n1 --yes")).ok();
     expect_one_cluster(&cluster, b"old");
 }

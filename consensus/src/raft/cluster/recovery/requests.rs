@@ -109,6 +109,7 @@ impl Recovery {
         let reader = self.local.applied_state.reader().clone();
         let keyring = self.participation.keyring.clone();
         let kek = self.participation.kek.clone();
+        let check_restart = self.participation.hooks.as_ref().map(|hooks| hooks.check_restart.clone());
         let complete = move |dir: &DataDir| {
             let state = reader.root();
             report.revision = state.revision();
@@ -118,6 +119,11 @@ impl Recovery {
             report.is_local = query.probe.is_some_and(|probe| replacement::probe(dir.root(), probe).exists());
             if query.inspects_files {
                 files::inspect_running(&mut report, dir, &keyring, kek.as_ref(), query.folder.as_deref())?;
+                if let Some(check) = check_restart
+                    && let Err(reason) = check(dir)
+                {
+                    report.obstacle = Some(format!("it could not start again: {reason}"));
+                }
             }
             Ok(report)
         };
@@ -134,7 +140,6 @@ impl Recovery {
         }
 
         let begun = async {
-            self.check_server_files().await?;
             self.reserve_all(&mut request).await?;
             self.check_startable().await?;
             self.restart_for(&request, Action::Restore).await
@@ -144,16 +149,6 @@ impl Recovery {
         self.release(&request, error.to_string()).await;
         self.participation.requests.lock().own = None;
         Err(error)
-    }
-
-    /// A source that fails to start would leave the other nodes reserved.
-    async fn check_server_files(&self) -> ClusterResult {
-        let hooks = self.participation.hooks.as_ref().ok_or(ClusterError::CannotRestart)?;
-        let check = hooks.check_restart.clone();
-        let checked = self.on_disk(move |dir| Ok(check(dir))).await?;
-
-        let name = self.local.config.name.clone();
-        checked.map_err(|reason| ClusterError::NotReserved { name, reason })
     }
 
     async fn check_startable(&self) -> ClusterResult {
