@@ -148,6 +148,8 @@ def scenario(cluster, server, store):
     print(f"all {len(flushed)} writes before the flush are there")
 
     # The first base of the new cluster has several parts. Its drill deletes what is old, there only.
+    # Retention keeps the newest drill result, so there must be a real one before the old ones are planted.
+    succeed(cluster, "archive", "drill")
     after = wait_for("a status", lambda: status(cluster))
     old_id, new_id = (found["header"]["clusterId"] for found in (before, after))
     old_drills = [f"archive/of/tests/{cluster_id}/drill/{1:020}" for cluster_id in (old_id, new_id)]

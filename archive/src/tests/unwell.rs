@@ -213,7 +213,9 @@ fn after_a_passed_drill_every_time_of_the_status_can_be_restored() {
         node.set("later", "value");
         history.states.push(node.state());
         let is_green = |drill: Drill| drill.outcome == DrillOutcome::Passed && drill.ended_ms > begun_ms;
-        until("a drill passes", || node.flush().is_ok() && is_green(node.drill()) && node.flush().is_ok());
+        until(&format!("seed {seed}: a drill passes"), || node.flush().is_ok() && is_green(node.drill()));
+        // A wait of its own: the throttling is periodic, so it can refuse the first flush after every drill.
+        until(&format!("seed {seed}: a flush follows the drill"), || node.flush().is_ok());
 
         let status = node.archiver.status();
         assert!(history.restores(&node, None, seed), "seed {seed}: {status:?}");
