@@ -21,8 +21,15 @@ const REQUESTS: usize = 200;
 const ROUNDS_MAX: usize = REQUESTS / 4;
 
 /// A cluster in which the key `k` has the value `old`, its leader, and a follower.
+///
+/// It has no etcd listener: new nodes store that listener's URL in the background, which makes the leader repeat the
+/// writes in flight one at a time.
 fn start() -> (Cluster, usize, usize) {
-    let flags = [&["--disable-auth", "--etcd-port", "0"], &SLOW_ELECTIONS[..]].concat();
+    start_with(&[])
+}
+
+fn start_with(flags: &[&str]) -> (Cluster, usize, usize) {
+    let flags = [&["--disable-auth"], flags, &SLOW_ELECTIONS].concat();
     let cluster = Cluster::start_with_proxies(&flags);
     cluster.set("k", b"old");
     cluster.expect_everywhere("k", b"old");
@@ -120,7 +127,7 @@ fn the_mirrors_of_a_client_and_the_reads_of_a_script_share_rounds() {
 
 #[test]
 fn the_renewals_of_an_etcd_stream_share_rounds_and_are_answered_in_order() {
-    let (cluster, leader, follower) = start();
+    let (cluster, leader, follower) = start_with(&["--etcd-port", "0"]);
     let address = |node| cluster.server(node).unwrap().etcd_address();
     let granted = etcd::call(address(leader), "lease/grant", &serde_json::json!({ "ID": 1007, "TTL": 600 }));
     assert_eq!(granted["TTL"], "600", "{granted}");
