@@ -18,6 +18,7 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::{Credential, ErrorReply};
 
 use super::Etcd;
+use crate::core::auth::token::require_same_password;
 use crate::core::auth::token_key::{Mac, TokenKey, split, unhex};
 use crate::core::convert::{hex, millis};
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};
@@ -44,7 +45,6 @@ impl Etcd {
             if !self.gateway.auth.requires_login {
                 return Ok(None);
             }
-            let before = self.gateway.policy()?.password_hash(user).map(str::to_owned);
             caller.log_in(user, password).await?;
             let login = caller.logged_in()?;
             match login.proof() {
@@ -55,10 +55,7 @@ impl Etcd {
                 Proof::Lasting | Proof::Password(_) => {}
             }
             let policy = self.gateway.policy()?;
-            // The token must not outlive the password that was checked.
-            if policy.password_hash(user) != before.as_deref() {
-                return Err(errors::contended().into());
-            }
+            require_same_password(login, &policy)?;
             let end_ms = u128::from(self.gateway.now_ms()) + LIFETIME.as_millis();
             let claims = format!("{PREFIX}{}_{}_{end_ms}", hex(user.as_bytes()), policy.revision());
             let message = signed_message(&policy, user, &claims).ok_or_else(errors::login_failed)?;

@@ -263,6 +263,7 @@ pub(super) async fn await_administrator(gateway: &Gateway, user: &str) -> Result
 #[cfg(test)]
 mod tests {
     use vaylix_consensus::{Config, Node};
+    use vaylix_proto::Command;
 
     use super::*;
     use crate::core::Caller;
@@ -270,16 +271,12 @@ mod tests {
     use crate::core::settings::{Administrator, Authentication, Settings};
 
     const PATIENCE: Duration = Duration::from_secs(60);
+    const PASSWORD: &str = "Correct-Horse-7";
 
     #[tokio::test]
     async fn every_listener_uses_the_cache_and_an_abandoned_guess_counts() {
         let dir = tempfile::tempdir().unwrap();
-        let node = Node::start(Config::new(dir.path())).await.unwrap();
-        let authentication =
-            Authentication::Required { administrator: Administrator::default(), accepts_well_known: true };
-        let mut settings = Settings { authentication, ..settings(&node, dir.path()) };
-        settings.lockout.failures_max = 1;
-        let access = crate::Access::open(node, settings).await.unwrap();
+        let access = open_with_one_attempt(dir.path()).await;
         let gateway = &access.gateway;
         let peer = connection(1).peer;
         let log_in = async |password: &str| {
@@ -294,5 +291,65 @@ mod tests {
         timeout(Duration::from_millis(100), log_in("guess")).await.unwrap_err();
         drop(paused);
         assert_eq!(timeout(PATIENCE, log_in("vaylix")).await, Ok(Err("SRV-031".to_owned())));
+    }
+
+    async fn open_with_one_attempt(dir: &std::path::Path) -> Arc<crate::Access> {
+        let node = Node::start(Config::new(dir)).await.unwrap();
+        let authentication =
+            Authentication::Required { administrator: Administrator::default(), accepts_well_known: true };
+        let mut settings = Settings { authentication, ..settings(&node, dir) };
+        settings.lockout.failures_max = 1;
+        crate::Access::open(node, settings).await.unwrap()
+    }
+
+    fn caller(gateway: &Gateway, listener: Listener) -> Caller {
+        Caller::new(gateway.clone(), gateway.new_client(listener.connection(1, connection(1).peer)), [1; 16])
+    }
+
+    async fn administer(gateway: &Gateway, command: Command) {
+        let mut administrator = caller(gateway, Listener::DataPlane);
+        administrator.log_in("vaylix", "vaylix").await.unwrap();
+        administrator.run(command).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_etcd_login_succeeds_if_its_user_is_created_while_it_waits() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_one_attempt(dir.path()).await;
+        let gateway = &access.gateway;
+        let key = crate::TokenKey::random().unwrap();
+        let mut ann = caller(gateway, Listener::Etcd);
+
+        let earlier_attempt =
+            gateway.auth.failures.attempt("ann", None, connection(1).peer.ip()).await.unwrap();
+        let mut login = access.etcd.sign_in(&mut ann, &key, "ann", PASSWORD);
+        timeout(Duration::ZERO, &mut login).await.unwrap_err();
+        administer(gateway, Command::CreateUser { user: "ann".into(), password: PASSWORD.into() }).await;
+        drop(earlier_attempt);
+
+        let token = login.await.unwrap().unwrap();
+        let last = crate::etcd::LastToken::default();
+        let client =
+            access.etcd.client_from_signed(connection(2), [2; 16], &key, &token, &last).await.unwrap();
+        assert_eq!(client.identity().unwrap().user(), "ann");
+    }
+
+    #[tokio::test]
+    async fn a_login_gets_its_token_unless_its_password_has_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_one_attempt(dir.path()).await;
+        let gateway = &access.gateway;
+        administer(gateway, Command::CreateUser { user: "ann".into(), password: PASSWORD.into() }).await;
+        let mut ann = caller(gateway, Listener::ControlPlane);
+        ann.log_in("ann", PASSWORD).await.unwrap();
+
+        administer(gateway, Command::CreateRole { role: "unrelated".into() }).await;
+        let token = Credential::parse(gateway.issue_token(ann.client(), false).unwrap().text);
+        assert_eq!(gateway.check_token(&token).unwrap().user(), "ann");
+
+        let change = Command::AlterUserPassword { user: "ann".into(), password: "Another-Horse-8".into() };
+        administer(gateway, change).await;
+        assert_eq!(gateway.check_token(&token).unwrap_err().code, "SRV-007");
+        assert_eq!(gateway.issue_token(ann.client(), false).err(), Some(errors::contended()));
     }
 }

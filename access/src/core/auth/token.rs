@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use vaylix_policy::Validity;
+use vaylix_policy::{Proof, Validity};
 use vaylix_proto::{Credential, ErrorReply};
 
 use super::session::SessionView;
@@ -101,15 +101,12 @@ impl Gateway {
     /// Issues a token for the user of `client`. Its bearer can extend a `renewable` one.
     ///
     /// # Errors
-    /// `SRV-007` before a login, `SRV-012` when too many tokens are in force or the access rules have just changed,
+    /// `SRV-007` before a login, `SRV-012` when too many tokens are in force or the password has just changed,
     /// `SRV-009` when the system has no randomness.
     pub fn issue_token(&self, client: &ClientContext, renewable: bool) -> Result<Token, ErrorReply> {
         let identity = client.identity().cloned().ok_or_else(errors::login_required)?;
         let policy = self.policy()?;
-        if identity.revision() != policy.revision() {
-            // The password that was just checked may have been changed since.
-            return Err(errors::contended());
-        }
+        require_same_password(&identity, &policy)?;
         let password_hash = policy.password_hash(identity.user()).map(str::to_owned);
         drop(policy);
         let mut random = [0; TOKEN_BYTES];
@@ -194,6 +191,18 @@ impl Gateway {
     pub fn end_token(&self, token: &str) {
         self.auth.tokens.0.lock().remove(&digest_of(token));
     }
+}
+
+/// Refuses a token for a login whose password has changed since it was checked: the token would outlive that password.
+pub(crate) fn require_same_password(login: &Identity, policy: &Policy) -> Result<(), ErrorReply> {
+    let is_same = match login.proof() {
+        Proof::Password(hash) => policy.password_hash(login.user()) == Some(hash),
+        // This proof does not say which password was checked.
+        Proof::Lasting => login.revision() == policy.revision(),
+        // These are checked again whenever the token is used.
+        Proof::Token { .. } | Proof::Jwt(_) => true,
+    };
+    if is_same { Ok(()) } else { Err(errors::contended()) }
 }
 
 /// The identity of the token's user, if the token is valid.
