@@ -18,7 +18,7 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::{Credential, ErrorReply};
 
 use super::Etcd;
-use crate::core::auth::token::require_same_password;
+use crate::core::auth::token::require_same_credential;
 use crate::core::auth::token_key::{Mac, TokenKey, split, unhex};
 use crate::core::convert::{hex, millis};
 use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};
@@ -55,7 +55,7 @@ impl Etcd {
                 Proof::Lasting | Proof::Password(_) => {}
             }
             let policy = self.gateway.policy()?;
-            require_same_password(login, &policy)?;
+            require_same_credential(&self.gateway, login, &policy)?;
             let end_ms = u128::from(self.gateway.now_ms()) + LIFETIME.as_millis();
             let claims = format!("{PREFIX}{}_{}_{end_ms}", hex(user.as_bytes()), policy.revision());
             let message = signed_message(&policy, user, &claims).ok_or_else(errors::login_failed)?;

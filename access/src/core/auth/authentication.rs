@@ -327,7 +327,7 @@ mod tests {
         administer(gateway, Command::CreateUser { user: "ann".into(), password: PASSWORD.into() }).await;
         drop(earlier_attempt);
 
-        let token = login.await.unwrap().unwrap();
+        let token = timeout(PATIENCE, login).await.unwrap().unwrap().unwrap();
         let last = crate::etcd::LastToken::default();
         let client =
             access.etcd.client_from_signed(connection(2), [2; 16], &key, &token, &last).await.unwrap();
@@ -351,5 +351,22 @@ mod tests {
         administer(gateway, change).await;
         assert_eq!(gateway.check_token(&token).unwrap_err().code, "SRV-007");
         assert_eq!(gateway.issue_token(ann.client(), false).err(), Some(errors::contended()));
+    }
+
+    #[tokio::test]
+    async fn a_login_gets_no_token_after_its_api_token_is_revoked() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_one_attempt(dir.path()).await;
+        let gateway = &access.gateway;
+        let mut administrator = caller(gateway, Listener::ControlPlane);
+        administrator.log_in("vaylix", "vaylix").await.unwrap();
+        let request = crate::TokenRequest { user: "vaylix".into(), name: String::new(), ttl_ms: None };
+        let api_token = access.users.create_token(&mut administrator, request).await.unwrap();
+        let mut bearer = caller(gateway, Listener::ControlPlane);
+        bearer.log_in("vaylix", api_token.text.expose()).await.unwrap();
+        assert!(gateway.issue_token(bearer.client(), false).is_ok());
+
+        access.users.revoke_token(&mut administrator, api_token.view.id).await.unwrap().unwrap();
+        assert_eq!(gateway.issue_token(bearer.client(), false).err(), Some(errors::contended()));
     }
 }

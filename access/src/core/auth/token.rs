@@ -101,12 +101,12 @@ impl Gateway {
     /// Issues a token for the user of `client`. Its bearer can extend a `renewable` one.
     ///
     /// # Errors
-    /// `SRV-007` before a login, `SRV-012` when too many tokens are in force or the password has just changed,
+    /// `SRV-007` before a login, `SRV-012` when too many tokens are in force or the credential has just changed,
     /// `SRV-009` when the system has no randomness.
     pub fn issue_token(&self, client: &ClientContext, renewable: bool) -> Result<Token, ErrorReply> {
         let identity = client.identity().cloned().ok_or_else(errors::login_required)?;
         let policy = self.policy()?;
-        require_same_password(&identity, &policy)?;
+        require_same_credential(self, &identity, &policy)?;
         let password_hash = policy.password_hash(identity.user()).map(str::to_owned);
         drop(policy);
         let mut random = [0; TOKEN_BYTES];
@@ -193,14 +193,18 @@ impl Gateway {
     }
 }
 
-/// Refuses a token for a login whose password has changed since it was checked: the token would outlive that password.
-pub(crate) fn require_same_password(login: &Identity, policy: &Policy) -> Result<(), ErrorReply> {
+/// Refuses a token for a login whose credential has changed since it was checked. A token must not outlive it.
+pub(crate) fn require_same_credential(
+    gateway: &Gateway,
+    login: &Identity,
+    policy: &Policy,
+) -> Result<(), ErrorReply> {
     let is_same = match login.proof() {
-        Proof::Password(hash) => policy.password_hash(login.user()) == Some(hash),
         // This proof does not say which password was checked.
         Proof::Lasting => login.revision() == policy.revision(),
-        // These are checked again whenever the token is used.
-        Proof::Token { .. } | Proof::Jwt(_) => true,
+        Proof::Password(_) | Proof::Token { .. } | Proof::Jwt(_) => {
+            gateway.validate(policy, login).is_valid()
+        }
     };
     if is_same { Ok(()) } else { Err(errors::contended()) }
 }
