@@ -170,9 +170,9 @@ async fn authenticate(
     }
     await_administrator(gateway, user).await?;
     // A lockout is about one password, and ends when the user gets another one.
-    let locked_hash = gateway.policy()?.password_hash(user).map(str::to_owned);
-    let attempt = gateway.auth.failures.attempt(user, locked_hash.as_deref(), connection.peer.ip());
-    let attempt = attempt.await.map_err(|left| {
+    let current_hash = || Ok(gateway.policy()?.password_hash(user).map(str::to_owned));
+    let attempt = gateway.auth.failures.attempt(user, current_hash, connection.peer.ip());
+    let attempt = attempt.await?.map_err(|left| {
         gateway.counters().increment(Metric::LoginsLocked);
         errors::locked(user, left)
     })?;
@@ -320,8 +320,13 @@ mod tests {
         let key = crate::TokenKey::random().unwrap();
         let mut ann = caller(gateway, Listener::Etcd);
 
-        let earlier_attempt =
-            gateway.auth.failures.attempt("ann", None, connection(1).peer.ip()).await.unwrap();
+        let earlier_attempt = gateway
+            .auth
+            .failures
+            .attempt("ann", || Ok(None), connection(1).peer.ip())
+            .await
+            .unwrap()
+            .unwrap();
         let mut login = access.etcd.sign_in(&mut ann, &key, "ann", PASSWORD);
         timeout(Duration::ZERO, &mut login).await.unwrap_err();
         administer(gateway, Command::CreateUser { user: "ann".into(), password: PASSWORD.into() }).await;
@@ -332,6 +337,32 @@ mod tests {
         let client =
             access.etcd.client_from_signed(connection(2), [2; 16], &key, &token, &last).await.unwrap();
         assert_eq!(client.identity().unwrap().user(), "ann");
+    }
+
+    #[tokio::test]
+    async fn a_guess_counts_against_a_password_that_is_set_while_it_waits() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_one_attempt(dir.path()).await;
+        let gateway = &access.gateway;
+        let log_in = async |password: &str| {
+            let mut ann = caller(gateway, Listener::ControlPlane);
+            ann.log_in("ann", password).await.map_err(|error| error.reply.code.to_string())
+        };
+
+        let earlier_attempt = gateway
+            .auth
+            .failures
+            .attempt("ann", || Ok(None), connection(1).peer.ip())
+            .await
+            .unwrap()
+            .unwrap();
+        let mut guess = Box::pin(log_in("guess"));
+        timeout(Duration::ZERO, &mut guess).await.unwrap_err();
+        administer(gateway, Command::CreateUser { user: "ann".into(), password: PASSWORD.into() }).await;
+        drop(earlier_attempt);
+
+        assert_eq!(timeout(PATIENCE, guess).await, Ok(Err("SRV-008".to_owned())));
+        assert_eq!(timeout(PATIENCE, log_in(PASSWORD)).await, Ok(Err("SRV-031".to_owned())));
     }
 
     #[tokio::test]

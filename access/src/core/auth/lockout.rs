@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use vaylix_fairness::network;
+use vaylix_proto::ErrorReply;
 
 /// How many times the limit one name may fail from all addresses before it is throttled.
 const THROTTLE_FACTOR: u32 = 3;
@@ -132,6 +133,8 @@ pub(crate) enum Begin {
 pub(crate) struct Attempt {
     failures: Arc<Failures>,
     pair: UserAtAddress,
+    /// The value of [`Record::password`] when this attempt began.
+    password: u64,
     /// Whether this attempt is counted in [`Record::in_flight`].
     is_in_flight: bool,
     /// Whether it counts as a failure if it is dropped.
@@ -158,23 +161,24 @@ impl Failures {
         self.settings
     }
 
-    /// Waits until a password may be tried. With another `password_hash` than before, the count starts again.
+    /// Waits until a password may be tried. The count starts again when the user's hash changes, so `password_hash` is
+    /// called again after each wait.
     ///
     /// # Errors
-    /// How long the name stays locked for this address.
+    /// The outer error comes from `password_hash`. The inner one is how long the name stays locked for this address.
     pub(crate) async fn attempt(
         self: &Arc<Self>,
         user: &str,
-        password_hash: Option<&str>,
+        password_hash: impl Fn() -> Result<Option<String>, ErrorReply>,
         peer: IpAddr,
-    ) -> Result<Attempt, Duration> {
+    ) -> Result<Result<Attempt, Duration>, ErrorReply> {
         loop {
             // Registered before the check, so that no notification after it is missed.
             let mut ended = std::pin::pin!(self.ended.notified());
             ended.as_mut().enable();
-            match self.begin_for(user, password_hash, peer, Instant::now()) {
-                Begin::Go(attempt) => return Ok(attempt),
-                Begin::Locked(left) => return Err(left),
+            match self.begin_for(user, password_hash()?.as_deref(), peer, Instant::now()) {
+                Begin::Go(attempt) => return Ok(Ok(attempt)),
+                Begin::Locked(left) => return Ok(Err(left)),
                 Begin::Wait => ended.await,
             }
         }
@@ -194,9 +198,9 @@ impl Failures {
         let record = state.pairs.entry(pair).or_default();
         record.expire(now, self.settings.window);
         // A user who was created since has a new password, too.
-        record.renew(
-            password_hash.map_or(NO_PASSWORD, |hash| self.hashers[0].hash_one(hash).max(NO_PASSWORD + 1)),
-        );
+        let password =
+            password_hash.map_or(NO_PASSWORD, |hash| self.hashers[0].hash_one(hash).max(NO_PASSWORD + 1));
+        record.renew(password);
         if let Some(left) = record.locked_for(now) {
             return Begin::Locked(left);
         }
@@ -211,7 +215,13 @@ impl Failures {
         }
         record.in_flight += 1;
         drop(state);
-        Begin::Go(Attempt { failures: Arc::clone(self), pair, is_in_flight: true, fails_on_drop: false })
+        Begin::Go(Attempt {
+            failures: Arc::clone(self),
+            pair,
+            password,
+            is_in_flight: true,
+            fails_on_drop: false,
+        })
     }
 
     /// How long the name stays locked for this address, if it is.
@@ -286,10 +296,14 @@ impl Record {
 
     /// Forgets failures and the lock if they are about another password.
     fn renew(&mut self, password: u64) {
-        if self.password != 0 && self.password != password {
+        if self.is_for_another(password) {
             (self.locked_until, self.failures, self.since) = (None, 0, None);
         }
         self.password = password;
+    }
+
+    fn is_for_another(&self, password: u64) -> bool {
+        self.password != 0 && self.password != password
     }
 
     fn is_locked(&self, now: Instant) -> bool {
@@ -356,6 +370,10 @@ impl Attempt {
         let record = pairs.entry(self.pair).or_default();
         record.in_flight = record.in_flight.saturating_sub(u32::from(was_in_flight));
         record.expire(now, settings.window);
+        if record.is_for_another(self.password) {
+            // The password has changed during this attempt, which may already have sent the new one.
+            return false;
+        }
         if record.is_locked(now) {
             // When a password has just been changed, many logins whose password was right may fail at once. They do not
             // extend the lock.

@@ -143,6 +143,24 @@ fn a_new_password_ends_the_lockout() {
     assert!(matches!(begin("a", "old", "2001:db8::1"), Begin::Go(_)));
 }
 
+/// Clients send the new password to a follower, which receives the change while it checks them.
+#[test]
+fn a_failure_against_the_old_password_does_not_lock_the_new_one() {
+    for old_hash in [None, Some("old")] {
+        let failures = Failures::new(settings());
+        let now = Instant::now();
+        let begin = |hash| failures.begin_for("a", hash, ip("10.0.0.1"), now);
+        let fail = |begun| {
+            let Begin::Go(attempt) = begun else { panic!("no try is left") };
+            attempt.failed(now)
+        };
+        let early = [old_hash; 3].map(begin);
+        assert!(matches!(begin(Some("new")), Begin::Wait));
+        assert_eq!(early.map(fail), [false; 3]);
+        assert_eq!([Some("new"); 3].map(begin).map(fail), [false, false, true]);
+    }
+}
+
 /// A client has tried to log in too early.
 #[test]
 fn a_new_user_is_not_locked_out_by_failures_from_before() {
@@ -199,7 +217,7 @@ async fn waiting_attempts_continue_when_another_has_ended() {
     let waiting = {
         let failures = Arc::clone(&failures);
         tokio::spawn(async move {
-            let attempt = failures.attempt("a", None, ip("10.0.0.1")).await;
+            let attempt = failures.attempt("a", || Ok(None), ip("10.0.0.1")).await.unwrap();
             attempt.map(|attempt| attempt.succeeded(Instant::now())).is_ok()
         })
     };
@@ -213,7 +231,9 @@ async fn waiting_attempts_continue_when_another_has_ended() {
     let attempts: Vec<Attempt> = (0..3).map(|_| begin(&failures, "b", "10.0.0.1", now)).collect();
     let waiting = {
         let failures = Arc::clone(&failures);
-        tokio::spawn(async move { failures.attempt("b", None, ip("10.0.0.1")).await.is_err() })
+        tokio::spawn(
+            async move { failures.attempt("b", || Ok(None), ip("10.0.0.1")).await.unwrap().is_err() },
+        )
     };
     tokio::task::yield_now().await;
     for attempt in attempts {
