@@ -204,11 +204,24 @@ fn cluster_with_a_lagging_node() -> (Cluster, usize, usize) {
     let (leader, followers) = cluster.roles();
     let behind = followers[0];
     cluster.await_caught_up(TIMEOUT).unwrap();
+    // The tests log in during the transfer, so the node needs the administrator in a snapshot of its own. Otherwise it
+    // refuses logins until it has applied its last entry, which the kill may leave unacknowledged.
+    take_follower_snapshot(&mut cluster, behind);
     cluster.kill(behind);
     write_and_purge(&cluster.nodes[leader]);
     cluster.network().set(Party::Node(leader), Party::Node(behind), Link::Bandwidth(BYTES_PER_SECOND));
     cluster.nodes[behind].start();
     (cluster, leader, behind)
+}
+
+/// A follower refuses `SAVE`, so this restarts it with periodic snapshots. They end at its next start.
+fn take_follower_snapshot(cluster: &mut Cluster, follower: usize) {
+    const INTERVAL: &str = "--snapshot-interval-seconds";
+    cluster.kill(follower);
+    cluster.nodes[follower].add_flags(&[INTERVAL, "1"]);
+    cluster.nodes[follower].start();
+    cluster.server(follower).unwrap().wait_for_log("snapshot taken").unwrap();
+    cluster.nodes[follower].replace_flag(INTERVAL, "0");
 }
 
 /// Bytes of a snapshot that a node has received, if a transfer is in progress.
