@@ -158,18 +158,13 @@ async fn elect_single_node(
     }
     if is_new {
         let state = origin::ask(config.origin.as_ref()).await;
-        let is_restored = state.is_some();
         origin::form(raft, applied_state, BTreeMap::from([(node, Member::default())]), state).await?;
-        if is_restored {
-            raft.trigger().elect().await.map_err(consensus)?;
-        }
-    } else if is_alone {
-        // The log may end with entries from when there were other voters. They are applied once this node is
-        // elected.
-        raft.trigger().elect().await.map_err(consensus)?;
-    } else {
+    } else if !is_alone {
         return Err(StartError::ClusterMember);
     }
+    // The log may end with entries from when there were other voters. They are applied once this node is
+    // elected.
+    raft.trigger().elect().await.map_err(consensus)?;
     tokio::select! {
         () = applied_state.leadership_state().wait_until_leader() => Ok(()),
         reason = wait_until_stopped(raft) => {

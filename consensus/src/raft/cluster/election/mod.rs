@@ -6,6 +6,9 @@
 //! openraft's own elections are off. It would increment its term before it asks for votes, and so disturb a working
 //! leader whenever a partitioned node comes back. The election timeout is random and new each time, so two candidates
 //! that split the vote do not do so again. It is cut short when the process of the leader has ended (`leader_loss`).
+//!
+//! The first election of a cluster has neither a timeout nor a pre-vote, because there is no leader to wait for or
+//! to disturb.
 
 mod handover;
 mod leader_loss;
@@ -17,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::RaftError;
+use openraft::error::{Fatal, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{LogId, ServerState};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -58,6 +61,10 @@ impl Election {
 
     /// Starts an election whenever one is due. Runs until the node stops.
     pub(crate) async fn run_election_timer(self: Arc<Self>) {
+        if self.run_first_election().await.is_err() {
+            return;
+        }
+
         let state = &self.local.state;
         let mut last_attempt = Instant::now();
         // When this node was last leader, or started.
@@ -82,8 +89,7 @@ impl Election {
             if self.local.raft.server_metrics().borrow().state == ServerState::Shutdown {
                 return;
             }
-            let is_voter = self.peers.member(self.local.id()).is_some_and(|own| own.voter);
-            if !is_voter || state.is_reserved() || self.local.log_store.dir().is_gone() {
+            if !self.takes_part() {
                 continue;
             }
             let condition = self.health.condition();
@@ -121,6 +127,34 @@ impl Election {
             }
             last_attempt = Instant::now();
         }
+    }
+
+    /// Returns when this node has voted or followed a leader, or with an error when openraft has stopped.
+    ///
+    /// Before that, only the node that has bootstrapped the cluster has a membership, so no other node can be a
+    /// candidate. The election timer starts afterwards: it would otherwise depose the winner of a slow first election.
+    async fn run_first_election(&self) -> Result<(), Fatal<u64>> {
+        let mut metrics = self.local.raft.server_metrics();
+        loop {
+            // Before the term is read: a follower that gets its membership in between is past term 0 by then.
+            let takes_part = self.takes_part();
+            if self.local.raft.with_raft_state(|state| state.vote_ref().leader_id.term > 0).await? {
+                return Ok(());
+            }
+
+            if takes_part {
+                self.run_election().await?;
+            }
+            if let Ok(Err(_closed)) = timeout(self.local.timing.heartbeat, metrics.changed()).await {
+                return Err(Fatal::Stopped);
+            }
+        }
+    }
+
+    /// Whether this node is a voter that may store a vote for itself.
+    fn takes_part(&self) -> bool {
+        let is_voter = self.peers.member(self.local.id()).is_some_and(|own| own.voter);
+        is_voter && !self.local.state.is_reserved() && !self.local.log_store.dir().is_gone()
     }
 
     /// Runs a pre-vote: whether a majority would vote for this node.

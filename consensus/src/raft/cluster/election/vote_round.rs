@@ -9,9 +9,8 @@
 //! This node's own vote counts only when openraft casts it. If this node first votes for another candidate in
 //! that term, openraft moves to a later term, and the answers do not match.
 //!
-//! openraft can still have an older candidacy, from the bootstrap or from a long election. Answers to that
-//! candidacy are dropped once this node has asked for votes in a later term. Otherwise it would lead in a
-//! term that its voters have left.
+//! openraft can still have an older candidacy from a long election. Answers to that candidacy are dropped
+//! once this node has asked for votes in a later term. Otherwise it would lead in a term that its voters have left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

@@ -2,6 +2,7 @@
 //! the nodes are, and with an injected fault that breaks the guarantee, which the same test must notice.
 
 mod false_alarms;
+mod first_election;
 mod forwarding;
 mod gray_failures;
 mod injected_faults;

@@ -139,31 +139,34 @@ impl Trio {
 
     /// Like [`start`](Self::start), with this configuration of the logs.
     pub(super) async fn start_on(timing: [Timing; NODES], wal: wal::Config) -> Self {
+        Self::bootstrap(timing, wal, Duration::ZERO).await
+    }
+
+    /// Like [`start`](Self::start), with this [`delay`](Self::delay) from the first message on.
+    pub(super) async fn start_distant(timing: [Timing; NODES], delay: Duration) -> Self {
+        Self::bootstrap(timing, wal::Config::default(), delay).await
+    }
+
+    async fn bootstrap(timing: [Timing; NODES], wal: wal::Config, delay: Duration) -> Self {
         // Raise the limit on open files: the nodes of all parallel tests share this process.
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
         // A simulated crash keeps the page cache, so the tests need no syncs.
         let wal = wal::Config { sync: SyncPolicy::Buffered, prezero: false, ..wal };
-        loop {
-            let network = Arc::new(TestNetwork::default());
-            let dirs = (0..NODES).map(|_| TempDir::new().unwrap()).collect();
-            let (nodes, replaced, wal) = (vec![None; NODES], Vec::new(), wal.clone());
-            let mut trio = Self { network, nodes, dirs, replaced, timing, wal };
-            for node in 0..NODES {
-                trio.start_node(node).await;
-            }
-            trio.elect_first_leader().await;
-            // A new leader begins with a comparison, which takes two entries.
-            until("the nodes have compared their states", || {
-                let mut counts =
-                    trio.nodes.iter().flatten().map(|node| node.status().cluster.unwrap().agreement);
-                counts.all(|counts| counts.agreed > 0).then_some(())
-            })
-            .await;
-            if trio.node(0).is_leader() {
-                return trio;
-            }
+        let network = Arc::new(TestNetwork::default());
+        let dirs = (0..NODES).map(|_| TempDir::new().unwrap()).collect();
+        let mut trio = Self { network, nodes: vec![None; NODES], dirs, replaced: Vec::new(), timing, wal };
+        trio.delay(delay);
+        for node in 0..NODES {
+            trio.start_node(node).await;
         }
+        // A new leader begins with a comparison, which takes two entries.
+        until("the nodes have compared their states", || {
+            let mut counts = trio.nodes.iter().flatten().map(|node| node.status().cluster.unwrap().agreement);
+            counts.all(|counts| counts.agreed > 0).then_some(())
+        })
+        .await;
+        trio
     }
 
     /// Stops the nodes before their directories go. A log that is being purged would wait for its directory for ever, and
@@ -188,13 +191,6 @@ impl Trio {
         let found =
             metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == count);
         timeout(PATIENCE, found).await.expect("as many").unwrap();
-    }
-
-    /// On a busy machine the first election may fail, and with long election timeouts no other follows by itself.
-    async fn elect_first_leader(&self) {
-        while timeout(Duration::from_secs(5), self.leader()).await.is_err() {
-            self.rpc_handler(0).0.election.run_election().await.unwrap();
-        }
     }
 
     /// The node that takes writes.
