@@ -5,6 +5,7 @@ use std::time::Duration;
 use vaylix_consensus::{BoxFuture, MemberRelease, MembershipError};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply};
 
+use crate::core::start_writes::StartWrite;
 use crate::core::{CallFuture, Caller, Gateway, Operation, errors};
 
 /// Interval at which a node of a new cluster checks whether it leads and all members answer.
@@ -20,7 +21,10 @@ pub(crate) async fn settle_feature_level(gateway: &Gateway) {
         }
         return;
     }
+    let pending = gateway.begin_start_write(StartWrite::FeatureLevel);
     gateway.spawn(async move {
+        let _pending = pending;
+        node.wait_for_first_catch_up().await;
         loop {
             match node.settle_feature_level().await {
                 Ok(true) => return,

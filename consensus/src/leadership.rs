@@ -92,7 +92,7 @@ pub(crate) struct LeadershipState {
     is_removed: AtomicBool,
     /// The last applied record, 0 before the first.
     applied_index: AtomicU64,
-    /// Notified after each change of `applied_index`.
+    /// Notified after each change of `applied_index` or `first_commit_index`.
     applied: Notify,
     /// See [`commit_index`](Self::commit_index).
     commit_index: AtomicU64,
@@ -302,7 +302,23 @@ impl LeadershipState {
     /// Records the commit index that a leader has reported. Only the first report decides when this node may
     /// answer reads: while clients write, each later report is ahead of what is applied here.
     pub(crate) fn record_commit_index(&self, index: u64) {
-        self.first_commit_index.get_or_init(|| index);
+        if self.first_commit_index.set(index).is_ok() {
+            self.applied.notify_waiters();
+        }
+    }
+
+    /// Returns when [`has_applied_first_commit_index`](Self::has_applied_first_commit_index) is true.
+    pub(crate) async fn wait_until_first_commit_applied(&self) {
+        loop {
+            let changed = self.applied.notified();
+            if self.has_applied_first_commit_index() {
+                return;
+            }
+            tokio::select! {
+                () = changed => {}
+                () = self.wait_until_leader() => return,
+            }
+        }
     }
 
     /// Whether this node has applied everything acknowledged before its start. Until then its state may be much older

@@ -469,6 +469,16 @@ impl Node {
         self.0.cluster.is_none() || self.0.node.leadership_state.is_caught_up()
     }
 
+    /// Returns when this node has applied everything acknowledged before its start. It may still be removed or
+    /// quarantined, and so not [caught up](Self::is_caught_up).
+    pub fn wait_for_first_catch_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.0.cluster.is_some() {
+                self.0.node.leadership_state.wait_until_first_commit_applied().await;
+            }
+        })
+    }
+
     /// Notes on disk how far this cluster node has applied its log, so that its next start gets as far without a
     /// leader. A node that has not caught up keeps its earlier note. Blocks.
     ///
@@ -619,7 +629,7 @@ impl Node {
         }
     }
 
-    /// The names of the members that do not confirm in time that they have reached this leader's applied
+    /// The names of the members that do not confirm in time that they have reached this node's applied
     /// index.
     pub fn members_behind(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {

@@ -24,7 +24,7 @@ fn state(lifecycle: &Lifecycle, service: &str) -> ServingStatus {
     let is_serving = match service {
         "" => true,
         // A node without the users of its cluster accepts no logins.
-        "vaylix.admin" => lifecycle.health().is_some_and(|health| health.informed),
+        "vaylix.admin" => lifecycle.health().is_some_and(|health| health.starting.is_none()),
         "vaylix.data" => lifecycle.health().is_some_and(|health| health.takes_clients()),
         "vaylix.data.leader" => {
             lifecycle.health().is_some_and(|health| health.takes_clients() && health.is_leader)

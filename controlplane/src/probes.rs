@@ -78,9 +78,7 @@ fn checks(lifecycle: &Lifecycle) -> [(&'static str, Option<&'static str>); 6] {
         None => Some("the node has not started"),
         // The disk and the audit log have checks of their own.
         Some(health) if !health.serves_reads() => Some(health.reason),
-        // The first users of a new cluster are written after the election of its first leader.
-        Some(health) if !health.informed => Some("the node has not loaded the cluster's users yet"),
-        Some(_) => None,
+        Some(health) => health.starting,
     };
     [
         ("started", lifecycle.gateway().is_none().then_some("the data is being recovered")),
@@ -130,7 +128,7 @@ fn probe_read_only(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
     role(lifecycle, |health| {
         health.serves_reads()
             && !health.draining
-            && health.informed
+            && health.starting.is_none()
             && max_lag.is_none_or(|max_lag| health.is_leader || health.lag_entries <= max_lag)
     })
 }

@@ -128,8 +128,7 @@ impl Check {
                     () if health.reason == "data_directory_gone" => Some("the data directory is gone"),
                     () if health.reason == "awaiting_vote" => Some("the node cannot vote yet"),
                     () if health.is_stalled => Some("the node is stalled"),
-                    () if !health.informed => Some("the node has not loaded the cluster's users yet"),
-                    () => None,
+                    () => health.starting,
                 }
             }
         }

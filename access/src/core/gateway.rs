@@ -30,6 +30,7 @@ use crate::core::request::authorization::AccessRules;
 use crate::core::request::recorder::Recorder;
 use crate::core::server_info::ServerInfo;
 use crate::core::settings::{Administrator, Authentication, Settings};
+use crate::core::start_writes::StartWrites;
 use crate::core::watch::{Hub, hub};
 use crate::core::{
     ClientContext, ConcurrencyLimit, Connection, Identity, Limits, errors, forwarding, leases,
@@ -68,6 +69,7 @@ pub struct Inner {
     /// The connections of the data plane, and the streams of the other listeners.
     pub(crate) sessions: Sessions,
     pub(crate) watches: Hub,
+    pub(crate) start_writes: StartWrites,
     /// Weak, because each feature holds the gateway.
     pub(crate) hooks: OnceLock<Weak<dyn Hooks>>,
     /// Tasks that end when the gateway is closed.
@@ -132,6 +134,7 @@ impl Gateway {
             memory,
             sessions: Sessions::default(),
             watches: Hub::default(),
+            start_writes: StartWrites::default(),
             hooks: OnceLock::new(),
             tasks: Mutex::default(),
             reader: node.local().reader,

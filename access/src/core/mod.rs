@@ -20,6 +20,7 @@ pub(crate) mod rbac;
 pub(crate) mod request;
 pub(crate) mod server_info;
 pub(crate) mod settings;
+pub(crate) mod start_writes;
 pub(crate) mod watch;
 pub(crate) mod write;
 

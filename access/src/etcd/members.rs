@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::FeatureLevel;
+use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::forwarding::Request;
 use super::{Error, Etcd, conclude};
 use crate::core::limits::fill::lacks_memory_for_all;
 use crate::core::rbac::edit::Edit;
+use crate::core::start_writes::{PendingWrite, StartWrite};
 use crate::core::{Authority, Caller, Operation};
 
 /// The key of a URL record is this prefix and the name of the node.
@@ -19,6 +21,8 @@ const URL_RECORD_PREFIX: &str = "kv/url/";
 
 /// The pause between two attempts to announce a URL.
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
+/// How often a node of a new cluster checks whether the first entry has set the feature level.
+const NEW_CLUSTER_PAUSE: Duration = Duration::from_millis(25);
 
 /// This node and its cluster.
 #[derive(Clone, Debug, Default)]
@@ -114,30 +118,67 @@ impl Etcd {
     }
 
     /// Announces this node's URL for etcd's API, or that it has none. Retries until a leader has stored that.
+    /// Call this before the probes are served: the announcement is a [`StartWrite`].
     pub fn announce_url(&self, url: Option<String>) {
         let Some(name) = self.gateway.server_info.node_id.clone() else { return };
         if self.gateway.node.rpc_handler().is_none() {
             return;
         }
-        let etcd = self.clone();
-        self.gateway.spawn(async move {
-            let node = &etcd.gateway.node;
-            while !node.is_caught_up() || etcd.urls().await.is_ok_and(|urls| urls.get(&name) != url.as_ref())
-            {
-                if node.is_caught_up() && etcd.gateway.feature_level() >= FeatureLevel::ETCD {
-                    let request = Request::Announce { name: name.clone(), url: url.clone() };
-                    let outcome = if node.is_leader() {
-                        etcd.lead_request(request).await
-                    } else {
-                        etcd.ask_leader(&request).await
-                    };
-                    if let Err(error) = outcome {
-                        tracing::debug!(?error, "cannot advertise the etcd API URL; will retry");
-                    }
+
+        let pending = self.gateway.begin_start_write(StartWrite::EtcdUrl);
+        self.gateway.spawn(self.clone().announce_until_stored(name, url, pending));
+    }
+
+    async fn announce_until_stored(self, name: String, url: Option<String>, pending: PendingWrite) {
+        let node = &self.gateway.node;
+        let key = format!("{URL_RECORD_PREFIX}{name}");
+        let is_stored =
+            |root: &StateView| root.system_get(&key).map(|url| &url[..]) == url.as_deref().map(str::as_bytes);
+        let mut pending = Some(pending);
+        let mut has_announced = false;
+        node.wait_for_first_catch_up().await;
+
+        // The state is unavailable only while the node stops.
+        while let Ok(root) = self.gateway.root().await {
+            let mut pause = ANNOUNCE_PAUSE;
+            if !node.is_caught_up() {
+                // The node is removed, quarantined or loading a snapshot, and so not ready anyway.
+            } else if is_stored(&root) {
+                break;
+            } else if root.is_new() {
+                pause = NEW_CLUSTER_PAUSE;
+            } else if root.feature_level() < FeatureLevel::ETCD {
+                // The URL has to wait until the operator finalizes the upgrade.
+                drop(pending.take());
+            } else {
+                has_announced = true;
+                match self.announce_once(&name, url.clone()).await {
+                    Ok(()) if self.gateway.root().await.is_ok_and(|root| is_stored(&root)) => break,
+                    Ok(()) => {}
+                    Err(error) => tracing::debug!(?error, "cannot advertise the etcd API URL; will retry"),
                 }
-                tokio::time::sleep(ANNOUNCE_PAUSE).await;
             }
-        });
+            drop(root);
+            tokio::time::sleep(pause).await;
+        }
+
+        if has_announced {
+            // A script that has seen this node ready may ask any other node for the member list.
+            let behind = node.members_behind().await;
+            if !behind.is_empty() {
+                tracing::debug!(?behind, "not all members have the etcd API URL of this node yet");
+            }
+        }
+    }
+
+    async fn announce_once(&self, name: &str, url: Option<String>) -> Result<(), Error> {
+        let request = Request::Announce { name: name.to_owned(), url };
+        if self.gateway.node.is_leader() {
+            self.lead_request(request).await?;
+        } else {
+            self.ask_leader(&request).await?;
+        }
+        Ok(())
     }
 
     /// Stores the URL of a member, on the leader.

@@ -6,6 +6,7 @@ use vaylix_consensus::{Obstacle, Phase, Role, Status};
 
 use super::{Health, Reports, disk};
 use crate::core::limits::memory::MemoryLevel;
+use crate::core::start_writes::StartWrite;
 
 /// The health of a node, for probes and for the header of every response of the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,8 +45,9 @@ pub struct NodeHealth {
     pub lag_entries: u64,
     /// Whether an operator has drained the node.
     pub draining: bool,
-    /// Whether the node has applied all writes acknowledged before its start, and has users if it needs them.
-    pub informed: bool,
+    /// What the start of the node still waits for. `None` once the node has applied all writes acknowledged before its
+    /// start and those of the start itself, and has users if it needs them.
+    pub starting: Option<&'static str>,
 }
 
 impl NodeHealth {
@@ -59,7 +61,7 @@ impl NodeHealth {
     /// Whether load balancers should send clients to the node.
     #[must_use]
     pub fn takes_clients(&self) -> bool {
-        self.ready && self.informed && !self.draining
+        self.ready && self.starting.is_none() && !self.draining
     }
 }
 
@@ -78,6 +80,14 @@ impl Reports {
         let cluster = status.cluster.as_ref();
         let knows_users = !self.gateway.auth.requires_login
             || self.gateway.policy().is_ok_and(|policy| !policy.users.is_empty());
+        let is_caught_up =
+            cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap);
+        // The first users of a new cluster are written after the election of its first leader.
+        let starting = if knows_users && is_caught_up {
+            self.gateway.start_writes.first_pending().map(StartWrite::reason)
+        } else {
+            Some("the node has not loaded the cluster's users yet")
+        };
         NodeHealth {
             cluster_id: status.identity.cluster.to_string(),
             node_id: status.identity.node.to_string(),
@@ -96,8 +106,7 @@ impl Reports {
             audit_works: !self.gateway.recorder.audit.is_failing(),
             lag_entries: status.lag_entries(),
             draining: self.maintenance.draining.load(Ordering::Acquire),
-            informed: knows_users
-                && cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap),
+            starting,
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::core::convert::now_ms;
 use crate::core::gateway::OpenError;
 use crate::core::rbac::edit::edit_payload;
 use crate::core::settings::Administrator;
+use crate::core::start_writes::{PendingWrite, StartWrite};
 use crate::core::write::WriteError;
 use crate::core::{Attempt, Authority, errors, leases};
 
@@ -66,7 +67,9 @@ impl Users {
         if pair != Pair::Unchanged && !self.gateway.node.is_initialized() {
             self.gateway.auth.unsettled_administrator.send_replace(Some(administrator.user.clone()));
         }
-        self.gateway.spawn(self.clone().settle_administrator(administrator, pair));
+        let pending =
+            (pair != Pair::Unchanged).then(|| self.gateway.begin_start_write(StartWrite::Administrator));
+        self.gateway.spawn(self.clone().settle_administrator(administrator, pair, pending));
         Ok(())
     }
 
@@ -105,14 +108,22 @@ impl Users {
     }
 
     /// Waits until the configured pair is in force, or has no effect. This node applies the pair only when it
-    /// leads, which may never happen.
-    async fn settle_administrator(self, administrator: Administrator, pair: Pair) {
+    /// leads, which may never happen. So `pending` ends with the first attempt.
+    async fn settle_administrator(
+        self,
+        administrator: Administrator,
+        pair: Pair,
+        mut pending: Option<PendingWrite>,
+    ) {
+        self.gateway.node.wait_for_first_catch_up().await;
+
         let is_changed = pair != Pair::Unchanged;
         let mut has_led = false;
         let mut differing = None;
         let mut differs_since = None;
         loop {
             let settled = self.try_to_settle(&administrator, is_changed, &mut differing).await;
+            drop(pending.take());
             let is_overdue = differing.is_some()
                 && differs_since.get_or_insert_with(Instant::now).elapsed() > UNSETTLED_TIME_MAX;
             // A leader that cannot store the pair, as on a full disk, must not lock its administrator out.

@@ -97,7 +97,7 @@ async fn await_leader(members: &[(Node, Arc<Access>); 2]) -> usize {
     let ready = async {
         loop {
             let health = members.each_ref().map(|(_, access)| access.reports.node_health());
-            let all_ready = health.iter().all(|health| health.ready && health.informed);
+            let all_ready = health.iter().all(|health| health.ready && health.starting.is_none());
             match health.iter().position(|health| health.is_leader) {
                 Some(leader) if all_ready => break leader,
                 _ => sleep(Duration::from_millis(10)).await,
@@ -105,6 +105,35 @@ async fn await_leader(members: &[(Node, Arc<Access>); 2]) -> usize {
         }
     };
     timeout(PATIENCE, ready).await.unwrap()
+}
+
+#[test]
+fn a_node_waits_for_its_etcd_url_only_for_a_while_and_stores_it_later() {
+    const URL: &str = "http://127.0.0.1:2379";
+    run(async |dir| {
+        let network = Arc::new(Network::default());
+        let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
+        let follower = 1 - await_leader(&members).await;
+        let access = &members[follower].1;
+        network.is_disconnected.store(true, Ordering::Relaxed);
+
+        access.etcd.announce_url(Some(URL.to_owned()));
+        let health = access.reports.node_health();
+        assert_eq!(health.starting, Some("the node has not advertised its etcd API URL yet"));
+        assert!(!health.takes_clients());
+
+        await_leader(&members).await;
+        assert!(access.etcd.urls().await.unwrap().is_empty());
+
+        network.is_disconnected.store(false, Ordering::Relaxed);
+        let stored = async {
+            while access.etcd.urls().await.unwrap().is_empty() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, stored).await.unwrap();
+        assert_eq!(access.etcd.urls().await.unwrap()[&format!("n{follower}")], URL);
+    });
 }
 
 /// A client whose reads are linearizable.

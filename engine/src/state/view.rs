@@ -122,6 +122,12 @@ impl StateView {
         self.level
     }
 
+    /// Whether no batch was ever applied, so that the feature level is still open.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.time_ms() == 0 && self.level == FeatureLevel::BASE
+    }
+
     /// The revision: it rises with every change of keys and never decreases. 0 at feature level 0.
     #[must_use]
     pub fn revision(&self) -> u64 {

@@ -259,9 +259,7 @@ impl Bound {
         if let Some(cluster) = &config.cluster {
             gateway.share_password_cache(&cluster.secret.for_password_cache());
         }
-        // This comes before the log line that the server is ready.
         vaylix_controlplane::accept_forwarded(&lifecycle, &access);
-        lifecycle.serve(Arc::clone(&access));
         let mut etcd_listener = Listeners::new(&config.options);
         etcd_listener.start_after_bootstrap(gateway);
         listeners.start_after_bootstrap(gateway);
@@ -272,6 +270,8 @@ impl Bound {
             (tls.clone(), self.token_key.clone()),
             &self.advertised,
         );
+        // After the etcd listener, whose URL delays readiness, and before the log line that the server is ready.
+        lifecycle.serve(Arc::clone(&access));
         self.openfeature.serve(&mut listeners, &access, tls.clone(), self.token_key);
         announce(&config, self.address, &access, accepts_default_credentials, certificate.as_ref());
         // The certificate reloader also warns before the certificate expires, for the first time now.

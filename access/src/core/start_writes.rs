@@ -1,0 +1,72 @@
+//! The writes that a cluster member makes for its own start. It is not ready until it has applied them.
+//!
+//! The wait is limited: a full disk, or a leader of an earlier release, must not keep a node unready.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::core::Gateway;
+
+/// How long a write may keep a node unready after the node has caught up with its cluster.
+const START_WRITE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A write that belongs to the start of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StartWrite {
+    /// The first entry of a new cluster without authentication. Watches and the etcd API need it.
+    FeatureLevel,
+    /// Administrator credentials that the operator has changed.
+    Administrator,
+    EtcdUrl,
+}
+
+impl StartWrite {
+    /// Why the node is not ready while this write is pending.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::FeatureLevel => "the cluster has not stored its feature level yet",
+            Self::Administrator => "the node has not applied its configured administrator yet",
+            Self::EtcdUrl => "the node has not advertised its etcd API URL yet",
+        }
+    }
+}
+
+/// The pending writes of a node.
+#[derive(Default)]
+pub(crate) struct StartWrites(Mutex<BTreeSet<StartWrite>>);
+
+impl StartWrites {
+    pub(crate) fn first_pending(&self) -> Option<StartWrite> {
+        self.0.lock().first().copied()
+    }
+}
+
+/// Keeps a node unready until it is dropped, or until [`START_WRITE_TIME_MAX`] has passed.
+pub(crate) struct PendingWrite {
+    _done: oneshot::Sender<()>,
+}
+
+impl Gateway {
+    /// Call this before the probes are served, so that a ready node never becomes unready for its start.
+    pub(crate) fn begin_start_write(&self, write: StartWrite) -> PendingWrite {
+        self.start_writes.0.lock().insert(write);
+
+        let (sender, dropped) = oneshot::channel();
+        let gateway = self.clone();
+        self.spawn(async move {
+            let overdue = async {
+                gateway.node.wait_for_first_catch_up().await;
+                tokio::time::sleep(START_WRITE_TIME_MAX).await;
+            };
+            tokio::select! {
+                _ = dropped => {}
+                () = overdue => tracing::warn!("{}; readiness no longer waits for it", write.reason()),
+            }
+            gateway.start_writes.0.lock().remove(&write);
+        });
+        PendingWrite { _done: sender }
+    }
+}
