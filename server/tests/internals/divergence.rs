@@ -10,8 +10,8 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::State;
 use vaylix_engine::{DataDir, Keyring, snapshot};
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::cluster::Cluster;
 use vaylix_testkit::cluster::Node;
-use vaylix_testkit::cluster::steady::Cluster;
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::timeouts::{FAST_ELECTIONS, SLOW_ELECTIONS};
@@ -81,7 +81,7 @@ fn repairs(node: &Node) -> Option<u64> {
 
 /// A cluster with a key. One follower is stopped, and its snapshot is corrupt; its index is returned.
 fn cluster_with_a_corrupt_snapshot() -> (Cluster, usize) {
-    let mut cluster = Cluster::start(3, &FREQUENT_CHECKS);
+    let mut cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &FREQUENT_CHECKS].concat());
     cluster.set("precious", b"the right value");
     cluster.expect_everywhere("precious", b"the right value");
     let wrong = cluster.followers()[0];
@@ -140,7 +140,7 @@ fn a_diverged_follower_serves_no_client_until_it_is_repaired() {
 
 #[test]
 fn a_diverged_node_reports_it_and_refuses_requests_until_it_is_repaired() {
-    let mut cluster = Cluster::start_with_proxies(&FREQUENT_CHECKS);
+    let mut cluster = Cluster::start_with_proxies(3, &FREQUENT_CHECKS);
     let leader = cluster.leader();
     let mut writer = cluster.nodes[leader].login();
     let mut set = |key: &str, value: Vec<u8>| {
@@ -198,8 +198,8 @@ fn a_diverged_leader_steps_down_and_is_repaired() {
     }
     // It starts an election long before the others.
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
-        for flag in if at == wrong { FAST_ELECTIONS } else { SLOW_ELECTIONS }.chunks(2) {
-            node.replace_flag(flag[0], flag[1]);
+        if at == wrong {
+            node.set_elections(FAST_ELECTIONS);
         }
         node.start();
     }

@@ -1,15 +1,18 @@
 //! A cluster of real servers, each with its own data directory.
 //!
-//! The nodes of [`Cluster::start`] are behind a [`Network`] that can inject faults. Those of
-//! [`Cluster::without_proxies`] reach each other directly, and more can be added.
+//! [`Cluster::start`] returns a [settled](Cluster::settle) cluster, which holds no election unless its flags set
+//! [timeouts](crate::timeouts). Its nodes reach each other directly, and more can be added. Those of
+//! [`Cluster::start_with_proxies`] are behind a [`Network`] that can inject faults. A test of the start itself
+//! begins with one of the `prepare` functions.
 
+mod leader;
 mod node;
-pub mod steady;
+mod settle;
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitStatus;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -18,9 +21,12 @@ use vaylix_proto::Command;
 
 pub use self::node::{Node, Status};
 use crate::network::Network;
+use crate::port::free_port;
 use crate::scratch;
+use crate::semaphore::{Permit, Semaphore};
 use crate::server::{PROGRAM, Server};
 use crate::stall::Stall;
+use crate::timeouts::{LONG_ACK_TIMEOUT, NO_ELECTIONS};
 use crate::wait;
 use crate::wire::Connection;
 
@@ -34,6 +40,13 @@ const LOG_LINES_SHOWN: usize = 40;
 /// The secret with which the nodes of a cluster authenticate each other.
 const SECRET: &str = "vaylix-testkit-cluster-secret-0123456789abcdef\n";
 
+/// Clusters that run at a time in one test program. They wait more than they work, but with more of them the short
+/// election timeouts would expire. Each [`Cluster`] holds a permit.
+pub static CLUSTERS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    Semaphore::new(2 * cpus)
+});
+
 /// Running servers of one cluster. Stopped, by their process ids, when dropped; when the test panicked, the ends of
 /// their logs are printed and the logs kept.
 #[derive(Debug)]
@@ -44,55 +57,94 @@ pub struct Cluster {
     /// The flags of every node without a proxy.
     flags: Vec<String>,
     dir: TempDir,
+    _permit: Permit,
 }
 
 impl Cluster {
-    /// Starts `nodes` servers with these flags besides those that make them a cluster. One node is a standalone
-    /// server.
-    ///
-    /// # Errors
-    /// When a server cannot be started.
-    pub fn start(nodes: usize, flags: &[&str]) -> Result<Self> {
-        Self::start_each(nodes, &|_| flags.iter().map(ToString::to_string).collect())
+    /// Starts `count` nodes with these flags besides those that make them a cluster, and waits until they have settled.
+    #[must_use]
+    pub fn start(count: usize, flags: &[&str]) -> Self {
+        Self::prepare(count, flags).started()
     }
 
-    /// The same with flags of its own for each node.
+    /// The same behind proxies. One node is a standalone server.
+    #[must_use]
+    pub fn start_with_proxies(count: usize, flags: &[&str]) -> Self {
+        Self::start_each(count, &|_| flags.iter().map(ToString::to_string).collect())
+    }
+
+    /// Like [`start_with_proxies`](Self::start_with_proxies), with flags of its own for each node.
+    #[must_use]
+    pub fn start_each(count: usize, flags: &dyn Fn(usize) -> Vec<String>) -> Self {
+        Self::prepare_with_proxies(count, flags).started()
+    }
+
+    fn started(mut self) -> Self {
+        self.start_all();
+        self.settle();
+        self
+    }
+
+    /// Nodes that are not started yet.
+    #[must_use]
+    pub fn prepare(count: usize, flags: &[&str]) -> Self {
+        Self::prepare_at(&Vec::from_iter((0..count).map(|_| free_port())), flags)
+    }
+
+    /// Nodes that will listen at these addresses.
     ///
-    /// # Errors
-    /// When a server cannot be started.
-    pub fn start_each(nodes: usize, flags: &dyn Fn(usize) -> Vec<String>) -> Result<Self> {
-        let network = Arc::new(Network::start(nodes)?);
-        let mut cluster = Self::without_proxies(&[], &[])?;
+    /// # Panics
+    /// When no temporary directory can be written.
+    #[must_use]
+    pub fn prepare_at(addresses: &[SocketAddr], flags: &[&str]) -> Self {
+        let _permit = CLUSTERS.acquire();
+        let dir = scratch::directory().expect("a directory for the cluster");
+        std::fs::write(dir.path().join("secret"), SECRET).expect("the cluster's secret is written");
+
+        let flags = flags.iter().map(ToString::to_string).collect();
+        let mut cluster = Self { nodes: Vec::new(), network: None, flags, dir, _permit };
+        for (node, address) in addresses.iter().enumerate() {
+            cluster.add(&node_name(node), *address, &peers(addresses));
+        }
+        cluster
+    }
+
+    /// Nodes behind proxies that are not started yet.
+    ///
+    /// # Panics
+    /// When the proxies cannot be started.
+    #[must_use]
+    pub fn prepare_with_proxies(count: usize, flags: &dyn Fn(usize) -> Vec<String>) -> Self {
+        let mut cluster = Self::prepare_at(&[], &[]);
+        let network = Arc::new(Network::start(count).expect("the proxies start"));
         let peers = peers(network.addresses());
         for (node, address) in network.addresses().iter().enumerate() {
             let mut own = flags(node);
-            if nodes > 1 {
+            if count > 1 {
                 let role = if node == 0 { "leader" } else { "follower" };
                 own.extend(["--replication-role".to_owned(), role.to_owned()]);
                 own.extend(["--replication-advertise-addr".to_owned(), address.to_string()]);
             }
-            cluster.push(&node_name(node), *address, (nodes > 1).then_some(&peers), own);
+            cluster.push(&node_name(node), *address, (count > 1).then_some(&peers), own);
             cluster.nodes[node].proxy = Some((Arc::clone(&network), node));
-            cluster.start_node(node)?;
         }
         cluster.network = Some(network);
-        Ok(cluster)
+        cluster
     }
 
-    /// Nodes that listen at these addresses, with these flags besides those that make them a cluster. None is
-    /// started yet.
-    ///
-    /// # Errors
-    /// When no temporary directory can be written.
-    pub fn without_proxies(addresses: &[SocketAddr], flags: &[&str]) -> Result<Self> {
-        let dir = scratch::directory()?;
-        std::fs::write(dir.path().join("secret"), SECRET).context("cannot write the cluster's secret")?;
-        let flags = flags.iter().map(ToString::to_string).collect();
-        let mut cluster = Self { nodes: Vec::new(), network: None, flags, dir };
-        for (node, address) in addresses.iter().enumerate() {
-            cluster.add(&node_name(node), *address, &peers(addresses));
-        }
-        Ok(cluster)
+    /// Starts all nodes at once. It does not wait until they have [settled](Self::settle).
+    pub fn start_all(&mut self) {
+        std::thread::scope(|scope| {
+            for node in &mut self.nodes {
+                scope.spawn(|| node.start());
+            }
+        });
+    }
+
+    /// Adds a node with the same list of peers, which does not contain it.
+    pub fn add_unlisted(&mut self, name: &str) -> usize {
+        let peers: Vec<_> = self.nodes.iter().map(|node| format!("{}@{}", node.name, node.address)).collect();
+        self.add(name, free_port(), &peers.join(","))
     }
 
     /// Adds a node without a proxy that has the secret of this cluster, and `peers` as its `--cluster-peers`.
@@ -110,6 +162,11 @@ impl Cluster {
         if let Some(peers) = peers {
             // A variable, because earlier releases reject the option. The flags of a test override it.
             flags.insert(0, "VAYLIX_CLUSTER_BOOTSTRAP_DELAY_MS=0".to_owned());
+            for default in NO_ELECTIONS.chunks(2).chain([&LONG_ACK_TIMEOUT[..]]) {
+                if !flags.iter().any(|flag| flag == default[0]) {
+                    flags.extend(default.iter().map(ToString::to_string));
+                }
+            }
             let secret = self.dir.path().join("secret").display().to_string();
             flags.extend(["--cluster-peers", peers, "--cluster-secret-file", &secret].map(str::to_owned));
         }
@@ -137,10 +194,10 @@ impl Cluster {
         self.network.as_ref().expect("the cluster has proxies")
     }
 
-    /// The addresses of the proxies, for clients.
+    /// Where clients reach the nodes.
     #[must_use]
-    pub fn addresses(&self) -> &[SocketAddr] {
-        self.network().addresses()
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.address).collect()
     }
 
     /// The directory of a node.
@@ -197,11 +254,8 @@ impl Cluster {
     }
 
     /// Kills a node (SIGKILL), as a crash would.
-    ///
-    /// # Errors
-    /// When it does not run.
-    pub fn kill(&mut self, node: usize) -> Result<()> {
-        self.nodes[node].try_kill()
+    pub fn kill(&mut self, node: usize) {
+        self.nodes[node].kill();
     }
 
     /// Stops a node (SIGTERM) and waits until it has ended.
@@ -266,14 +320,14 @@ impl Cluster {
     pub fn promote(&self, node: usize, timeout: Duration) -> Result<()> {
         let at_leader = |command: &Command| {
             wait::within(&format!("the leader does {command:?}"), timeout, || {
-                let server = self.nodes[self.leader()?].server.as_ref()?;
+                let server = self.nodes[self.find_leader()?].server.as_ref()?;
                 let mut connection = Connection::login_within(server.address(), ANSWER_TIMEOUT).ok()?;
                 connection.call(command).ok()?.ok()
             })
         };
         at_leader(&Command::MaintenanceOn)?;
         let promoted = wait::within(&format!("{} leads", node_name(node)), timeout, || {
-            if self.leader()? == node {
+            if self.find_leader()? == node {
                 return Some(());
             }
             let server = self.nodes[node].server.as_ref()?;
@@ -300,30 +354,12 @@ impl Cluster {
         self.nodes[node].status()
     }
 
-    /// The leader: of the nodes that report to be leader and ready, the one with the highest term.
-    #[must_use]
-    pub fn leader(&self) -> Option<usize> {
-        let leading = (0..self.len()).filter_map(|node| Some((self.status(node)?, node)));
-        leading
-            .filter(|(status, _)| status.is_leader())
-            .max_by_key(|(status, _)| status.term())
-            .map(|(_, node)| node)
-    }
-
-    /// Waits until there is a leader.
-    ///
-    /// # Errors
-    /// When there is none in time.
-    pub fn await_leader(&self, timeout: Duration) -> Result<usize> {
-        wait::within("a node leads", timeout, || self.leader())
-    }
-
     /// Waits until another node than `not` is leader.
     ///
     /// # Errors
     /// When there is none in time.
     pub fn await_other_leader(&self, not: usize, timeout: Duration) -> Result<usize> {
-        wait::within("another node leads", timeout, || self.leader().filter(|node| *node != not))
+        wait::within("another node leads", timeout, || self.find_leader().filter(|node| *node != not))
     }
 
     /// Waits until every running node has applied as much as the leader had when this was called.
@@ -332,7 +368,7 @@ impl Cluster {
     /// When there is no leader, or a node is still behind, in time.
     pub fn await_caught_up(&self, timeout: Duration) -> Result<()> {
         let start = Instant::now();
-        let leader = self.await_leader(timeout)?;
+        let leader = wait::within("a node leads", timeout, || self.find_leader())?;
         let applied = |node| self.status(node)?.get("last_applied_index").parse::<u64>().ok();
         let goal = wait::within("the leader says how far it is", timeout, || applied(leader))?;
         for node in (0..self.len()).filter(|node| self.is_running(*node)) {

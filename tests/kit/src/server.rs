@@ -20,6 +20,9 @@ pub const ADMIN_READY: &str = "control plane listens on ";
 /// See [`ADMIN_READY`].
 pub const METRICS_READY: &str = "probes and metrics listen on ";
 
+/// The text that the server logs before the address of its etcd API.
+pub const ETCD_READY: &str = "etcd's API listens on ";
+
 /// A running server with a data directory of its own.
 #[derive(Debug)]
 pub struct Server {
@@ -96,7 +99,7 @@ impl Server {
     /// The address of etcd's API. Panics if the server runs without it.
     #[must_use]
     pub fn etcd_address(&self) -> SocketAddr {
-        address_after(self.startup_log(), "etcd's API listens on ").expect("the server has --etcd-port")
+        address_after(self.startup_log(), ETCD_READY).expect("the server has --etcd-port")
     }
 
     /// Its data directory.

@@ -6,8 +6,11 @@ use anyhow::{Result, bail};
 
 use crate::process::TIMEOUT;
 
-/// The interval between two checks.
+/// The shortest interval between two checks.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The longest interval. Many checks log in or query every node, which slows down what they wait for.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// Calls `check` until it returns a value, and returns that.
 ///
@@ -23,14 +26,16 @@ pub fn until<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
 /// # Errors
 /// When there is no value in time; `what` describes the condition.
 pub fn within<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Option<T>) -> Result<T> {
-    let deadline = Instant::now() + timeout;
+    let begun = Instant::now();
     loop {
         if let Some(found) = check() {
             return Ok(found);
         }
-        if Instant::now() >= deadline {
+        let waited = begun.elapsed();
+        if waited >= timeout {
             bail!("not within {timeout:?}: {what}");
         }
-        std::thread::sleep(POLL_INTERVAL);
+        // The pause makes a wait at most a tenth longer.
+        std::thread::sleep((waited / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
     }
 }

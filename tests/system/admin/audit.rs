@@ -11,7 +11,7 @@ use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Server, ctl, wait};
 
 use crate::support::{
-    admin_address, by_admin, call, call_as, caught_up_leader, channel, run, stable_cluster,
+    admin_address, by_admin, call, call_as, caught_up_leader, channel, cluster_with_failover, run,
     with_authorization,
 };
 use crate::tokens::{by_token, change, create_application};
@@ -183,7 +183,7 @@ fn refusals_are_limited_also_when_all_commands_are_audited() {
 
 #[test]
 fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing() {
-    let mut cluster = stable_cluster();
+    let mut cluster = cluster_with_failover();
     let leader = caught_up_leader(&cluster);
     let asked = (leader + 1) % 3;
     let other = (leader + 2) % 3;
@@ -250,7 +250,7 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
     assert!(status == 3 && message.contains(&missing), "{status} {message}");
     assert_eq!(keys_of(&output), denied);
 
-    cluster.kill(other).unwrap();
+    cluster.kill(other);
     let server = cluster.server(asked).unwrap();
     let Outcome { status, stdout: table, stderr: message } = ctl::run(server, list);
     assert!(status == 3 && message.contains(&missing) && table.contains("NODE"), "{status} {message}");

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::Server;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Cluster, Server};
 
-use crate::support::{call, caught_up_leader, cluster_without_failover};
+use crate::support::{call, caught_up_leader};
 use crate::tokens::{body_of, by_token, change, create_application};
 
 const VALUE: &str = "a value that no audit log has";
@@ -22,7 +22,7 @@ fn changes(server: &Server, key: &str) -> Vec<(String, Value)> {
 
 #[test]
 fn the_leader_names_the_keys_of_changes_through_any_control_plane() {
-    let cluster = cluster_without_failover();
+    let cluster = Cluster::start(3, &[]);
     let at = caught_up_leader(&cluster);
     let [leader, follower] = [at, (at + 1) % 3].map(|node| cluster.server(node).unwrap());
     let (id, token) = create_application(leader, "shop", &[("read", "*"), ("write", "k*")]);

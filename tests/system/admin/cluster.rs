@@ -14,16 +14,17 @@ use vaylix_admin_proto::v1::{
     ListRolesRequest, ReadEventsRequest, RemoveMemberRequest, Role, TransferLeadershipRequest,
 };
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::timeouts::STABLE_ELECTIONS;
+use vaylix_testkit::timeouts::SLOW_ELECTIONS;
 use vaylix_testkit::{Cluster, http, wait};
 
-use crate::support::{ADMIN, by_admin, caught_up_leader, channel, run, stable_cluster, unused_address};
+use crate::support::{
+    ADMIN, by_admin, caught_up_leader, channel, cluster_with_failover, run, unused_address,
+};
 use crate::{console, keys, locks, probes, txn, watch};
 
 #[test]
 fn a_cluster_whose_leader_stays() {
-    let mut cluster = stable_cluster();
-    probes::a_ready_node_accepts_logins(&cluster);
+    let mut cluster = cluster_with_failover();
     let leader = caught_up_leader(&cluster);
     probes::the_probes_of_each_node_report_its_role(&cluster, leader);
     every_node_knows_the_members_and_has_the_leader_make_changes(&cluster, leader);
@@ -37,29 +38,29 @@ fn a_cluster_whose_leader_stays() {
 
 #[test]
 fn a_cluster_whose_leadership_is_transferred() {
-    let cluster = stable_cluster();
+    let cluster = cluster_with_failover();
     let leader = console::events_record_leader_changes(&cluster, caught_up_leader(&cluster));
     leadership_goes_to_the_named_node_and_to_no_drained_one(&cluster, leader);
 }
 
 #[test]
 fn a_cluster_that_loses_its_nodes_one_by_one() {
-    let mut cluster = stable_cluster();
+    let mut cluster = cluster_with_failover();
     let leader = caught_up_leader(&cluster);
     watch::vaylixctl_goes_on_at_another_endpoint(&mut cluster, leader);
     let lost = console::events_of_followers_report_the_health_of_members(&mut cluster, leader);
     cluster.start_node(lost).unwrap();
     let leader = caught_up_leader(&cluster);
-    cluster.kill(leader).unwrap();
+    cluster.kill(leader);
     let left = health_follows_the_leader(&cluster, leader);
-    cluster.kill(3 - leader - left).unwrap();
+    cluster.kill(3 - leader - left);
     probes::a_node_without_a_majority_is_alive_and_not_ready(&cluster, left);
 }
 
 /// With five voters, a transfer takes as long as an election: the followers wait for the end of their lease.
 #[test]
 fn the_leader_of_five_nodes_is_removed_through_a_follower() {
-    let cluster = Cluster::start(5, &STABLE_ELECTIONS).unwrap();
+    let cluster = Cluster::start(5, &SLOW_ELECTIONS);
     let leader = caught_up_leader(&cluster);
     let follower = cluster.admin_address((leader + 1) % 5).unwrap();
     let removal =
@@ -140,7 +141,7 @@ fn every_node_knows_the_members_and_has_the_leader_make_changes(cluster: &Cluste
 /// A backup of the same name at the leader is another file.
 #[test]
 fn a_follower_does_not_redirect_a_restore() {
-    let cluster = stable_cluster();
+    let cluster = Cluster::start(3, &[]);
     let follower = cluster.admin_address((caught_up_leader(&cluster) + 1) % 3).unwrap();
     let authorization = http::basic(ADMIN.0, ADMIN.1);
     let headers = [("authorization", authorization.as_str())];
@@ -152,7 +153,7 @@ fn a_follower_does_not_redirect_a_restore() {
 /// A snapshot may take ten minutes, which is longer than the test waits for an answer.
 #[test]
 fn a_forwarded_request_ends_when_the_leader_hangs() {
-    let mut cluster = stable_cluster();
+    let mut cluster = cluster_with_failover();
     let leader = caught_up_leader(&cluster);
     let followers = [1, 2].map(|step| cluster.admin_address((leader + step) % 3).unwrap());
     let authorization = http::basic(ADMIN.0, ADMIN.1);
@@ -170,8 +171,7 @@ fn a_forwarded_request_ends_when_the_leader_hangs() {
 #[test]
 fn a_leader_without_a_listener_for_them_executes_the_changes_of_others() {
     let flags = |node| if node == 0 { vec!["--disable-admin".to_owned()] } else { Vec::new() };
-    let cluster = Cluster::start_each(3, &flags).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let cluster = Cluster::start_each(3, &flags);
     cluster.promote(0, TIMEOUT).unwrap();
     let authorization = http::basic(ADMIN.0, ADMIN.1);
     let headers = [("authorization", authorization.as_str())];
@@ -226,7 +226,7 @@ fn a_member_is_removed_as_planned_and_only_with_the_current_membership(cluster: 
         let listed = client.list_members(by_admin(ListMembersRequest::default())).await.unwrap().into_inner();
         assert!(listed.members.iter().all(|member| !(member.voter && member.name == name)), "{listed:?}");
     });
-    cluster.kill(removed_node).unwrap();
+    cluster.kill(removed_node);
 }
 
 /// The next leader, after the loss of one.
@@ -282,7 +282,7 @@ fn leadership_goes_to_the_named_node_and_to_no_drained_one(cluster: &Cluster, le
         maintenance.drain(by_admin(DrainRequest { draining: Some(false) })).await.unwrap();
         client.transfer_leadership(by_admin(transfer(name(drained), false))).await.unwrap();
     });
-    assert_eq!(cluster.await_leader(TIMEOUT).unwrap(), drained);
+    assert_eq!(cluster.leader(), drained);
     wait::until("it is ready", || (http::get(at(drained), "/readyz").ok()?.status == 200).then_some(()));
 }
 

@@ -6,11 +6,9 @@ use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::http::Events;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set, set_command};
-use vaylix_testkit::{Server, wait};
+use vaylix_testkit::{Cluster, Server, wait};
 
-use crate::support::{
-    ADMIN, admin_address, call, call_as, caught_up_leader, cluster_without_failover, log_in,
-};
+use crate::support::{ADMIN, admin_address, call, call_as, caught_up_leader, log_in};
 use crate::tokens::{body_of, by_token, change, create_application};
 
 fn managed(flags: &[&str]) -> Server {
@@ -93,7 +91,7 @@ fn a_plan_is_executed_as_it_was_seen_or_not_at_all() {
 
 #[test]
 fn ten_thousand_keys_take_one_revision_through_a_follower_and_a_watcher_sees_them_together() {
-    let cluster = cluster_without_failover();
+    let cluster = Cluster::start(3, &[]);
     let follower = cluster.server((caught_up_leader(&cluster) + 1) % 3).unwrap();
     let authorization = log_in(follower, ADMIN);
     let path = "/v1/watch?pattern=big/*&keysOnly";
@@ -122,7 +120,7 @@ fn ten_thousand_keys_take_one_revision_through_a_follower_and_a_watcher_sees_the
 
 #[test]
 fn every_listener_records_its_author_also_through_a_follower() {
-    let cluster = cluster_without_failover();
+    let cluster = Cluster::start(3, &[]);
     let leader = caught_up_leader(&cluster);
     let follower = cluster.server((leader + 1) % 3).unwrap();
     change(follower, "POST", "/v1/prefixes", json!({ "prefix": "shop/" }));

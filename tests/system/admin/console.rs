@@ -493,7 +493,7 @@ pub(crate) fn events_of_followers_report_the_health_of_members(
     wait::until("all answer", || {
         next_health().filter(|(tolerance, last_contact_ms)| *tolerance == 1 && *last_contact_ms < 1000)
     });
-    cluster.kill(lost).unwrap();
+    cluster.kill(lost);
     wait::until("one does not", || {
         next_health().filter(|(tolerance, last_contact_ms)| *tolerance == 0 && *last_contact_ms > 1000)
     });

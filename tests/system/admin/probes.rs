@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::network::Link;
-use vaylix_testkit::process::{Process, TIMEOUT, isolated};
+use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::server::{self, ADMIN_READY, address_after};
 use vaylix_testkit::{Cluster, Server, http, skip, wait, wire};
 
@@ -308,18 +308,6 @@ fn requests_are_counted_in_the_histograms() {
     assert!((value("vaylix_peer_append_duration_seconds_count")).abs() < f64::EPSILON, "it is alone");
 }
 
-/// The administrator of a new cluster is written after the election of its first leader.
-pub(crate) fn a_ready_node_accepts_logins(cluster: &Cluster) {
-    let authorization = http::basic(ADMIN.0, ADMIN.1);
-    for node in 0..3 {
-        let address = cluster.admin_address(node).unwrap();
-        wait::until("the node is ready", || (status(address, "/readyz") == 200).then_some(()));
-        let who =
-            http::request(address, "GET", "/v1/whoami", &[("authorization", &authorization)], b"").unwrap();
-        assert_eq!(who.status, 200, "{}", who.text());
-    }
-}
-
 #[test]
 fn memory_and_disk_metrics_need_no_control_plane() {
     let mut server = Server::start(&["--metrics-bind", "127.0.0.1:0", "--disable-admin"]).unwrap();
@@ -397,9 +385,7 @@ pub(crate) fn a_node_without_a_majority_is_alive_and_not_ready(cluster: &Cluster
 /// With slow links, a follower has entries for a while before it knows that they are committed.
 #[test]
 fn a_lagging_follower_passes_the_probe_of_clients_that_accept_the_lag() {
-    let cluster = Cluster::start(2, &[]).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start_with_proxies(2, &[]);
     // The answer of the current follower, unless the probe fails for another reason than its lag.
     let follower = |max_lag: u64| {
         let path = format!("/read-only?max_lag={max_lag}");
@@ -414,7 +400,7 @@ fn a_lagging_follower_passes_the_probe_of_clients_that_accept_the_lag() {
         scope.spawn(|| {
             let is_running = || !stop.load(Ordering::Relaxed);
             while is_running() {
-                let Some(leader) = cluster.leader() else { continue };
+                let Some(leader) = cluster.find_leader() else { continue };
                 let Ok(mut client) = wire::Connection::login(cluster.addresses()[leader]) else { continue };
                 while is_running()
                     && client.call(&wire::set_command("k", "v")).is_ok_and(|reply| reply.is_ok())

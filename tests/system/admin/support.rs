@@ -11,7 +11,7 @@ use tonic::Request;
 pub(crate) use vaylix_testkit::control::{admin_address, call, call_as, call_with, log_in};
 pub(crate) use vaylix_testkit::grpc::{channel, with_authorization};
 use vaylix_testkit::process::{TIMEOUT, isolated};
-use vaylix_testkit::timeouts::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS, elections};
+use vaylix_testkit::timeouts::SLOW_ELECTIONS;
 pub(crate) use vaylix_testkit::wire::DEFAULT_LOGIN as ADMIN;
 use vaylix_testkit::{Cluster, Refusing, Server, http};
 
@@ -19,20 +19,14 @@ use vaylix_testkit::{Cluster, Refusing, Server, http};
 const TEST_TIMEOUT: Duration = Duration::from_secs(10 * TIMEOUT.as_secs());
 
 /// A cluster that replaces a failed leader within seconds. A pause of that length also causes an election.
-pub(crate) fn stable_cluster() -> Cluster {
-    Cluster::start(3, &[&STABLE_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat()).unwrap()
-}
-
-/// A cluster for tests in which no node fails. Its timeouts outlast the pauses of an overloaded machine.
-/// Longer ones would slow the tests down, because bootstrap waits for one if its first election fails.
-pub(crate) fn cluster_without_failover() -> Cluster {
-    Cluster::start(3, &[&elections("10000", "12000")[..], &LONG_ACK_TIMEOUT].concat()).unwrap()
+pub(crate) fn cluster_with_failover() -> Cluster {
+    Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat())
 }
 
 /// Waits until the followers have caught up. Returns the leader.
 pub(crate) fn caught_up_leader(cluster: &Cluster) -> usize {
     cluster.await_caught_up(TIMEOUT).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap()
+    cluster.leader()
 }
 
 /// An address where no node listens, for members that are planned and never added.

@@ -11,7 +11,7 @@ use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, ctl, http, wait};
 
-use crate::support::{SetOnDrop, admin_address, call, call_as, call_with, cluster_without_failover, log_in};
+use crate::support::{SetOnDrop, admin_address, call, call_as, call_with, log_in};
 
 pub(crate) const PASSWORD: &str = "correct horse 7 battery";
 
@@ -98,7 +98,7 @@ impl Leader {
     /// Waits until all nodes follow a leader of a later term. Returns `None` if there is no election.
     fn elected_after(cluster: &Cluster, earlier_term: u64) -> Option<Self> {
         let elected = wait::within("an election", TIMEOUT / 2, || {
-            let node = cluster.leader()?;
+            let node = cluster.find_leader()?;
             let status = cluster.status(node)?;
             let term = status.get("current_term").parse().ok()?;
             (status.get("role") == "leader" && term > earlier_term).then_some(Self { node, term })
@@ -120,8 +120,8 @@ const SHOP: [(&str, &str); 2] = [("read", "shop/*"), ("write", "shop/*")];
 
 #[test]
 fn clients_under_load_move_to_a_second_token_and_the_first_ends_on_all_nodes() {
-    let cluster = cluster_without_failover();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let cluster = Cluster::start(3, &[]);
+    cluster.leader();
     let leader = Leader::elected_after(&cluster, 0).unwrap();
     let follower = (leader.node + 1) % 3;
     let servers = [0, 1, 2].map(|node| cluster.server(node).unwrap());

@@ -347,7 +347,7 @@ pub(crate) fn vaylixctl_goes_on_at_another_endpoint(cluster: &mut Cluster, leade
     let data = cluster.server(leader).unwrap().address();
     set(data, "ctl:a", b"1").unwrap();
     read_until("1");
-    cluster.kill(lost).unwrap();
+    cluster.kill(lost);
     set(data, "ctl:a", b"2").unwrap();
     read_until("2");
     assert_eq!(printed, [change("created", "ctl:a", "1"), change("updated", "ctl:a", "2")]);

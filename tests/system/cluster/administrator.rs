@@ -8,7 +8,7 @@ use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{Server, ctl, etcd, scratch};
 
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, SLOW_ELECTIONS, until};
 use crate::upstream::await_log;
 
 /// A user and a password.
@@ -105,7 +105,10 @@ fn a_password_that_was_set_by_a_command_is_kept_with_a_warning() {
 
 #[test]
 fn a_rolling_restart_removes_the_previous_password_on_every_node() {
-    let mut cluster = Cluster::start(3, &["--etcd-port", "0", "--auth-failure-limit", "100000"]);
+    let mut cluster = Cluster::start(
+        3,
+        &[&SLOW_ELECTIONS[..], &["--etcd-port", "0", "--auth-failure-limit", "100000"]].concat(),
+    );
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     for node in &mut cluster.nodes {
@@ -124,7 +127,7 @@ fn a_rolling_restart_removes_the_previous_password_on_every_node() {
 fn correcting_a_mistyped_user_restores_the_administrator() {
     let flags =
         ["--etcd-port", "0", "--auth-failure-limit", "100000", "--user", "vaylix", "--password", "vaylix"];
-    let mut cluster = Cluster::start(3, &flags);
+    let mut cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &flags].concat());
     let (leader, followers) = cluster.roles();
     let changed = followers[0];
     let restart_as = |cluster: &mut Cluster, user| {

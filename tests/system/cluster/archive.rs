@@ -14,7 +14,7 @@ use vaylix_testkit::server::PROGRAM;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Server, http};
 
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, SLOW_ELECTIONS, until};
 
 /// A directory for an archive, beside two keys.
 pub(crate) struct Place {
@@ -83,7 +83,7 @@ fn metric(server: &Server, name: &str) -> Option<String> {
 #[test]
 fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     let place = Place::new();
-    let mut old = Cluster::start(3, &place.flags());
+    let mut old = Cluster::start(3, &[&place.flags()[..], &SLOW_ELECTIONS].concat());
     old.set("early", b"1");
     let first = old.leader();
     let url = succeed(server(&old, first), &["app", "create", "shop", "--read", "e"]);
@@ -130,7 +130,7 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     });
     drop(mixed);
 
-    let mut new = Cluster::start(3, &[&place.flags()[..], &restore].concat());
+    let mut new = Cluster::start(3, &[&place.flags()[..], &restore, &SLOW_ELECTIONS].concat());
     new.expect_everywhere("early", b"2");
     for node in &new.nodes {
         until("the application logs in", || node.try_login_as("shop", &token));

@@ -8,7 +8,7 @@ use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::wire::{self, Connection, set_command};
 use vaylix_testkit::{Server, ctl, http, scratch};
 
-use crate::support::{Cluster, free_port, until};
+use crate::support::{Cluster, SLOW_ELECTIONS, free_port, until};
 use crate::upstream::{SECRET, await_log, await_value, follower};
 
 /// Outlasts a test, so that no result depends on the speed of the machine.
@@ -71,7 +71,7 @@ fn a_replaced_first_node_serves_no_cluster_of_its_own() {
 
 #[test]
 fn emptied_initial_members_wait_for_a_later_member() {
-    let mut cluster = Cluster::start(2, &[]);
+    let mut cluster = Cluster::start(2, &SLOW_ELECTIONS);
     let later = cluster.add_unlisted("n3");
     cluster.nodes[later].start();
     let address = cluster.nodes[later].address.to_string();

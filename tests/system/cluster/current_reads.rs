@@ -14,13 +14,13 @@ use vaylix_testkit::stall::Stall;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
 use vaylix_testkit::{Server, binary, http, session};
 
-use crate::support::{Cluster, LONG_ACK_TIMEOUT, STABLE_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, SLOW_ELECTIONS, TIMEOUT, until};
 
 const STALE: &str = "vaylix-stale";
 
 #[test]
 fn a_read_on_a_follower_is_current_or_marked_as_stale() {
-    let cluster = Cluster::start(3, &STABLE_ELECTIONS);
+    let cluster = Cluster::start(3, &[]);
     let (leader, followers) = cluster.roles();
     let leader = cluster.server(leader).unwrap();
     let follower = cluster.server(followers[0]).unwrap();
@@ -71,7 +71,7 @@ fn a_read_on_a_follower_is_current_or_marked_as_stale() {
 
 #[test]
 fn a_leader_that_is_cut_off_refuses_reads_of_keys() {
-    let cluster = Cluster::start_with_proxies(&STABLE_ELECTIONS);
+    let cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
     cluster.set("k", b"old");
     let former = cluster.leader();
     cluster.network().isolate(former, Link::Reset);
@@ -106,7 +106,7 @@ fn client(cluster: &Cluster, nodes: &[usize], words: &[&str]) -> std::process::C
 
 /// A cluster, and one of its followers whose syncs take this long until the stall ends.
 fn with_slow_follower(sync_time: Duration) -> (Cluster, usize, Stall) {
-    let cluster = Cluster::start(3, &[&STABLE_ELECTIONS[..], &LONG_ACK_TIMEOUT].concat());
+    let cluster = Cluster::start(3, &[]);
     cluster.set("shop/count", b"0");
     cluster.expect_everywhere("shop/count", b"0");
     let follower = cluster.followers()[0];
@@ -163,7 +163,7 @@ fn twenty_processes_under_one_lock_lose_no_update_at_a_slow_follower() {
 
 #[test]
 fn without_a_quorum_only_a_follower_answers_and_only_by_default() {
-    let cluster = Cluster::start_with_proxies(&STABLE_ELECTIONS);
+    let cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
     cluster.set("k", b"old");
     cluster.expect_everywhere("k", b"old");
     let (former, followers) = cluster.roles();
@@ -227,7 +227,7 @@ fn a_read_does_not_fall_back_to_another_cluster() {
 
 #[test]
 fn a_session_reads_linearizably_again_after_an_outage() {
-    let cluster = Cluster::start(3, &STABLE_ELECTIONS);
+    let cluster = Cluster::start(3, &[]);
     cluster.set("k", b"old");
     let follower = cluster.followers()[0];
     let node = &cluster.nodes[follower];

@@ -10,7 +10,7 @@ use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{self, set_command};
 use vaylix_testkit::{Mount, Server, Stall, binary, ctl};
 
-use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, STABLE_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, TIMEOUT, until};
 
 /// Calls of a node by its former id. They take as long as several elections.
 const CALLS: usize = 15;
@@ -67,7 +67,7 @@ fn a_node_with_the_data_of_another_cluster_is_refused_and_serves_none_of_it() {
     copy(other.nodes[0].dir(), &foreign);
     drop(other);
 
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     let mistaken = cluster.followers()[0];
     cluster.kill(mistaken);
@@ -171,7 +171,7 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_starts_again_only_under_a_new_i
 
 #[test]
 fn a_node_exits_if_the_others_have_gone_on_from_older_copies() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"shared");
     cluster.expect_everywhere("k", b"shared");
     let (newest, older) = cluster.roles();
@@ -232,7 +232,7 @@ fn a_node_exits_if_its_leader_has_won_the_same_term_again() {
 /// All nodes but that with the lowest id are rolled back by one term, which the highest id then wins. `first_winner`
 /// chooses who had won that term before, from the nodes in the order of their ids.
 fn repeat_term(first_winner: fn([usize; 3]) -> usize) {
-    let flags = [&STABLE_ELECTIONS[..], &["--wal-segment-size-bytes", "1048576"]].concat();
+    let flags = [&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", "1048576"]].concat();
     let mut cluster = Cluster::start(3, &flags);
     let mut by_id = [0, 1, 2];
     by_id.sort_by_cached_key(|node| {
@@ -288,7 +288,7 @@ fn a_node_whose_disk_hangs_during_a_vote_still_answers_clients() {
     if !Stall::is_allowed() {
         return;
     }
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let leader = cluster.leader();
@@ -315,8 +315,7 @@ fn a_node_whose_disk_hangs_during_a_vote_still_answers_clients() {
 #[test]
 fn a_follower_with_a_small_disk_drops_its_pitr_history_in_time() {
     let Some(mount) = Mount::new(32) else { return };
-    let mut cluster =
-        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", "4194304"]].concat());
+    let mut cluster = Cluster::start(3, &["--wal-segment-size-bytes", "4194304"]);
     let (leader, followers) = cluster.roles();
     let [small, other] = followers[..] else { panic!("two follow") };
     stop_and_move(&mut cluster.nodes[small], &mount);
@@ -341,7 +340,7 @@ fn a_follower_with_a_small_disk_drops_its_pitr_history_in_time() {
 #[test]
 fn a_follower_frees_a_disk_that_is_full_of_its_own_log() {
     let Some(mount) = Mount::new(12) else { return };
-    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let mut cluster = Cluster::start(3, &[]);
     let (leader, followers) = cluster.roles();
     let [small, other] = followers[..] else { panic!("two follow") };
     stop_and_move(&mut cluster.nodes[small], &mount);
@@ -368,7 +367,7 @@ fn a_follower_frees_a_disk_that_is_full_of_its_own_log() {
 #[test]
 fn a_follower_takes_its_snapshot_as_soon_as_space_is_freed() {
     let Some(mount) = Mount::new(32) else { return };
-    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let mut cluster = Cluster::start(3, &[]);
     let (leader, followers) = cluster.roles();
     let small = followers[0];
     stop_and_move(&mut cluster.nodes[small], &mount);
@@ -397,7 +396,7 @@ fn a_follower_that_catches_up_leaves_space_for_a_slow_snapshot() {
     if !Stall::is_allowed() {
         return;
     }
-    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let mut cluster = Cluster::start(3, &[]);
     let (leader, followers) = cluster.roles();
     let small = followers[0];
     stop_and_move(&mut cluster.nodes[small], &mount);
@@ -425,7 +424,7 @@ fn a_follower_that_catches_up_leaves_space_for_a_slow_snapshot() {
 #[test]
 fn a_node_whose_snapshots_fail_on_a_small_disk_hands_over_and_catches_up_later() {
     let Some(mount) = Mount::new(20) else { return };
-    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let small = cluster.followers()[0];
     stop_and_move(&mut cluster.nodes[small], &mount);
     cluster.nodes[small].start();
@@ -448,7 +447,7 @@ fn a_leader_whose_disk_hangs_in_a_rotation_steps_down() {
     if !Stall::is_allowed() {
         return;
     }
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let leader = cluster.leader();
@@ -478,7 +477,7 @@ fn a_leader_whose_allocation_hangs_steps_down_and_refuses_the_waiting_write() {
         ["--max-request-payload-bytes", "5000000"],
         ["--max-value-bytes", "4194304"],
     ];
-    let cluster = Cluster::start(3, flags.as_flattened());
+    let cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], flags.as_flattened()].concat());
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     // The value is larger than the space that the log allocates ahead.
@@ -558,8 +557,7 @@ fn a_leader_whose_directory_is_gone_gives_way() {
 #[test]
 fn a_paused_follower_resumes_before_its_disk_is_full() {
     let Some(mount) = Mount::new(32) else { return };
-    let mut cluster =
-        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", "4194304"]].concat());
+    let mut cluster = Cluster::start(3, &["--wal-segment-size-bytes", "4194304"]);
     let (leader, followers) = cluster.roles();
     let [small, other] = followers[..] else { panic!("two follow") };
     stop_and_move(&mut cluster.nodes[small], &mount);
@@ -635,7 +633,7 @@ fn a_follower_without_space_for_a_snapshot_stays_up_and_catches_up_later() {
         "--pitr-retain-bytes",
         "0",
     ];
-    let mut cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &flags].concat());
+    let mut cluster = Cluster::start(3, &flags);
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let (leader, followers) = cluster.roles();
@@ -687,7 +685,7 @@ fn restore_in_place(dir: &Path) {
 
 #[test]
 fn a_cluster_is_rebuilt_from_its_last_node() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let leader = cluster.leader();

@@ -3,13 +3,13 @@
 use serde_json::{Value, json};
 use vaylix_testkit::etcd;
 
-use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, FAST_ELECTIONS, until};
 
 #[test]
 fn the_former_leader_serves_serializable_reads_and_nothing_that_needs_a_leader() {
     let flags = [&["--disable-auth", "--etcd-port", "0"], &FAST_ELECTIONS[..]].concat();
     let mut cluster = Cluster::start(3, &flags);
-    let last = cluster.await_leader(TIMEOUT).unwrap();
+    let last = cluster.leader();
     let address = cluster.server(last).unwrap().etcd_address();
     let call =
         |path: &str, headers: &[(&str, &str)], body: &Value| etcd::call_with(address, path, headers, body);

@@ -33,7 +33,6 @@ fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
 fn the_leader_moves_to_a_voter_and_all_nodes_have_one_hash() {
     const CHANGES: &str = "etcd_server_leader_changes_seen_total";
     let cluster = start(&[]);
-    (0..3).for_each(|node| until("ready", || (get(&cluster, node, "/readyz").0 == 200).then_some(())));
     let (leader, followers) = cluster.roles();
     let put = call(&cluster, leader, "kv/put", &json!({ "key": "YQ==", "value": "MQ==" }));
     let at_put = json!({ "revision": put["header"]["revision"] });
@@ -90,12 +89,12 @@ fn every_node_tells_that_the_leader_is_full() {
         let limit = if node == 0 { "1MiB" } else { "1GiB" };
         ["--disable-auth", "--etcd-port", "0", "--memory-limit-bytes", limit].map(str::to_owned).to_vec()
     };
-    let cluster = vaylix_testkit::Cluster::start_each(3, &flags).unwrap();
+    let cluster = Cluster::start_each(3, &flags);
     let follower = cluster.server(1).unwrap().etcd_address();
     let ask = |verb, path| http::request(follower, verb, path, &[], b"").unwrap().text();
     for (leader, is_full) in [(0, true), (2, false)] {
         until("a follower has the figures of its leader", || {
-            if cluster.leader()? != leader {
+            if cluster.find_leader()? != leader {
                 let to = node_name(leader);
                 crate::archive::ctl(cluster.server(1)?, &["--yes", "leader", "transfer", &to]);
             }

@@ -5,7 +5,7 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::Stall;
 use vaylix_testkit::wire::{Connection, set_command};
 
-use crate::support::{Cluster, SLOW_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, SLOW_ELECTION_MAX, SLOW_ELECTIONS, TIMEOUT, until};
 
 /// The followers run and answer, but their disks hang.
 #[test]
@@ -13,9 +13,7 @@ fn a_write_is_acknowledged_only_when_a_follower_has_it_on_disk() {
     if !Stall::is_allowed() {
         return;
     }
-    // A node that a debugger slows down must not be taken for a lost one.
-    let cluster =
-        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--replication-ack-timeout-ms", "2000"]].concat());
+    let cluster = Cluster::start(3, &["--replication-ack-timeout-ms", "2000"]);
     cluster.set("k", b"v");
     let leader = cluster.leader();
     let hang = |at: usize| Stall::begin(cluster.nodes[at].server.as_ref().unwrap().id()).unwrap();
@@ -28,7 +26,8 @@ fn a_write_is_acknowledged_only_when_a_follower_has_it_on_disk() {
 
 #[test]
 fn a_leader_without_a_majority_steps_down_and_takes_no_writes() {
-    let mut cluster = Cluster::start(3, &["--replication-ack-timeout-ms", "2000"]);
+    let mut cluster =
+        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--replication-ack-timeout-ms", "2000"]].concat());
     let leader = cluster.leader();
     cluster.set("k", b"v");
     let mut connection = cluster.nodes[leader].login();
@@ -85,7 +84,7 @@ fn writes_in_mode_all_fail_when_a_node_is_missing() {
 /// The leader that added it had known it as a node without a cluster.
 #[test]
 fn a_node_that_rejoined_without_its_disk_can_lead() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     let leader = cluster.leader();
     let [returned, third] = cluster.followers()[..] else { panic!("two follow") };
@@ -113,7 +112,7 @@ fn a_node_that_rejoined_without_its_disk_can_lead() {
     until("it has led for a while", || {
         let replication = cluster.nodes[returned].entries(&Command::ShowReplication);
         let last_contact_ms: u64 = replication.get(&format!("follower.{third_name}.lag_ms"))?.parse().ok()?;
-        (last_contact_ms > 5_000).then_some(())
+        (u128::from(last_contact_ms) > (SLOW_ELECTION_MAX * 8 / 5).as_millis()).then_some(())
     });
     assert_eq!(cluster.leader(), returned);
     until("the former leader follows it", || {

@@ -11,7 +11,7 @@ use vaylix_testkit::{Mount, Server, Stall, binary};
 use crate::archive::ctl;
 use crate::disks::stop_and_move;
 use crate::healing::{expect_refusal, flip};
-use crate::support::{Cluster, Node, STABLE_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, Node, SLOW_ELECTIONS, TIMEOUT, until};
 
 const SMALL_SEGMENTS: [&str; 2] = ["--wal-segment-size-bytes", "1048576"];
 
@@ -69,7 +69,7 @@ fn add_findings(node: &Node) {
 #[test]
 fn findings_neither_cause_nor_prevent_a_failover() {
     let Some(mount) = Mount::new(16) else { return };
-    let mut cluster = Cluster::start(3, &[&SMALL_SEGMENTS[..], &STABLE_ELECTIONS].concat());
+    let mut cluster = Cluster::start(3, &[&SMALL_SEGMENTS[..], &SLOW_ELECTIONS].concat());
     let small = cluster.followers()[0];
     stop_and_move(&mut cluster.nodes[small], &mount);
     cluster.nodes[small].start();
@@ -90,7 +90,8 @@ fn findings_neither_cause_nor_prevent_a_failover() {
 
 #[test]
 fn findings_delay_no_shutdown() {
-    let mut cluster = Cluster::start(3, &["--shutdown-wait-seconds", "3600"]);
+    let mut cluster =
+        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--shutdown-wait-seconds", "3600"]].concat());
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     add_findings(&cluster.nodes[0]);
@@ -100,7 +101,10 @@ fn findings_delay_no_shutdown() {
 
 #[test]
 fn a_member_that_cannot_read_its_snapshot_does_not_rejoin() {
-    let mut cluster = Cluster::start(3, &[&SMALL_SEGMENTS[..], &["--cluster-rejoin-after-damage"]].concat());
+    let mut cluster = Cluster::start(
+        3,
+        &[&SLOW_ELECTIONS[..], &SMALL_SEGMENTS[..], &["--cluster-rejoin-after-damage"]].concat(),
+    );
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let node = &mut cluster.nodes[0];

@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 use vaylix_testkit::cluster::node_name;
-use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
+use vaylix_testkit::timeouts::FAST_ELECTIONS;
 use vaylix_testkit::wait::until;
 use vaylix_testkit::{Cluster, http};
 
 #[test]
 fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() {
-    let mut cluster = Cluster::start(3, &["--flags-port", "0"]).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start(3, &[&FAST_ELECTIONS[..], &["--flags-port", "0"]].concat());
+    let leader = cluster.leader();
     let last = (leader + 1) % 3;
     let post = |cluster: &Cluster, path: &str, body: Value| -> Value {
         until(path, || {
@@ -44,7 +44,7 @@ fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() 
     serves(&cluster, false);
     let others = [leader, (leader + 2) % 3];
     for other in others {
-        cluster.kill(other).unwrap();
+        cluster.kill(other);
     }
     assert!(cluster.stop(last).unwrap().success());
     for _ in 0..2 {
@@ -55,7 +55,7 @@ fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() 
         let address = cluster.admin_address(last).unwrap();
         let pause = http::request(address, "POST", "/v1/flags/pause", &headers, br#"{"name":"a"}"#).unwrap();
         assert_ne!(pause.status, 200, "a majority may have resumed the flag");
-        cluster.kill(last).unwrap();
+        cluster.kill(last);
     }
 
     for node in [last, others[0]] {

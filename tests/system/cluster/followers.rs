@@ -8,7 +8,7 @@ use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Code, Command, Dump, Opcode, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
 
-use crate::support::{Cluster, Node, until};
+use crate::support::{Cluster, Node, SLOW_ELECTIONS, until};
 
 /// Every command, and the answer of a follower: `same` is the answer of the leader, `own` an answer of the follower's own,
 /// anything else the code of its refusal. `DOCUMENT` stands for a logical backup. The order matters: backups are
@@ -200,7 +200,7 @@ fn a_follower_answers_reads_and_backups_and_refuses_changes() {
 
 #[test]
 fn backups_of_all_nodes_at_one_entry_are_equal() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     fill(&mut cluster.nodes[cluster.leader()].login());
     let backups = backups_at_one_entry(&cluster);
     let entries = backups[0]["entries"].as_array().unwrap();

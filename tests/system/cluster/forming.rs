@@ -12,7 +12,7 @@ use vaylix_testkit::process::Process;
 use vaylix_testkit::server;
 use vaylix_testkit::wire::{Connection, set_command};
 
-use crate::support::{Cluster, FAST_ELECTIONS, one_port_on_hosts, until};
+use crate::support::{Cluster, FAST_ELECTIONS, SLOW_ELECTIONS, one_port_on_hosts, until};
 
 #[test]
 fn three_nodes_form_a_cluster() {
@@ -45,7 +45,7 @@ fn three_nodes_form_a_cluster() {
 
 #[test]
 fn nodes_on_different_hosts_can_use_the_same_port() {
-    let mut cluster = Cluster::prepare_at(one_port_on_hosts(3), &FAST_ELECTIONS);
+    let mut cluster = Cluster::prepare_at(&one_port_on_hosts(3), &FAST_ELECTIONS);
     cluster.start_all();
     let leader = cluster.leader();
     let seen = cluster.nodes[leader].entries(&Command::ShowCluster);
@@ -63,7 +63,7 @@ fn nodes_on_different_hosts_can_use_the_same_port() {
 #[test]
 fn users_and_permissions_are_replicated_and_survive_the_leader() {
     const PASSWORD: &str = "Correct-Horse-7";
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let leader = cluster.leader();
     cluster.set("a", b"1");
     for change in [
@@ -96,7 +96,7 @@ fn users_and_permissions_are_replicated_and_survive_the_leader() {
 #[test]
 fn a_node_restarted_without_its_cluster_accepts_no_login() {
     const PASSWORDS: [&str; 2] = ["Correct-Horse-7", "Correct-Horse-8"];
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let create = Command::CreateUser { user: "mira".into(), password: PASSWORDS[0].into() };
     cluster.nodes[cluster.leader()].call(&create).unwrap();
     until("the login", || cluster.nodes[0].try_login_as("mira", PASSWORDS[0]));
@@ -123,7 +123,7 @@ fn a_node_restarted_without_its_cluster_accepts_no_login() {
 #[test]
 fn a_session_with_an_old_password_ends_when_the_node_gets_the_new_one() {
     const PASSWORDS: [&str; 2] = ["Correct-Horse-7", "Correct-Horse-8"];
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let create = Command::CreateUser { user: "mira".into(), password: PASSWORDS[0].into() };
     cluster.nodes[cluster.leader()].call(&create).unwrap();
     until("the login", || cluster.nodes[0].try_login_as("mira", PASSWORDS[0]));
@@ -284,7 +284,7 @@ fn a_cluster_without_a_secret_or_with_contradicting_settings_does_not_start() {
 
 #[test]
 fn write_ack_mode_local_acknowledges_like_majority() {
-    let mut cluster = Cluster::start(3, &["--write-ack-mode", "local"]);
+    let mut cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--write-ack-mode", "local"]].concat());
     for node in &cluster.nodes {
         let log = node.server.as_ref().unwrap().startup_log();
         assert!(log.iter().any(|line| line.contains("behaves like majority")), "{log:?}");

@@ -13,7 +13,7 @@ use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Mount, http};
 
 use crate::disks::stop_and_move;
-use crate::support::{Cluster, FAST_ELECTIONS, Node, until};
+use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, until};
 
 const REJOIN: &str = "--cluster-rejoin-after-damage";
 
@@ -74,7 +74,8 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn a_member_that_cannot_start_rejoins_while_a_client_writes() {
-    let mut cluster = Cluster::start(3, &[REJOIN, "--wal-segment-size-bytes", "1048576"]);
+    let mut cluster =
+        Cluster::start(3, &[&SLOW_ELECTIONS[..], &[REJOIN, "--wal-segment-size-bytes", "1048576"]].concat());
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.address).collect();
     let is_over = AtomicBool::new(false);
     let acknowledged = AtomicU64::new(0);

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use tempfile::TempDir;
 use vaylix_testkit::binary::{CTL, Program, SERVER};
-use vaylix_testkit::cluster::steady::CLUSTERS;
+use vaylix_testkit::cluster::CLUSTERS;
 use vaylix_testkit::outcome::outcome_with_input;
 use vaylix_testkit::process::Process;
 use vaylix_testkit::scratch;
 use vaylix_testkit::semaphore::Permit;
 
-use crate::support::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS, free_port, until};
+use crate::support::{LONG_ACK_TIMEOUT, SLOW_ELECTIONS, free_port, until};
 
 /// A machine: a folder, and two neighbouring ports.
 pub(crate) struct Host {
@@ -79,7 +79,7 @@ impl Host {
         command.args(options);
         let host = self.address.ip().to_string();
         command.arg("--config").arg(self.file("vaylix.toml")).args(["--bind", &host, "--admin-bind", &host]);
-        command.args(STABLE_ELECTIONS).args(LONG_ACK_TIMEOUT);
+        command.args(SLOW_ELECTIONS).args(LONG_ACK_TIMEOUT);
         self.log.clear();
         self.server = Some(Process::spawn(command).unwrap());
         self.await_log("listener ready");

@@ -14,6 +14,7 @@ mod etcd_monitors;
 mod failover;
 mod false_alarms;
 mod feature_flags;
+mod first_moments;
 mod followers;
 mod forming;
 mod forwarding;

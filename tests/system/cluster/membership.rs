@@ -8,7 +8,7 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::wire::{self, Connection};
 use vaylix_testkit::{Server, Stall};
 
-use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, free_port, until};
+use crate::support::{Cluster, FAST_ELECTIONS, SLOW_ELECTIONS, TIMEOUT, free_port, until};
 
 fn join(name: &str, address: impl ToString) -> Command {
     Command::ClusterJoin { node: name.into(), address: address.to_string().into() }
@@ -99,7 +99,7 @@ fn an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one
 
 #[test]
 fn a_sole_member_calls_its_seeds_so_that_they_form_no_empty_cluster() {
-    let mut cluster = Cluster::start(2, &[]);
+    let mut cluster = Cluster::start(2, &SLOW_ELECTIONS);
     let joined = cluster.add_unlisted("n3");
     cluster.nodes[joined].start();
     cluster.call_leader(&join("n3", cluster.nodes[joined].address));
@@ -134,7 +134,7 @@ fn a_host_that_comes_back_under_another_name_gets_no_second_vote() {
 
 #[test]
 fn nodes_are_added_and_removed_including_the_leader() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     let new = cluster.add_unlisted("n4");
     cluster.nodes[new].start();
@@ -221,13 +221,11 @@ fn a_new_node_has_no_vote_before_it_has_caught_up() {
 #[test]
 fn a_removed_node_that_keeps_running_disturbs_no_member_and_gets_no_entries() {
     const FAST_ELECTION_MAX_MS: u64 = 1_000;
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("k", b"v");
     let removed = cluster.add_unlisted("n4");
     // Only the node that is removed has short election timeouts.
-    for flag in FAST_ELECTIONS.chunks(2) {
-        cluster.nodes[removed].replace_flag(flag[0], flag[1]);
-    }
+    cluster.nodes[removed].set_elections(FAST_ELECTIONS);
     cluster.nodes[removed].start();
     let leader = cluster.leader();
     assert_eq!(cluster.nodes[leader].call(&join("n4", cluster.nodes[removed].address)), Ok(Reply::Ok));
@@ -314,7 +312,7 @@ fn a_follower_is_promoted_in_maintenance_mode_only() {
 
 #[test]
 fn promotion_without_a_leader_points_to_recovery_from_quorum_loss() {
-    let mut cluster = Cluster::start(2, &[]);
+    let mut cluster = Cluster::start(2, &SLOW_ELECTIONS);
     let leader = cluster.leader();
     let mut follower = cluster.nodes[1 - leader].login();
     cluster.kill(leader);
@@ -327,7 +325,7 @@ fn promotion_without_a_leader_points_to_recovery_from_quorum_loss() {
 
 #[test]
 fn a_single_node_with_data_becomes_the_first_of_a_cluster() {
-    let mut cluster = Cluster::prepare(1, &[]);
+    let mut cluster = Cluster::prepare(1, &SLOW_ELECTIONS);
     let mut alone = Server::start_in(cluster.nodes[0].dir(), &[]).unwrap();
     wire::set(alone.address(), "k", b"v").unwrap();
     let mut client = Connection::login(alone.address()).unwrap();

@@ -3,11 +3,11 @@
 use vaylix_testkit::binary;
 use vaylix_testkit::outcome::outcome;
 
-use crate::support::{Cluster, TIMEOUT};
+use crate::support::{Cluster, SLOW_ELECTIONS, TIMEOUT};
 
 #[test]
 fn new_clients_use_the_cluster_of_most_seeds() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     cluster.set("mode", b"old");
     cluster.expect_everywhere("mode", b"old");
     cluster.nodes[0].stop();

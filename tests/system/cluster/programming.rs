@@ -8,7 +8,7 @@ use std::process::Command;
 use vaylix_testkit::Cluster;
 use vaylix_testkit::process::{Process, isolated};
 
-use crate::support::TIMEOUT;
+use crate::support::FAST_ELECTIONS;
 
 const PAGE: &str = include_str!("../../../docs/programming.md");
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -158,8 +158,7 @@ fn a_newcomer_follows_the_page() {
     fs::write(folder.path().join("src/bin/recipes.rs"), recipes()).unwrap();
     shell(folder.path(), "cargo build");
 
-    let mut cluster = Cluster::start(3, &[]).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
     let addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
     let url = format!("vaylix://vaylix:vaylix@{}", addresses.join(","));
     assert_eq!(start("hello", &url).next_line().unwrap().as_deref(), Some("Rome"));
@@ -169,8 +168,8 @@ fn a_newcomer_follows_the_page() {
     while let Some(line) = program.next_line().unwrap() {
         match &*line {
             "visit 1000" => {
-                let leader = cluster.leader().unwrap();
-                cluster.kill(leader).unwrap();
+                let leader = cluster.find_leader().unwrap();
+                cluster.kill(leader);
             }
             "done" => is_done = true,
             line => assert!(line.starts_with("visit ") || line.starts_with("app/"), "{line}"),

@@ -10,7 +10,7 @@ use vaylix_testkit::{Mount, http};
 
 use crate::archive::ctl;
 use crate::disks::stop_and_move;
-use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, FAST_ELECTIONS, SLOW_ELECTION_MAX, SLOW_ELECTIONS, TIMEOUT, until};
 use crate::watches::patient_watch;
 
 fn await_tolerance(cluster: &Cluster, node: usize, count: usize) {
@@ -21,7 +21,8 @@ fn await_tolerance(cluster: &Cluster, node: usize, count: usize) {
 #[test]
 fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
     let Some(mount) = Mount::new(16) else { return };
-    let mut cluster = Cluster::start(3, &["--wal-segment-size-bytes", "1048576"]);
+    let mut cluster =
+        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", "1048576"]].concat());
     let (other, followers) = cluster.roles();
     let small = followers[0];
     stop_and_move(&mut cluster.nodes[small], &mount);
@@ -66,7 +67,7 @@ fn a_leader_with_a_full_disk_hands_over_and_is_no_spare() {
 #[test]
 fn a_leader_whose_audit_log_fails_hands_over() {
     let Some(mount) = Mount::new(1) else { return };
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &SLOW_ELECTIONS);
     let log = mount.data_dir().with_extension("log");
     cluster.nodes[0].add_flags(&["--audit-log-path", log.to_str().unwrap(), "--audit-commands"]);
     cluster.start_all();
@@ -88,8 +89,14 @@ fn a_leader_whose_audit_log_fails_hands_over() {
 fn the_leader_stays_when_all_disks_are_full() {
     let [Some(first), Some(second)] = [(); 2].map(|()| Mount::new(16)) else { return };
     let mounts = [first, second];
-    let mut cluster =
-        Cluster::prepare(2, &["--wal-segment-size-bytes", "1048576", "--replication-ack-timeout-ms", "2000"]);
+    let mut cluster = Cluster::prepare(
+        2,
+        &[
+            &SLOW_ELECTIONS[..],
+            &["--wal-segment-size-bytes", "1048576", "--replication-ack-timeout-ms", "2000"],
+        ]
+        .concat(),
+    );
     (0..2).for_each(|node| cluster.nodes[node].move_to(mounts[node].data_dir()));
     cluster.start_all();
     let mut client = cluster.nodes[cluster.leader()].login();
@@ -101,7 +108,7 @@ fn the_leader_stays_when_all_disks_are_full() {
     };
     until("a disk is full", &mut refusal_of_write);
     // A refused write does not reach the follower, which so may keep space that it has allocated ahead.
-    let end = Instant::now() + Duration::from_secs(5);
+    let end = Instant::now() + SLOW_ELECTION_MAX * 3 / 2;
     while Instant::now() < end {
         assert!(refusal_of_write().is_none_or(|refusal| refusal.code != "SRV-037"), "it leads no more");
         std::thread::sleep(Duration::from_millis(50));

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use vaylix_testkit::binary::{CLIENT, CTL, SERVER};
-use vaylix_testkit::cluster::steady::CLUSTERS;
+use vaylix_testkit::cluster::CLUSTERS;
 use vaylix_testkit::outcome::outcome_with_input;
 
 use crate::hosts::{Host, found_cluster, set_up_and_start, write_with};

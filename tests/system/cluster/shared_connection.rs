@@ -13,7 +13,7 @@ use vaylix_testkit::outcome::outcome_with_input;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{etcd, grpc, http, session};
 
-use crate::support::{Cluster, SLOW_ELECTIONS, until};
+use crate::support::{Cluster, until};
 
 const REQUESTS: usize = 200;
 
@@ -21,16 +21,13 @@ const REQUESTS: usize = 200;
 const ROUNDS_MAX: usize = REQUESTS / 4;
 
 /// A cluster in which the key `k` has the value `old`, its leader, and a follower.
-///
-/// It has no etcd listener: new nodes store that listener's URL in the background, which makes the leader repeat the
-/// writes in flight one at a time.
 fn start() -> (Cluster, usize, usize) {
     start_with(&[])
 }
 
 fn start_with(flags: &[&str]) -> (Cluster, usize, usize) {
-    let flags = [&["--disable-auth"], flags, &SLOW_ELECTIONS].concat();
-    let cluster = Cluster::start_with_proxies(&flags);
+    let flags = [&["--disable-auth"], flags].concat();
+    let cluster = Cluster::start_with_proxies(3, &flags);
     cluster.set("k", b"old");
     cluster.expect_everywhere("k", b"old");
     let (leader, followers) = cluster.roles();
@@ -171,7 +168,6 @@ fn a_read_that_arrives_during_a_round_begins_its_own_at_once() {
         connection.socket().unwrap().shutdown(std::net::Shutdown::Write).unwrap();
         cluster.network().heal();
 
-        // If the second round had waited for the first, the first would have timed out.
         for _ in 0..2 {
             assert_eq!(connection.receive(&read[0]).unwrap(), Ok(Reply::Value("old".into())));
         }

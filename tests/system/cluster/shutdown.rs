@@ -3,7 +3,7 @@
 use vaylix_testkit::wire::DEFAULT_LOGIN;
 use vaylix_testkit::{ctl, http};
 
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, SLOW_ELECTIONS, until};
 
 fn has_logged(cluster: &mut Cluster, node: usize, text: &str) -> bool {
     cluster.log(node).iter().any(|line| line.contains(text))
@@ -28,7 +28,8 @@ fn stopping_members(cluster: &Cluster, node: usize, command: &str) -> Vec<String
 #[test]
 fn a_waiting_node_shows_in_members_and_in_its_metrics() {
     // With four voters, there is a follower that only learns of the wait from the leader.
-    let mut cluster = Cluster::start(4, &["--shutdown-wait-seconds", "3600"]);
+    let mut cluster =
+        Cluster::start(4, &[&SLOW_ELECTIONS[..], &["--shutdown-wait-seconds", "3600"]].concat());
     cluster.set("key", b"value");
     cluster.expect_everywhere("key", b"value");
     let (leader, followers) = cluster.roles();
@@ -58,7 +59,8 @@ fn a_waiting_node_shows_in_members_and_in_its_metrics() {
 
 #[test]
 fn of_two_nodes_that_are_asked_to_stop_one_waits_until_the_other_is_back() {
-    let mut cluster = Cluster::start(3, &["--shutdown-wait-seconds", "3600"]);
+    let mut cluster =
+        Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--shutdown-wait-seconds", "3600"]].concat());
     cluster.set("key", b"before");
     cluster.expect_everywhere("key", b"before");
     let (leader, followers) = cluster.roles();

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 use vaylix_testkit::binary::{CLIENT, SERVER};
-use vaylix_testkit::cluster::steady::CLUSTERS;
+use vaylix_testkit::cluster::CLUSTERS;
 use vaylix_testkit::session::{Answer, Session};
 
 use crate::hosts::{Host, found_cluster, set_up_and_start};

@@ -12,7 +12,7 @@ use vaylix_testkit::certificates::{Authority, Directory, Validity};
 use vaylix_testkit::wait::POLL_INTERVAL;
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 
-use crate::support::{Cluster, FAST_ELECTIONS, Node, STABLE_ELECTIONS, TIMEOUT};
+use crate::support::{Cluster, FAST_ELECTIONS, Node, TIMEOUT};
 
 const WRITERS: usize = 3;
 
@@ -149,7 +149,7 @@ async fn a_node_whose_certificate_names_another_host_is_sent_nothing() {
     let temp = TempDir::new().unwrap();
     let files = Directory::at(temp.path());
     let authority = Authority::new("nodes").unwrap();
-    let (mut cluster, mut client) = start_cluster(&authority, &files, &STABLE_ELECTIONS).await;
+    let (mut cluster, mut client) = start_cluster(&authority, &files, &[]).await;
     assert_eq!(client.call(&set_command("k", "v")).await.unwrap(), Ok(Reply::Ok));
     let leader = connected_node(&cluster, &client);
     let follower = (leader + 1) % cluster.nodes.len();

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use vaylix_proto::{Command, Dump, Reply};
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::noise::noise;
+use vaylix_testkit::timeouts::elections;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Link, Party, Stall, http};
 
@@ -16,7 +17,7 @@ use crate::support::{Cluster, Node, SLOW_ELECTIONS, TIMEOUT, until};
 #[test]
 fn the_largest_requests_of_clients_are_replicated() {
     let flags = ["--max-value-bytes", "2000000", "--max-request-payload-bytes", "8000000"];
-    let cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &flags].concat());
+    let cluster = Cluster::start(3, &flags);
     let mut leader = cluster.nodes[cluster.leader()].login();
     let call = |leader: &mut Connection, command: &Command| leader.call(command).unwrap().unwrap();
 
@@ -57,7 +58,7 @@ fn a_slow_disk_is_not_mistaken_for_a_hanging_one() {
     const VALUES: usize = 80;
     const EXEC_TIME_MIN: Duration = Duration::from_secs(4);
     let flags = ["--wal-segment-size-bytes", "1000000"];
-    let cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &flags].concat());
+    let cluster = Cluster::start(3, &[&elections("4000", "6000")[..], &flags].concat());
     let leader = cluster.leader();
     let node = &cluster.nodes[leader];
     let term = || node.entries(&Command::ShowCluster)["current_term"].clone();
@@ -98,7 +99,10 @@ fn purge(leader: &Node) {
 
 #[test]
 fn a_node_that_is_far_behind_gets_a_snapshot_while_others_write() {
-    let mut cluster = Cluster::start(3, &["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"]);
+    let mut cluster = Cluster::start(
+        3,
+        &[&SLOW_ELECTIONS[..], &["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"]].concat(),
+    );
     let behind = cluster.followers()[0];
     cluster.set("first", b"1");
     cluster.expect_everywhere("first", b"1");
@@ -129,7 +133,7 @@ fn a_node_that_is_far_behind_gets_a_snapshot_while_others_write() {
 fn an_idle_etcd_watch_continues_when_its_node_installs_a_snapshot() {
     let purging = ["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"];
     let flags = [&purging[..], &["--etcd-port", "0", "RUST_LOG=info"]].concat();
-    let cluster = Cluster::start_with_proxies(&flags);
+    let cluster = Cluster::start_with_proxies(3, &flags);
     let (leader, followers) = cluster.roles();
     let behind = followers[0];
     let server = cluster.server(behind).unwrap();
@@ -147,7 +151,6 @@ fn an_idle_etcd_watch_continues_when_its_node_installs_a_snapshot() {
     cluster.nodes[behind].expect("other", b"1");
     cluster.network().isolate(behind, Link::Reset);
     cluster.set("a", b"1");
-    // The snapshot is small, because a node ends its watches once it has applied nothing for two election timeouts.
     purge(&cluster.nodes[leader]);
     cluster.network().heal();
     server.wait_for_log("installing a snapshot from the leader").unwrap();
@@ -199,8 +202,10 @@ const BYTES_PER_SECOND: u32 = 700_000;
 fn cluster_with_a_lagging_node() -> (Cluster, usize, usize) {
     // Only openraft logs that a leader has given up a transfer.
     let log = "RUST_LOG=info,openraft::replication=warn";
-    let mut cluster =
-        Cluster::start_with_proxies(&["--wal-retain-segments", "0", "--pitr-retain-seconds", "0", log]);
+    let mut cluster = Cluster::start_with_proxies(
+        3,
+        &[&SLOW_ELECTIONS[..], &["--wal-retain-segments", "0", "--pitr-retain-seconds", "0", log]].concat(),
+    );
     let (leader, followers) = cluster.roles();
     let behind = followers[0];
     cluster.await_caught_up(TIMEOUT).unwrap();

@@ -53,7 +53,7 @@ fn a_follower_shows_the_events_of_all_nodes_in_words() {
     browser.await_texts(events, &["Deleted shop/pool", "Set shop/pool"]);
     // A list without a member says so.
     let Scene { console, mut cluster, _permit, .. } = scene;
-    cluster.kill(other).unwrap();
+    cluster.kill(other);
     console.browser.click("#audit-refresh");
     console.browser.await_text("#audit-missing", &format!("n{}", other + 1));
 }

@@ -41,7 +41,7 @@ use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::semaphore::{Permit, Semaphore};
-use vaylix_testkit::timeouts::ELECTIONS_UNDER_LOAD;
+use vaylix_testkit::timeouts::SLOW_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, http, port, wait};
 
@@ -154,9 +154,8 @@ impl Scene {
 
     fn with_flags(flags: &[&str]) -> Self {
         let permit = BROWSERS.acquire();
-        let cluster = Cluster::start(3, &[&ELECTIONS_UNDER_LOAD, flags].concat()).unwrap();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.await_caught_up(TIMEOUT).unwrap();
+        let cluster = Cluster::start_with_proxies(3, &[&SLOW_ELECTIONS, flags].concat());
+        let leader = cluster.leader();
         Self { console: Console::at(cluster.server(leader).unwrap()), cluster, leader, _permit: permit }
     }
 

@@ -2,7 +2,8 @@
 
 use serde_json::json;
 use vaylix_testkit::Server;
-use vaylix_testkit::cluster::steady::Cluster;
+use vaylix_testkit::cluster::Cluster;
+use vaylix_testkit::timeouts::SLOW_ELECTIONS;
 
 use crate::port::Port;
 use crate::{ADMIN, CONFIRM, SingleNode, log_in};
@@ -74,7 +75,7 @@ fn the_page_follows_a_cluster_that_forms_at_its_address() {
     node.server.kill().unwrap();
 
     // Neither cluster has a name, and the new one has no id and no members yet.
-    let mut cluster = Cluster::prepare(3, &["--disable-auth"]);
+    let mut cluster = Cluster::prepare(3, &[&SLOW_ELECTIONS[..], &["--disable-auth"]].concat());
     cluster.nodes[0].add_flags(&["--admin-port", &number]);
     cluster.nodes[0].start();
     node.browser.await_text(".side-foot .node-name", "n1");

@@ -53,7 +53,7 @@ fn the_overview_of_a_follower_shows_the_whole_cluster() {
     });
     browser.await_texts("#tile-keys", &["1"]);
     browser.route("#/cluster");
-    let members = scene.cluster.addresses().iter().enumerate().map(|(node, address)| {
+    let members = scene.cluster.addresses().into_iter().enumerate().map(|(node, address)| {
         let name =
             vaylix_testkit::cluster::node_name(node) + if node == follower { " this node" } else { "" };
         let role = if node == scene.leader { "Leader" } else { "Follower" };

@@ -18,7 +18,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     scene.browser.await_text("#glance", "The cluster is healthy");
     // To notice that the page is still the same one.
     scene.browser.script("window.same = true", &[]);
-    scene.cluster.kill(scene.leader).unwrap();
+    scene.cluster.kill(scene.leader);
     let leader = scene.cluster.await_other_leader(scene.leader, TIMEOUT).unwrap();
     scene.browser.await_text("#leader", &format!("n{}", leader + 1));
     scene.browser.await_none("[data-notice=no-quorum]");
@@ -40,7 +40,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     scene.browser.route("#/overview");
     // Without a majority it says so, and that the leader is gone.
     let other = 3 - scene.leader - follower;
-    scene.cluster.kill(other).unwrap();
+    scene.cluster.kill(other);
     scene.browser.await_element("[data-notice=no-quorum]");
     scene.browser.await_text("#leader", "none");
     scene.browser.await_text("#glance", "No leader");
@@ -58,7 +58,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     scene.browser.route("#/keys");
     scene.browser.await_text("[data-notice=stale-reads]", "may be out of date");
     scene.cluster.start_node(other).unwrap();
-    scene.cluster.await_leader(TIMEOUT).unwrap();
+    scene.cluster.leader();
     scene.browser.await_none("[data-notice=no-quorum], [data-notice=not-ready], [data-notice=stale-reads]");
     assert_eq!(scene.browser.script("return window.same", &[]), true);
 }
@@ -153,7 +153,7 @@ fn changes_are_saved_at_a_follower() {
     browser.click("dialog .icon-button");
     // When this node goes away, the page leads to the leader.
     let mut scene = scene;
-    scene.cluster.kill(follower).unwrap();
+    scene.cluster.kill(follower);
     scene.browser.await_text("[data-notice=away] a", &format!("n{}", scene.leader + 1));
     scene.browser.route("#/overview");
     scene.browser.await_none("main .state:is(.good, .bad)");
@@ -187,7 +187,7 @@ fn a_member_that_waits_to_shut_down_is_shown_as_stopping() {
     let mut scene = Scene::with_flags(&["--shutdown-wait-seconds", "3600"]);
     scene.log_in();
     let waiting = (scene.leader + 1) % 3;
-    scene.cluster.kill((scene.leader + 2) % 3).unwrap();
+    scene.cluster.kill((scene.leader + 2) % 3);
     scene.browser.await_text("main .member.bad", "Unreachable for");
     scene.cluster.server(waiting).unwrap().signal("TERM").unwrap();
     scene.browser.await_text("main .member.warn", "Stopping");

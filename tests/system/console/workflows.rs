@@ -344,7 +344,7 @@ fn a_member_is_removed_and_added_as_planned() {
     browser.click(DONE);
     browser.until("two members", "document.querySelectorAll('main tbody tr').length === 2");
     // With an empty disk it waits to be added.
-    scene.cluster.kill(follower).unwrap();
+    scene.cluster.kill(follower);
     scene.cluster.wipe(follower).unwrap();
     scene.cluster.start_node(follower).unwrap();
     let browser = &scene.browser;

@@ -7,9 +7,7 @@ use vaylix_client::{Client, Options};
 use vaylix_testkit::Cluster;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
 
-use crate::trial::{
-    CLUSTERS, STABLE_ELECTIONS, TIMEOUT, assert_same_state, await_count, kill_leaders, rounds,
-};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, assert_same_state, await_count, kill_leaders, rounds};
 
 const TASKS: u64 = 16;
 /// Rounds of all tasks between two kills.
@@ -41,9 +39,7 @@ async fn work(db: Client, task: u64, stop: Arc<AtomicBool>, rounds: Arc<AtomicU6
 
 #[test]
 fn no_call_fails_and_nothing_happens_twice_when_leaders_are_killed() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
     let addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     // The second client learns the other addresses from the first node, which leads at first and is killed first.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use vaylix_proto::{Command, Expiration, Reply, SetOptions};
 use vaylix_testkit::{Clocks, Cluster, wait};
 
-use crate::trial::{Client, TIMEOUT, Trial, rounds};
+use crate::trial::{Client, FAST_ELECTIONS, TIMEOUT, Trial, rounds};
 
 const LOCK: &str = "lock";
 /// More than any test takes, in seconds.
@@ -54,7 +54,9 @@ impl Deadlines {
 #[test]
 fn clocks_that_jump_end_no_key_early_and_none_late() {
     let Some(clocks) = Clocks::new(3) else { return };
-    let mut trial = Trial::start_each("clocks set", 3, &|node| clocks.variables(node));
+    let mut trial = Trial::start_each("clocks set", 3, &|node| {
+        clocks.variables(node).into_iter().chain(FAST_ELECTIONS.map(String::from)).collect()
+    });
     let mut client = Client::default();
     let lock_written = Instant::now();
     set(&mut client, &trial.cluster, LOCK, Duration::from_secs(LOCK_SECONDS));
@@ -70,7 +72,7 @@ fn clocks_that_jump_end_no_key_early_and_none_late() {
             // The next leader has another clock, and the old one starts with a wrong one.
             let deadlines = Deadlines::write(&mut client, &trial.cluster);
             clocks.set(leader, offset);
-            trial.interrupt(|cluster| cluster.kill(leader).unwrap());
+            trial.interrupt(|cluster| cluster.kill(leader));
             trial.cluster.start_node(leader).unwrap();
             deadlines.check(&mut client, &trial.cluster, lock_written);
             clocks.set(leader, "+0");
@@ -82,7 +84,7 @@ fn clocks_that_jump_end_no_key_early_and_none_late() {
 
 #[test]
 fn keys_end_while_all_nodes_are_suspended() {
-    let mut trial = Trial::start("all nodes suspended", 3);
+    let mut trial = Trial::start("all nodes suspended", 3, &FAST_ELECTIONS);
     let mut client = Client::default();
     let lock_written = Instant::now();
     set(&mut client, &trial.cluster, LOCK, Duration::from_secs(LOCK_SECONDS));

@@ -10,7 +10,7 @@ use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Link, Party, wait};
 
-use crate::trial::{CLUSTERS, Client, STABLE_ELECTIONS, TIMEOUT, assert_same_state, call, entries, setting};
+use crate::trial::{Client, SLOW_ELECTIONS, TIMEOUT, assert_same_state, call, entries, setting};
 
 /// The largest value by default.
 const VALUE_BYTES_MAX: usize = 262_144;
@@ -21,13 +21,12 @@ const MSET_VALUE_BYTES: usize = (1_048_576 - 4096) / 3;
 /// The size of the backup that is restored.
 const RESTORED_BYTES: usize = 10 << 20;
 
-/// In a debug build and on a busy machine, large entries take a while: neither acknowledgements nor elections time out.
 fn start() -> Cluster {
     start_with(&[])
 }
 
 fn start_with(flags: &[&str]) -> Cluster {
-    Cluster::start(3, &[&STABLE_ELECTIONS[..], flags].concat()).unwrap()
+    Cluster::start_with_proxies(3, &[&SLOW_ELECTIONS[..], flags].concat())
 }
 
 /// Whether every running node has these values.
@@ -48,7 +47,7 @@ fn assert_everywhere(cluster: &Cluster, values: &[(String, Bytes)]) {
 /// How many bytes the leader sends the others while a transaction of this length, about, is replicated to all.
 fn sent_for(cluster: &Cluster, values: &[Bytes]) -> u64 {
     cluster.await_caught_up(TIMEOUT).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     let sent = || -> u64 {
         let others = (0..cluster.len()).filter(|node| *node != leader);
         others.map(|node| cluster.network().carried_bytes(Party::Node(leader), Party::Node(node))).sum()
@@ -62,7 +61,6 @@ fn sent_for(cluster: &Cluster, values: &[Bytes]) -> u64 {
 
 #[test]
 fn repetitive_values_are_compressed_between_nodes() {
-    let _permit = CLUSTERS.acquire();
     // Nearby nodes compress only whole chunks of 1 MiB, which four values fill.
     let cluster = start_with(&["--max-request-payload-bytes", "2097152"]);
     let length = 2 * 4 * VALUE_BYTES_MAX as u64;
@@ -74,13 +72,12 @@ fn repetitive_values_are_compressed_between_nodes() {
 }
 
 fn restart_all(cluster: &mut Cluster) {
-    (0..3).for_each(|node| cluster.kill(node).unwrap());
+    (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.start_node(node).unwrap());
 }
 
 #[test]
 fn the_largest_values_and_requests_are_on_all_nodes() {
-    let _permit = CLUSTERS.acquire();
     let mut cluster = start();
     let mut client = Client::default();
 
@@ -121,7 +118,7 @@ fn the_largest_values_and_requests_are_on_all_nodes() {
     }
     let file = "everything.json";
     assert_eq!(client.call(&cluster, &Command::BackupTo { path: file.into() }), Reply::Ok);
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     let len = fs::metadata(cluster.data_dir(leader).join("backups").join(file)).unwrap().len();
     assert!(len >= RESTORED_BYTES as u64, "{len} bytes");
     assert_eq!(client.call(&cluster, &Command::Clear), Reply::Ok);
@@ -138,13 +135,12 @@ fn the_largest_values_and_requests_are_on_all_nodes() {
 /// Once the log still has what it missed, once only a snapshot has.
 #[test]
 fn a_node_that_missed_much_catches_up() {
-    let _permit = CLUSTERS.acquire();
     let mut cluster = start_with(&["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"]);
     let megabytes = u64::from(setting("VAYLIX_FAULT_MEGABYTES", 8));
     for (round, is_pruned) in [false, true].into_iter().enumerate() {
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         let behind = (leader + 1) % 3;
-        cluster.kill(behind).unwrap();
+        cluster.kill(behind);
         let mut writer = Connection::login(cluster.addresses()[leader]).unwrap();
         let len = 100_000;
         let values: Vec<_> = (0..megabytes * 10)
@@ -173,7 +169,7 @@ fn a_node_that_missed_much_catches_up() {
         cluster.start_node(behind).unwrap();
         assert_everywhere(&cluster, &values);
         // It is a full member: with one other node it is a majority.
-        cluster.kill(leader).unwrap();
+        cluster.kill(leader);
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         assert_eq!(call(&cluster, &set_command("after", round.to_string())), Reply::Ok);
         cluster.start_node(leader).unwrap();
@@ -187,9 +183,8 @@ const AN_HOUR_MS: u64 = 3_600_000;
 /// The leader decides once what has expired, also for a node that gets the entries much later.
 #[test]
 fn expiries_and_counters_are_the_same_on_all_nodes() {
-    let _permit = CLUSTERS.acquire();
     let cluster = start();
-    let leader_node = cluster.await_leader(TIMEOUT).unwrap();
+    let leader_node = cluster.leader();
     let mut leader = Connection::login(cluster.addresses()[leader_node]).unwrap();
     let mut call = |command: &Command| leader.call(command).unwrap().unwrap();
     let expiring = |key: &str, value: &str, millis: u64| Command::Set {

@@ -7,7 +7,7 @@ use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Cluster, Link, Party, wait};
 
-use crate::trial::{CLUSTERS, Client, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, rounds, setting};
+use crate::trial::{Client, SLOW_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, rounds, setting};
 
 /// Bytes per second that a leader without load sends to each follower: ten heartbeats, and a request now and then.
 const IDLE_BYTES_MAX: f64 = 10_000.0;
@@ -20,10 +20,8 @@ const IDLE_WINDOW: Duration = Duration::from_secs(2);
 
 #[test]
 fn a_leader_without_load_sends_only_heartbeats() {
-    let _permit = CLUSTERS.acquire();
-    let cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
+    let leader = cluster.leader();
     let other = (leader + 1) % 3;
     let sent = || cluster.network().carried_bytes(Party::Node(leader), Party::Node(other));
     let last_entry = || {
@@ -44,7 +42,7 @@ const SLOW_LINK: Link = Link::Bandwidth(10_000);
 /// A node without data gets a snapshot while clients write. `bench/scale` measures what that costs them.
 #[test]
 fn writes_continue_while_a_node_gets_a_snapshot() {
-    let mut trial = Trial::start_with("a node gets everything", 3, &STABLE_ELECTIONS);
+    let mut trial = Trial::start("a node gets everything", 3, &SLOW_ELECTIONS);
     let mut client = Client::default();
     let filling: Vec<_> =
         (0..setting("VAYLIX_FAULT_MEGABYTES", 8) * 10).map(|at| format!("filling:{at}")).collect();
@@ -54,7 +52,7 @@ fn writes_continue_while_a_node_gets_a_snapshot() {
     for _ in 0..rounds() {
         let leader = trial.leader();
         let empty = (leader + 1) % 3;
-        trial.cluster.kill(empty).unwrap();
+        trial.cluster.kill(empty);
         trial.cluster.wipe(empty).unwrap();
         trial.cluster.network().set(Party::Node(leader), Party::Node(empty), SLOW_LINK);
         trial.interrupt(|cluster| cluster.start_node(empty).unwrap());

@@ -9,7 +9,7 @@ use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Cluster, FailingDisk, wait};
 
-use crate::trial::{Client, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN};
+use crate::trial::{Client, SLOW_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN};
 
 const SEGMENT_BYTES: &str = "4194304";
 
@@ -37,11 +37,11 @@ fn change_byte_in_the_middle(path: &Path) {
 /// A snapshot covers the damaged entries, so that only a follower that was away asks for them.
 #[test]
 fn old_segments_of_the_leader_are_damaged_while_a_follower_is_down() {
-    let flags = [&STABLE_ELECTIONS[..], &["--wal-segment-size-bytes", SEGMENT_BYTES]].concat();
-    let mut trial = Trial::start_with("old segments damaged", 3, &flags);
+    let flags = [&SLOW_ELECTIONS[..], &["--wal-segment-size-bytes", SEGMENT_BYTES]].concat();
+    let mut trial = Trial::start("old segments damaged", 3, &flags);
     let leader = trial.leader();
     let follower = (leader + 1) % 3;
-    trial.interrupt(|cluster| cluster.kill(follower).unwrap());
+    trial.interrupt(|cluster| cluster.kill(follower));
     let mut client = Client::default();
     for number in 0..320 {
         let write = set_command(&format!("large:{number}"), noise(64 << 10, number));
@@ -111,7 +111,7 @@ fn freeze_before_new_block(cluster: &mut Cluster, node: usize) -> (PathBuf, u64)
 #[test]
 fn a_disk_loses_a_write_and_then_its_power() {
     let Some(mut disk) = FailingDisk::new() else { return };
-    let mut trial = Trial::start_with("failed sync, then no power", 3, &STABLE_ELECTIONS);
+    let mut trial = Trial::start("failed sync, then no power", 3, &SLOW_ELECTIONS);
     let leader = trial.leader();
     let [failing, other] = [1, 2].map(|next| (leader + next) % 3);
     assert!(trial.cluster.stop(failing).unwrap().success());
@@ -124,17 +124,17 @@ fn a_disk_loses_a_write_and_then_its_power() {
     trial.cluster.thaw(failing).unwrap();
     // The disk says that it has no room, so the node writes the same entries to another place and goes on.
     trial.wait_until_recovered();
-    trial.interrupt(|cluster| cluster.kill(failing).unwrap());
+    trial.interrupt(|cluster| cluster.kill(failing));
     disk.mend();
     trial.cluster.start_node(failing).unwrap();
     trial.wait_until_recovered();
 
     // Each write is acknowledged by the leader and this node.
-    trial.interrupt(|cluster| cluster.kill(other).unwrap());
+    trial.interrupt(|cluster| cluster.kill(other));
     trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
     trial.interrupt(|cluster| {
-        cluster.kill(leader).unwrap();
-        cluster.kill(failing).unwrap();
+        cluster.kill(leader);
+        cluster.kill(failing);
         disk.lose_cache().unwrap();
         cluster.start_node(failing).unwrap();
         cluster.start_node(other).unwrap();

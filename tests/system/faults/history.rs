@@ -13,7 +13,7 @@ use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, http, wait};
 
 use crate::members::change;
-use crate::trial::{CLUSTERS, TIMEOUT, assert_same_state, call};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, call};
 
 const WRITERS: u64 = 3;
 /// So many that none has more changes than its history keeps.
@@ -104,13 +104,8 @@ fn text(value: &Value) -> Option<String> {
 
 #[test]
 fn every_node_has_the_history_that_a_replay_of_the_writes_makes() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &SHORT_LOG).unwrap();
-    Node::of(&cluster, cluster.await_leader(TIMEOUT).unwrap()).call(
-        "POST",
-        "/v1/prefixes",
-        r#"{"prefix":"h/"}"#,
-    );
+    let mut cluster = Cluster::start_with_proxies(3, &[&FAST_ELECTIONS[..], &SHORT_LOG].concat());
+    Node::of(&cluster, cluster.leader()).call("POST", "/v1/prefixes", r#"{"prefix":"h/"}"#);
     let credentials = Some(Credentials::new(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1));
     let seeds = cluster.addresses().iter().copied().map(Endpoint::from).collect();
     let connection = Config { credentials, ..Config::default() };
@@ -130,16 +125,16 @@ fn every_node_has_the_history_that_a_replay_of_the_writes_makes() {
     };
 
     await_more();
-    let killed = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.kill(killed).unwrap();
+    let killed = cluster.leader();
+    cluster.kill(killed);
     await_more();
     call(&cluster, &Command::Snapshot);
     cluster.start_node(killed).unwrap();
     await_more();
-    let replaced = cluster.await_leader(TIMEOUT).unwrap();
+    let replaced = cluster.leader();
     change(&cluster, &Command::ClusterRemove { node: node_name(replaced).into() }, replaced, false);
     cluster.await_other_leader(replaced, TIMEOUT).unwrap();
-    cluster.kill(replaced).unwrap();
+    cluster.kill(replaced);
     cluster.wipe(replaced).unwrap();
     await_more();
     call(&cluster, &Command::Snapshot);
@@ -150,7 +145,7 @@ fn every_node_has_the_history_that_a_replay_of_the_writes_makes() {
         cluster.log(replaced).iter().any(|line| line.contains("installing a snapshot")).then_some(())
     });
     await_more();
-    (0..3).for_each(|node| cluster.kill(node).unwrap());
+    (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.start_node(node).unwrap());
     await_more();
     shared.stop.store(true, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Link, Stall, wait};
 
-use crate::trial::{TIMEOUT, Trial, call, entries, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, Trial, call, entries, rounds};
 
 /// Each round breaks what `fault` breaks about the leader, expects another leader and writes, repairs it, and expects
 /// everything to work again.
@@ -33,7 +33,7 @@ fn replace_the_leader<T>(trial: &mut Trial, leader: usize, fault: impl FnOnce(&m
 }
 
 fn kill(cluster: &mut Cluster, leader: usize) {
-    cluster.kill(leader).unwrap();
+    cluster.kill(leader);
 }
 
 fn start(cluster: &mut Cluster, leader: usize, (): ()) {
@@ -46,7 +46,7 @@ fn heal(cluster: &mut Cluster, _: usize, (): ()) {
 
 #[test]
 fn the_leader_is_killed() {
-    let mut trial = Trial::start("leader killed", 3);
+    let mut trial = Trial::start("leader killed", 3, &FAST_ELECTIONS);
     lose_the_leader(&mut trial, kill, start);
     trial.finish_and_check();
 }
@@ -58,8 +58,8 @@ fn the_leader_is_killed_while_all_disks_are_slow() {
         return;
     }
     let recommended = vaylix_testkit::timeouts::elections("2400", "4800");
-    for (sync_ms, flags) in [(50, &[][..]), (120, &[]), (300, &recommended)] {
-        let mut trial = Trial::start_with("leader killed, slow disks", 3, flags);
+    for (sync_ms, flags) in [(50, &FAST_ELECTIONS), (120, &FAST_ELECTIONS), (300, &recommended)] {
+        let mut trial = Trial::start("leader killed, slow disks", 3, flags);
         let delay = Duration::from_millis(sync_ms);
         let slow = |cluster: &Cluster, node: usize| {
             Stall::begin_slow(cluster.server(node).unwrap().id(), delay).unwrap()
@@ -68,7 +68,7 @@ fn the_leader_is_killed_while_all_disks_are_slow() {
         for _ in 0..rounds() {
             let leader = trial.leader();
             slow_disks[leader] = None;
-            trial.interrupt(|cluster| cluster.kill(leader).unwrap());
+            trial.interrupt(|cluster| cluster.kill(leader));
             trial.cluster.await_other_leader(leader, TIMEOUT).unwrap();
             trial.cluster.start_node(leader).unwrap();
             slow_disks[leader] = Some(slow(&trial.cluster, leader));
@@ -83,7 +83,7 @@ fn the_leader_is_killed_while_all_disks_are_slow() {
 #[test]
 fn the_leader_is_killed_and_all_nodes_listen_on_every_address() {
     let flags = ["--bind", "0.0.0.0", "--user", "vaylix", "--password", "vaylix"];
-    let mut trial = Trial::start_with("leader killed, all on 0.0.0.0", 3, &flags);
+    let mut trial = Trial::start("leader killed, all on 0.0.0.0", 3, &[&FAST_ELECTIONS[..], &flags].concat());
     lose_the_leader(&mut trial, kill, start);
     let leader = trial.leader();
     let seen = wait::until("the leader says who is a member", || trial.cluster.status(leader));
@@ -98,7 +98,7 @@ fn the_leader_is_killed_and_all_nodes_listen_on_every_address() {
 /// When it continues, it serves no read from the state that it had.
 #[test]
 fn the_leader_is_frozen() {
-    let mut trial = Trial::start("leader frozen", 3);
+    let mut trial = Trial::start("leader frozen", 3, &FAST_ELECTIONS);
     let read = Command::Get { key: "frozen".into() };
     for _ in 0..rounds() {
         call(&trial.cluster, &set_command("frozen", "old"));
@@ -134,7 +134,7 @@ fn the_leaders_disk_hangs() {
     if !Stall::is_allowed() {
         return;
     }
-    let mut trial = Trial::start("leader's disk hangs", 3);
+    let mut trial = Trial::start("leader's disk hangs", 3, &FAST_ELECTIONS);
     lose_the_leader(
         &mut trial,
         |cluster, leader| cluster.stall(leader).unwrap(),
@@ -145,10 +145,10 @@ fn the_leaders_disk_hangs() {
 
 #[test]
 fn the_leader_is_cut_off_from_the_other_nodes() {
-    let mut trial = Trial::start("leader cut off", 3);
+    let mut trial = Trial::start("leader cut off", 3, &FAST_ELECTIONS);
     // One that was started again has connections to the others from before the test could cut it off: those are cut too.
     let again = trial.leader();
-    trial.cluster.kill(again).unwrap();
+    trial.cluster.kill(again);
     trial.cluster.start_node(again).unwrap();
     trial.cluster.promote(again, TIMEOUT).unwrap();
     trial.wait_until_recovered();
@@ -159,7 +159,7 @@ fn the_leader_is_cut_off_from_the_other_nodes() {
 /// Connections between it and the others are broken in the middle of whatever they carry, again and again.
 #[test]
 fn connections_of_the_leader_are_reset() {
-    let mut trial = Trial::start("leader's connections reset", 3);
+    let mut trial = Trial::start("leader's connections reset", 3, &FAST_ELECTIONS);
     lose_the_leader(&mut trial, |cluster, leader| cluster.network().isolate(leader, Link::Reset), heal);
     for _ in 0..5 * rounds() {
         trial.interrupt(|cluster| {
@@ -175,7 +175,7 @@ fn connections_of_the_leader_are_reset() {
 #[test]
 fn unacknowledged_writes_are_never_visible() {
     let flags = ["--replication-ack-timeout-ms", "500"];
-    let trial = Trial::start_with("writes without a majority", 3, &flags);
+    let trial = Trial::start("writes without a majority", 3, &[&FAST_ELECTIONS[..], &flags].concat());
     for round in 0..rounds() {
         let leader = trial.leader();
         let key = format!("unacknowledged:{round}");

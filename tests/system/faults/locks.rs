@@ -15,7 +15,7 @@ use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Clocks, Cluster, Link, wait};
 
 use crate::lease_times::{self, Violation};
-use crate::trial::{CLUSTERS, TIMEOUT, assert_same_state, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, rounds};
 
 const CLIENTS: u64 = 4;
 const TTL_MS: u64 = 3_000;
@@ -130,12 +130,13 @@ impl Client {
 
 #[test]
 fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
-    let _permit = CLUSTERS.acquire();
     let clocks = Clocks::new(3);
     let variables = |node| clocks.as_ref().map_or_else(Vec::new, |clocks| clocks.variables(node));
-    let flags = |node| [variables(node), lease_times::FLAGS.map(String::from).to_vec()].concat();
-    let mut cluster = Cluster::start_each(3, &flags).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let flags = |node| {
+        let common = lease_times::FLAGS.into_iter().chain(FAST_ELECTIONS).map(String::from);
+        variables(node).into_iter().chain(common).collect()
+    };
+    let mut cluster = Cluster::start_each(3, &flags);
     let credentials = Some(Credentials::new(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1));
     let seeds = cluster.addresses().iter().copied().map(Endpoint::from).collect();
     let connection = Config { credentials, ..Config::default() };
@@ -166,27 +167,27 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
     for _ in 0..rounds() {
         await_more();
         abandoned.push(grant(&mut call));
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.kill(leader).unwrap();
+        let leader = cluster.leader();
+        cluster.kill(leader);
         await_more();
         cluster.start_node(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
         abandoned.push(grant(&mut call));
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         cluster.freeze(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         await_more();
         cluster.thaw(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
         abandoned.push(grant(&mut call));
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         cluster.network().isolate(leader, Link::Drop);
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         await_more();
         cluster.network().heal();
         cluster.await_caught_up(TIMEOUT).unwrap();
         if let Some(clocks) = &clocks {
-            let leader = cluster.await_leader(TIMEOUT).unwrap();
+            let leader = cluster.leader();
             for (nodes, offset) in [(vec![leader], "+8h"), (vec![0, 1, 2], "-8h"), (vec![0, 1, 2], "+0")] {
                 abandoned.push(grant(&mut call));
                 nodes.into_iter().for_each(|node| clocks.set(node, offset));

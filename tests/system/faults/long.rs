@@ -2,7 +2,7 @@
 
 use vaylix_testkit::{Link, Stall};
 
-use crate::trial::{TIMEOUT, Trial, setting};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, Trial, setting};
 
 /// A way to lose the leader.
 struct Fault {
@@ -16,7 +16,7 @@ const FAULTS: [Fault; 4] = [
     Fault {
         setting: ("VAYLIX_FAULT_KILLS", 2),
         inject: |trial, leader| {
-            trial.interrupt(|cluster| cluster.kill(leader).unwrap());
+            trial.interrupt(|cluster| cluster.kill(leader));
             trial.cluster.start_node(leader).unwrap();
         },
     },
@@ -59,7 +59,7 @@ fn many_leaders_are_lost() {
         })
         .collect();
     plan.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-    let mut trial = Trial::start("leader is lost, in all these ways", 3);
+    let mut trial = Trial::start("leader is lost, in all these ways", 3, &FAST_ELECTIONS);
     for (_, fault) in plan {
         let leader = trial.leader();
         (FAULTS[fault].inject)(&mut trial, leader);

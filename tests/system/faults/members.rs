@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::cluster::node_name;
-use vaylix_testkit::timeouts::ELECTIONS_UNDER_LOAD;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Link, Party, wait};
 
 use crate::trial::{
-    CLUSTERS, STABLE_ELECTION_TIMEOUT_MAX, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, call, rounds,
+    FAST_ELECTIONS, SLOW_ELECTION_MAX, SLOW_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, call, rounds,
 };
 
 /// Bad logins, more than the server allows within its window.
@@ -20,14 +19,14 @@ const WRITES_PER_PHASE: u64 = 1_000;
 
 #[test]
 fn a_cut_off_follower_returns_without_an_election() {
-    let mut trial = Trial::start_with("follower cut off", 3, &STABLE_ELECTIONS);
+    let mut trial = Trial::start("follower cut off", 3, &SLOW_ELECTIONS);
     for _ in 0..rounds() {
         let leader = trial.leader();
         let follower = (leader + 1) % 3;
         trial.interrupt(|cluster| cluster.network().isolate(follower, Link::Drop));
         // Longer than it takes to start an election.
         let cut_off = Instant::now();
-        while cut_off.elapsed() < 2 * STABLE_ELECTION_TIMEOUT_MAX {
+        while cut_off.elapsed() < 2 * SLOW_ELECTION_MAX {
             trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
         }
         trial.interrupt(|cluster| cluster.network().heal());
@@ -40,7 +39,7 @@ fn a_cut_off_follower_returns_without_an_election() {
 /// The other follower is enough for a majority: what one that hears nothing cannot have is acknowledged.
 #[test]
 fn writers_do_not_wait_for_one_follower_that_is_slow_or_silent() {
-    let mut trial = Trial::start_with("a follower becomes slow", 3, &STABLE_ELECTIONS);
+    let mut trial = Trial::start("a follower becomes slow", 3, &[]);
     let kinds = [Link::Drop, Link::Delay(Duration::from_millis(150)), Link::Bandwidth(20_000)];
     for _ in 0..rounds() {
         for kind in kinds {
@@ -60,7 +59,7 @@ fn writers_do_not_wait_for_one_follower_that_is_slow_or_silent() {
 
 #[test]
 fn nodes_are_restarted_one_after_the_other() {
-    let mut trial = Trial::start_with("rolling restart", 3, &STABLE_ELECTIONS);
+    let mut trial = Trial::start("rolling restart", 3, &SLOW_ELECTIONS);
     for _ in 0..rounds() {
         for node in 0..3 {
             trial.interrupt(|cluster| assert!(cluster.stop(node).unwrap().success()));
@@ -74,16 +73,15 @@ fn nodes_are_restarted_one_after_the_other() {
 /// Its handshake takes three round trips, and so longer than a heartbeat waits.
 #[test]
 fn a_node_that_is_600_ms_away_connects_and_gets_the_log() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &[]).unwrap();
-    let distant = (cluster.await_leader(TIMEOUT).unwrap() + 1) % 3;
-    cluster.kill(distant).unwrap();
+    let mut cluster = Cluster::start_with_proxies(3, &FAST_ELECTIONS);
+    let distant = (cluster.leader() + 1) % 3;
+    cluster.kill(distant);
     cluster.network().isolate(distant, Link::Delay(Duration::from_millis(300)));
     cluster.start_node(distant).unwrap();
     call(&cluster, &set_command("k", "v"));
     cluster.nodes[distant].expect("k", b"v");
     wait::until("it answers heartbeats", || {
-        let report = cluster.nodes[cluster.leader()?].entries(&Command::ShowReplication);
+        let report = cluster.nodes[cluster.find_leader()?].entries(&Command::ShowReplication);
         let silence_ms: u64 = report.get(&format!("follower.{}.lag_ms", node_name(distant)))?.parse().ok()?;
         // Its handshake alone has taken longer.
         (silence_ms < 1_000).then_some(())
@@ -94,7 +92,7 @@ fn a_node_that_is_600_ms_away_connects_and_gets_the_log() {
 /// acknowledge in time.
 pub(crate) fn change(cluster: &Cluster, command: &Command, node: usize, is_member: bool) {
     wait::until("the membership changes", || {
-        let leader = cluster.leader()?;
+        let leader = cluster.find_leader()?;
         let is_voter = cluster.status(leader)?.get(&format!("member.{}.voter", node_name(node))) == "true";
         if is_voter != is_member {
             let mut connection = Connection::login_within(cluster.addresses()[leader], TIMEOUT).ok()?;
@@ -109,10 +107,9 @@ pub(crate) fn change(cluster: &Cluster, command: &Command, node: usize, is_membe
 /// is visible on no node meanwhile, and is decided the same on all nodes when they are back.
 #[test]
 fn five_nodes_report_unknown_outcomes_after_the_loss_of_three() {
-    let _permit = CLUSTERS.acquire();
-    let flags = [&ELECTIONS_UNDER_LOAD[..], &["--replication-ack-timeout-ms", "2000"]].concat();
-    let mut cluster = Cluster::start(5, &flags).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let flags = [&SLOW_ELECTIONS[..], &["--replication-ack-timeout-ms", "2000"]].concat();
+    let mut cluster = Cluster::start_with_proxies(5, &flags);
+    let leader = cluster.leader();
     let followers: Vec<usize> = (0..5).filter(|node| *node != leader).collect();
     let mut connection = cluster.nodes[leader].login();
     followers[..2].iter().for_each(|node| cluster.freeze(*node).unwrap());
@@ -148,7 +145,7 @@ fn five_nodes_report_unknown_outcomes_after_the_loss_of_three() {
 fn failed_logins_do_not_prevent_an_election() {
     // The workload's own user must not be locked out.
     let flags = ["--replication-user", "replication"];
-    let mut trial = Trial::start_with("bad passwords", 3, &flags);
+    let mut trial = Trial::start("bad passwords", 3, &[&FAST_ELECTIONS[..], &flags].concat());
     for _ in 0..rounds() {
         let leader = trial.leader();
         for user in ["replication", "absent"] {
@@ -166,7 +163,7 @@ fn failed_logins_do_not_prevent_an_election() {
             }
         }
         trial.interrupt(|cluster| {
-            cluster.kill(leader).unwrap();
+            cluster.kill(leader);
             // Connections from before the bad logins would show nothing.
             cluster.network().set_between_nodes(Link::Reset);
             cluster.network().heal();

@@ -9,7 +9,7 @@ use vaylix_proto::Reply;
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, ContinuousWriters, wait};
 
-use crate::trial::{CLUSTERS, STABLE_ELECTIONS, TIMEOUT, assert_same_state, rounds};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, assert_same_state, rounds};
 
 /// Writers, and writes that must be acknowledged to them before and after each move.
 const WRITERS: usize = 4;
@@ -55,9 +55,7 @@ impl Tally {
 
 #[test]
 fn no_write_fails_twice_when_the_leader_is_stopped() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
     let (user, password) = DEFAULT_LOGIN;
     let connection = Config { credentials: Some(Credentials::new(user, password)), ..Config::default() };
     let seeds = cluster.addresses().iter().copied().map(Endpoint::from).collect();
@@ -67,10 +65,10 @@ fn no_write_fails_twice_when_the_leader_is_stopped() {
     let tally = Arc::new(Tally::default());
     let writers: Vec<_> =
         (0..WRITERS).map(|number| runtime.spawn(write(config.clone(), number, Arc::clone(&tally)))).collect();
-    let continuous_writers = ContinuousWriters::start(cluster.addresses());
+    let continuous_writers = ContinuousWriters::start(&cluster.addresses());
     for _ in 0..rounds() {
         tally.await_more();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         cluster.ask_to_stop(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         assert!(cluster.wait_until_stopped(leader).unwrap().success());
@@ -90,7 +88,7 @@ fn no_write_fails_twice_when_the_leader_is_stopped() {
     println!(
         "  {acknowledged} writes acknowledged, {repeated} of them or of the failed made twice, {failed} failed"
     );
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     let (_, lost) = continuous_writers.finish(cluster.addresses()[leader]).unwrap();
     assert!(lost.is_empty(), "lost {lost:?}");
     assert_eq!(failed, 0);

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use vaylix_testkit::cluster::steady::Cluster;
+use vaylix_testkit::cluster::Cluster;
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::isolated;
 use vaylix_testkit::server::PROGRAM;
 use vaylix_testkit::{ctl, scratch};
 
-use crate::trial::{STABLE_ELECTIONS, TIMEOUT, Trial};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, Trial};
 
 /// Names the directory with the binaries of the previous release.
 const PROGRAMS: &str = "VAYLIX_LAST_RELEASE";
@@ -49,7 +49,7 @@ fn a_rolling_upgrade_with_a_downgrade_loses_no_write() {
     let previous = programs().join("vaylix");
     let mut trial = Trial::start_each("upgrade from the previous release", 3, &|_| {
         let program = format!("{PROGRAM}{}", previous.display());
-        STABLE_ELECTIONS.map(str::to_owned).into_iter().chain([program]).collect()
+        SLOW_ELECTIONS.map(str::to_owned).into_iter().chain([program]).collect()
     });
 
     // Each release leads while it is the minority, so it needs the votes and acknowledgements of the other.
@@ -77,8 +77,7 @@ fn lead(trial: &Trial, node: usize) {
 #[test]
 #[ignore = "run by `tests/slow previous_release`"]
 fn its_tools_work_through_a_follower_of_this_release() {
-    let cluster = Cluster::start(3, &STABLE_ELECTIONS);
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let (leader, followers) = cluster.roles();
     // The tools try the follower first. Restores and data plane writes continue at the leader.
     let servers = [followers[0], leader].map(|node| cluster.server(node).unwrap());

@@ -8,9 +8,7 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::Cluster;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
 
-use crate::trial::{
-    CLUSTERS, STABLE_ELECTIONS, TIMEOUT, assert_same_state, await_count, call, kill_leaders, rounds,
-};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, assert_same_state, await_count, call, kill_leaders, rounds};
 
 const CLIENTS: usize = 4;
 /// Answers between two kills.
@@ -37,9 +35,7 @@ async fn count(config: ClusterConfig, number: usize, stop: Arc<AtomicBool>, answ
 
 #[test]
 fn every_write_happens_once_when_leaders_are_killed() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
     let (user, password) = DEFAULT_LOGIN;
     let connection = Config { credentials: Some(Credentials::new(user, password)), ..Config::default() };
     let seeds = cluster.addresses().iter().copied().map(Endpoint::from).collect();

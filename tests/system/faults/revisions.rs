@@ -11,7 +11,7 @@ use vaylix_proto::{Command, Compare, Dump, Operand, Relation, Reply, SetOptions,
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, Link, http, wait};
 
-use crate::trial::{CLUSTERS, TIMEOUT, assert_same_state, call, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, call, rounds};
 
 const CLIENTS: u64 = 4;
 const KEYS: u64 = 5;
@@ -208,9 +208,7 @@ fn revision_everywhere(cluster: &Cluster) -> u64 {
 
 #[test]
 fn revisions_explain_what_clients_saw() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &[]).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start_with_proxies(3, &FAST_ELECTIONS);
     let connection = Config {
         credentials: Some(Credentials::new(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1)),
         linearizable_reads: true,
@@ -252,12 +250,12 @@ fn revisions_explain_what_clients_saw() {
     };
     for _ in 0..rounds() {
         await_more();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.kill(leader).unwrap();
+        let leader = cluster.leader();
+        cluster.kill(leader);
         await_more();
         cluster.start_node(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         cluster.freeze(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         await_more();
@@ -265,7 +263,7 @@ fn revisions_explain_what_clients_saw() {
         cluster.await_caught_up(TIMEOUT).unwrap();
         // Clients still reach the old leader. It takes their writes and cannot commit them, or is cut off before it answers.
         for link in [Link::Drop, Link::Reset] {
-            let leader = cluster.await_leader(TIMEOUT).unwrap();
+            let leader = cluster.leader();
             cluster.network().isolate(leader, link);
             cluster.await_other_leader(leader, TIMEOUT).unwrap();
             await_more();
@@ -292,8 +290,8 @@ fn revisions_explain_what_clients_saw() {
         assert!(next > last, "{next} after {last}");
         last = next;
     }
-    let follower = (cluster.await_leader(TIMEOUT).unwrap() + 1) % 3;
-    cluster.kill(follower).unwrap();
+    let follower = (cluster.leader() + 1) % 3;
+    cluster.kill(follower);
     cluster.wipe(follower).unwrap();
     cluster.start_node(follower).unwrap();
     assert!(revision_everywhere(&cluster) >= last);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use vaylix_testkit::{Cluster, Link, Party, Workload};
 
-use crate::trial::{CHECK_LIMIT, CLUSTERS, TIMEOUT, Trial, WRITES_BETWEEN, rounds};
+use crate::trial::{CHECK_LIMIT, TIMEOUT, Trial, WRITES_BETWEEN, rounds};
 
 #[test]
 fn a_single_node_survives_crashes_and_freezes() {
-    let mut trial = Trial::start("one node, kills and freezes", 1);
+    let mut trial = Trial::start("one node, kills and freezes", 1, &[]);
     for _ in 0..rounds() {
         trial.interrupt(|cluster| {
-            cluster.kill(0).unwrap();
+            cluster.kill(0);
             cluster.start_node(0).unwrap();
         });
         trial.wait_until_recovered();
@@ -33,7 +33,7 @@ fn a_single_node_survives_crashes_and_freezes() {
 
 #[test]
 fn a_single_node_survives_a_bad_network() {
-    let mut trial = Trial::start("one node, bad network", 1);
+    let mut trial = Trial::start("one node, bad network", 1, &[]);
     let link = |cluster: &Cluster, there, back| {
         cluster.network().set(Party::Clients, Party::Node(0), there);
         cluster.network().set(Party::Node(0), Party::Clients, back);
@@ -67,12 +67,11 @@ fn a_single_node_survives_a_bad_network() {
 /// The checker works: it detects a node that lost its disk.
 #[test]
 fn the_checker_detects_a_lost_disk() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(1, &[]).unwrap();
-    let load = Workload::new(cluster.addresses()).start().unwrap();
+    let mut cluster = Cluster::start_with_proxies(1, &[]);
+    let load = Workload::new(&cluster.addresses()).start().unwrap();
     load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
     let start = load.now();
-    cluster.kill(0).unwrap();
+    cluster.kill(0);
     cluster.wipe(0).unwrap();
     cluster.start_node(0).unwrap();
     load.await_write_after(start, TIMEOUT).unwrap();

@@ -6,32 +6,18 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::semaphore::{Permit, Semaphore};
-use vaylix_testkit::timeouts::{ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT};
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::workload::Running;
 use vaylix_testkit::{Cluster, ContinuousWriters, Workload, wait};
 
 pub(crate) use vaylix_testkit::process::TIMEOUT;
+pub(crate) use vaylix_testkit::timeouts::{FAST_ELECTIONS, SLOW_ELECTION_MAX, SLOW_ELECTIONS};
 
 /// Writes that must be acknowledged before the next thing is broken.
 pub(crate) const WRITES_BETWEEN: u64 = 100;
 
 /// The time limit of the checker, which needs less than a second.
 pub(crate) const CHECK_LIMIT: Duration = Duration::from_secs(120);
-
-/// The longest election timeout of a cluster with [`STABLE_ELECTIONS`].
-pub(crate) const STABLE_ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(5);
-
-/// For tests in which the leader does not fail: even on a busy machine no election timeout expires, and writes wait for the other
-/// nodes. The interruption by a leadership transfer does not depend on these timeouts.
-pub(crate) const STABLE_ELECTIONS: [&str; 6] = {
-    let ([min, min_ms, max, max_ms], [ack, ack_ms]) = (ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT);
-    [min, min_ms, max, max_ms, ack, ack_ms]
-};
-
-/// Clusters that run at a time. With more of them under load on two cores, election timeouts would expire.
-pub(crate) static CLUSTERS: Semaphore = Semaphore::new(4);
 
 /// A number that a variable of the environment sets.
 pub(crate) fn setting(name: &str, default: u32) -> u32 {
@@ -50,31 +36,24 @@ pub(crate) struct Trial {
     continuous_writers: ContinuousWriters,
     /// The node that took the first write after the last fault.
     pub(crate) acknowledged_by: Option<usize>,
-    _permit: Permit,
 }
 
 impl Trial {
-    pub(crate) fn start(name: &'static str, nodes: usize) -> Self {
-        Self::start_with(name, nodes, &[])
-    }
-
-    pub(crate) fn start_with(name: &'static str, nodes: usize, flags: &[&str]) -> Self {
+    pub(crate) fn start(name: &'static str, nodes: usize, flags: &[&str]) -> Self {
         Self::start_each(name, nodes, &|_| flags.iter().map(ToString::to_string).collect())
     }
 
     /// The same with flags of its own for each node.
     pub(crate) fn start_each(name: &'static str, nodes: usize, flags: &dyn Fn(usize) -> Vec<String>) -> Self {
-        let permit = CLUSTERS.acquire();
-        let cluster = Cluster::start_each(nodes, flags).unwrap();
-        cluster.await_leader(TIMEOUT).unwrap();
-        let load = Workload::new(cluster.addresses()).start().unwrap();
-        let continuous_writers = ContinuousWriters::start(cluster.addresses());
+        let cluster = Cluster::start_each(nodes, flags);
+        let load = Workload::new(&cluster.addresses()).start().unwrap();
+        let continuous_writers = ContinuousWriters::start(&cluster.addresses());
         load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
-        Self { name, cluster, load, continuous_writers, acknowledged_by: None, _permit: permit }
+        Self { name, cluster, load, continuous_writers, acknowledged_by: None }
     }
 
     pub(crate) fn leader(&self) -> usize {
-        self.cluster.await_leader(TIMEOUT).unwrap()
+        self.cluster.leader()
     }
 
     /// Injects a fault or repairs one, and waits until a node acknowledges a write that was sent after that.
@@ -93,9 +72,9 @@ impl Trial {
 
     /// Ends the load, and checks the history and the states of the nodes.
     pub(crate) fn finish_and_check(self) {
-        let Self { name, cluster, load, continuous_writers, acknowledged_by: _, _permit } = self;
+        let Self { name, cluster, load, continuous_writers, acknowledged_by: _ } = self;
         let record = load.finish(TIMEOUT).unwrap();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         let (written, lost) = continuous_writers.finish(cluster.addresses()[leader]).unwrap();
         let report = vaylix_checker::check(&record.history, CHECK_LIMIT);
         print!("{name}: {report}");
@@ -110,17 +89,17 @@ impl Trial {
 }
 
 /// Kills one leader after the other and starts it again. Before and after each kill, `await_progress` waits
-/// for the clients. The cluster has [`STABLE_ELECTIONS`], so only a node that returns could cause an election.
+/// for the clients. The cluster has [`SLOW_ELECTIONS`], so only a node that returns could cause an election.
 pub(crate) fn kill_leaders(cluster: &mut Cluster, kills: u32, await_progress: impl Fn()) {
     for _ in 0..kills {
         await_progress();
-        let killed = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.kill(killed).unwrap();
+        let killed = cluster.leader();
+        cluster.kill(killed);
         await_progress();
-        let next = cluster.await_leader(TIMEOUT).unwrap();
+        let next = cluster.leader();
         cluster.start_node(killed).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
-        assert_eq!(cluster.await_leader(TIMEOUT).unwrap(), next, "the node that returns causes no election");
+        assert_eq!(cluster.leader(), next, "the node that returns causes no election");
         let term =
             |node| wait::until("its term", || Some(cluster.status(node)?.get("current_term").to_owned()));
         assert_eq!(term(killed), term(next));
@@ -147,7 +126,9 @@ impl Client {
         wait::until("the leader answers", || {
             let mut connection = match self.0.take() {
                 Some(connection) => connection,
-                None => Connection::login_within(cluster.addresses()[cluster.leader()?], TIMEOUT).ok()?,
+                None => {
+                    Connection::login_within(cluster.addresses()[cluster.find_leader()?], TIMEOUT).ok()?
+                }
             };
             match connection.call(command).ok()? {
                 Ok(reply) => {
@@ -178,7 +159,7 @@ pub(crate) fn assert_same_state(cluster: &Cluster) {
     // A node that had diverged would have been repaired by now.
     for address in cluster.addresses() {
         let Ok(Reply::Entries(metrics)) =
-            Connection::login(*address).unwrap().call(&Command::Metrics).unwrap()
+            Connection::login(address).unwrap().call(&Command::Metrics).unwrap()
         else {
             panic!("METRICS answers with figures");
         };

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use vaylix_proto::hello::{Capabilities, ClientHello};
 use vaylix_proto::{Command, Compression};
-use vaylix_testkit::cluster::steady::Cluster;
+use vaylix_testkit::cluster::Cluster;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{http, wait};
 
-use crate::trial::{STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN};
 
 /// Names a folder with the programs of the earlier release.
 const EARLIER_PROGRAMS: &str = "VAYLIX_EARLIER_PROGRAMS";
@@ -18,7 +18,7 @@ impl Trial {
     /// Kills a node and starts another release in its place, or this one.
     pub(crate) fn replace(&mut self, node: usize, program: Option<&PathBuf>) {
         self.interrupt(|cluster| {
-            cluster.kill(node).unwrap();
+            cluster.kill(node);
             cluster.use_program(node, program.map(PathBuf::as_path));
             cluster.start_node(node).unwrap();
         });
@@ -51,7 +51,7 @@ fn nodes_are_upgraded_one_by_one_under_load() {
     let earlier = std::path::absolute(PathBuf::from(earlier).join("vaylix")).unwrap();
     let mut trial = Trial::start_each("rolling upgrade", 3, &|_| {
         let program = format!("{}{}", vaylix_testkit::server::PROGRAM, earlier.display());
-        STABLE_ELECTIONS.map(str::to_owned).into_iter().chain([program]).collect()
+        SLOW_ELECTIONS.map(str::to_owned).into_iter().chain([program]).collect()
     });
     trial.replace(0, None);
     trial.replace(1, None);
@@ -89,7 +89,7 @@ fn nodes_are_upgraded_one_by_one_under_load() {
     a_leader_that_goes_back_applies_nothing_new(&mut trial, &earlier);
 
     let leader = trial.leader();
-    trial.interrupt(|cluster| cluster.kill(leader).unwrap());
+    trial.interrupt(|cluster| cluster.kill(leader));
     trial.cluster.start_node(leader).unwrap();
     trial.cluster.await_caught_up(TIMEOUT).unwrap();
     trial.finish_and_check();
@@ -100,7 +100,8 @@ fn nodes_are_upgraded_one_by_one_under_load() {
 fn an_earlier_release_rejects_the_password_of_a_replaced_administrator() {
     let earlier = std::env::var_os(EARLIER_PROGRAMS).expect(EARLIER_PROGRAMS);
     let earlier = std::path::absolute(PathBuf::from(earlier).join("vaylix")).unwrap();
-    let mut cluster = Cluster::prepare(2, &["--auth-failure-limit", "100000"]);
+    let mut cluster =
+        Cluster::prepare(2, &[&SLOW_ELECTIONS[..], &["--auth-failure-limit", "100000"]].concat());
     cluster.use_program(1, Some(&earlier));
     cluster.start_all();
     cluster.set("k", b"v");
@@ -124,7 +125,7 @@ fn an_earlier_release_rejects_the_password_of_a_replaced_administrator() {
 
 /// Kills the last node and starts the earlier release on its data. Returns whether that became ready.
 fn go_back(trial: &mut Trial, earlier: &Path) -> bool {
-    trial.cluster.kill(2).unwrap();
+    trial.cluster.kill(2);
     trial.cluster.use_program(2, Some(earlier));
     let is_started = trial.cluster.start_node(2).is_ok();
     trial.cluster.use_program(2, None);
@@ -152,7 +153,7 @@ fn a_leader_that_goes_back_applies_nothing_new(trial: &mut Trial, earlier: &Path
     if go_back(trial, earlier) {
         trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
         assert!(applied(trial) < Some(finalized), "the earlier release has applied a finalized log");
-        trial.cluster.kill(2).unwrap();
+        trial.cluster.kill(2);
     }
     trial.cluster.start_node(2).unwrap();
     trial.wait_until_recovered();

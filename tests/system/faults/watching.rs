@@ -12,7 +12,7 @@ use vaylix_testkit::watcher::{LAST_KEY, Plan};
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, Link, Watcher, wait};
 
-use crate::trial::{CLUSTERS, TIMEOUT, assert_same_state, call, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, call, rounds};
 
 const WRITERS: u64 = 3;
 const KEYS: u64 = 20;
@@ -57,9 +57,8 @@ async fn write(config: ClusterConfig, shared: Arc<Shared>, writer: u64) -> Vec<W
 
 #[test]
 fn watchers_get_every_change_in_order_or_the_state_again() {
-    let _permit = CLUSTERS.acquire();
-    let mut cluster = Cluster::start(3, &["--watch-history-bytes", "1MiB"]).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster =
+        Cluster::start_with_proxies(3, &[&FAST_ELECTIONS[..], &["--watch-history-bytes", "1MiB"]].concat());
     let plans = [
         ("", 0, false),
         ("a/", 0, true),
@@ -77,7 +76,7 @@ fn watchers_get_every_change_in_order_or_the_state_again() {
                 is_latest,
             })
         })
-        .map(|plan| Watcher::start(cluster.addresses(), plan))
+        .map(|plan| Watcher::start(&cluster.addresses(), plan))
         .collect();
 
     let credentials = Some(Credentials::new(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1));
@@ -98,19 +97,19 @@ fn watchers_get_every_change_in_order_or_the_state_again() {
 
     for _ in 0..rounds() {
         await_more();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.kill(leader).unwrap();
+        let leader = cluster.leader();
+        cluster.kill(leader);
         await_more();
         cluster.start_node(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
+        let leader = cluster.leader();
         cluster.freeze(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         await_more();
         cluster.thaw(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
         // Its watchers learn that it has no leader.
-        let follower = (cluster.await_leader(TIMEOUT).unwrap() + 1) % 3;
+        let follower = (cluster.leader() + 1) % 3;
         cluster.network().isolate(follower, Link::Drop);
         await_more();
         cluster.network().heal();

@@ -14,7 +14,7 @@ use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Cluster, Link, wait};
 
 use crate::members::change;
-use crate::trial::{STABLE_ELECTIONS, TIMEOUT, Trial, call, rounds};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, Trial, call, rounds};
 
 const DISTANT: Link =
     Link::Lossy { delay: Duration::from_millis(40), one_in: 100, stall: Duration::from_millis(400) };
@@ -116,7 +116,7 @@ impl Counting {
             call(cluster, &Command::GrantPermission { permission, pattern, role });
         }
         call(cluster, &Command::GrantRole { role: USER.into(), user: USER.into() });
-        let (tally, addresses) = (Arc::new(Tally::default()), cluster.addresses().to_vec());
+        let (tally, addresses) = (Arc::new(Tally::default()), cluster.addresses());
         Self(Arc::clone(&tally), Some(std::thread::spawn(move || tally.run(&addresses))))
     }
 
@@ -175,7 +175,7 @@ fn replace_a_follower(trial: &mut Trial) {
     let node = (await_full_window(trial) + 1) % 3;
     let remove = Command::ClusterRemove { node: node_name(node).into() };
     trial.interrupt(|cluster| change(cluster, &remove, node, false));
-    trial.cluster.kill(node).unwrap();
+    trial.cluster.kill(node);
     trial.cluster.wipe(node).unwrap();
     trial.cluster.start_node(node).unwrap();
     await_full_window(trial);
@@ -189,7 +189,7 @@ fn change_leaders(trial: &mut Trial) {
     trial.interrupt(|cluster| cluster.promote((leader + 1) % 3, TIMEOUT).unwrap());
 
     let leader = await_full_window(trial);
-    trial.interrupt(|cluster| cluster.kill(leader).unwrap());
+    trial.interrupt(|cluster| cluster.kill(leader));
     trial.cluster.start_node(leader).unwrap();
 
     // The window of this leader reaches no other node, and is replaced in its log.
@@ -204,7 +204,7 @@ fn change_leaders(trial: &mut Trial) {
 
 #[test]
 fn a_full_window_loses_nothing_while_rights_members_and_leaders_change() {
-    let mut trial = Trial::start_with("a full window", 3, &[&STABLE_ELECTIONS[..], &FLAGS].concat());
+    let mut trial = Trial::start("a full window", 3, &[&SLOW_ELECTIONS[..], &FLAGS].concat());
     let counting = Counting::start(&trial.cluster);
     trial.cluster.network().set_between_nodes(DISTANT);
     for _ in 0..rounds() {

@@ -10,7 +10,6 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::ctl::run;
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, control, wait};
 
@@ -197,8 +196,8 @@ fn an_escaped_name_finds_its_events_and_is_no_prefix() {
 
 #[test]
 fn a_follower_takes_them_as_keys_and_as_names_of_locks() {
-    let cluster = Cluster::start(3, &[&FLAGS[..], &STABLE_ELECTIONS[..]].concat()).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let cluster = Cluster::start(3, &FLAGS);
+    let leader = cluster.leader();
     let follower = cluster.server((leader + 1) % 3).unwrap();
     run(follower, "prefix set a/").ok();
     let etcd = Etcd::of_admin(follower);

@@ -217,10 +217,9 @@ fn the_name_of_a_dropped_user_gets_advice() {
 
 #[test]
 fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
-    let flags =
-        [&vaylix_testkit::timeouts::STABLE_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat();
-    let mut cluster = Cluster::start(2, &flags).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let flags = [&vaylix_testkit::timeouts::SLOW_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat();
+    let mut cluster = Cluster::start(2, &flags);
+    let leader = cluster.leader();
     let at = cluster.admin_address(1 - leader).unwrap().to_string();
     let await_health = |status: i32| {
         wait::until("the health changes", || (ctl(&at, &["health"]).status == status).then_some(()));
@@ -231,7 +230,7 @@ fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
     ctl(&at, &["flag", "create", "a"]).ok();
     assert!(!ctl(&at, &["flag", "list"]).stderr.contains(warning));
     assert_eq!(ctl(&at, &["status"]).stderr, "");
-    cluster.kill(leader).unwrap();
+    cluster.kill(leader);
     await_health(1);
     ctl(&at, &["flag", "list"]).fails(0, &[warning]);
     ctl(&at, &["flag", "eval", "a"]).fails(0, &[warning]);
@@ -258,7 +257,7 @@ fn nodes_without_a_quorum_point_to_recovery(cluster: &mut Cluster, survivor: usi
     let sample = format!("vaylix_cluster_info{{id={}}} 1\n", status.json()["header"]["clusterId"]);
     assert!(metrics(cluster).contains(&sample), "{sample}");
 
-    cluster.kill(survivor).unwrap();
+    cluster.kill(survivor);
     cluster.wipe(survivor).unwrap();
     cluster.start_node(survivor).unwrap();
     let page = wait::until("the empty node has metrics", || {
@@ -684,9 +683,8 @@ fn damage_on_disk_is_reported_and_is_a_failure() {
 
 #[test]
 fn a_cluster_is_changed_as_planned_at_its_leader() {
-    let mut cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start(3, &vaylix_testkit::timeouts::SLOW_ELECTIONS);
+    let leader = cluster.leader();
     let at = |node: usize| cluster.admin_address(node).unwrap().to_string();
     let (second, third) = ((leader + 1) % 3, (leader + 2) % 3);
 
@@ -712,7 +710,7 @@ fn a_cluster_is_changed_as_planned_at_its_leader() {
         ctl(&at(leader), &["leader", "transfer", &cluster::node_name(second), "--yes", "--output", "json"])
             .json();
     assert_eq!(transferred["done"], true);
-    wait::within("it leads", TIMEOUT, || cluster.leader().filter(|node| *node == second)).unwrap();
+    wait::within("it leads", TIMEOUT, || cluster.find_leader().filter(|node| *node == second)).unwrap();
     let again = ctl(&at(second), &["leader", "transfer", &cluster::node_name(second), "--yes"]).ok();
     assert_eq!(again, format!("{} is the leader\n", cluster::node_name(second)));
 
@@ -726,7 +724,7 @@ fn a_cluster_is_changed_as_planned_at_its_leader() {
     let members = ctl(&at(second), &["members", "--output", "json"]).json();
     let voters = members["members"].as_array().unwrap().iter().filter(|member| member["voter"] == true);
     assert_eq!(voters.count(), 2, "{members}");
-    cluster.kill(third).unwrap();
+    cluster.kill(third);
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn the_watches_of_all_listeners_take_a_quarter_of_the_memory_at_most() {
     let mut watch = |number: usize| {
         let body = format!(
             r#"{{"create_request":{{"key":"{}"}}}}"#,
-            STANDARD.encode(format!("{number:0KEY_BYTES$}"))
+            STANDARD.encode(format!("{}{number:08}", "0".repeat(KEY_BYTES - 8)))
         );
         stream.write_all(format!("{:x}\r\n{body}\r\n", body.len()).as_bytes()).unwrap();
         lines.find(|line| line.contains("created")).filter(|line| line.contains("canceled"))

@@ -8,7 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 use vaylix_proto::hello::{Capabilities, ClientHello};
 use vaylix_proto::{Command, Compression, ErrorReply, Reply};
-use vaylix_testkit::process::{TIMEOUT, isolated};
+use vaylix_testkit::process::isolated;
+use vaylix_testkit::timeouts::FAST_ELECTIONS;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set, set_command};
 use vaylix_testkit::{Cluster, Server, binary, server, skip, wait};
 
@@ -796,14 +797,14 @@ fn health_checks_need_credentials_for_readiness() {
 
 #[test]
 fn a_node_without_its_cluster_is_alive_and_not_ready() {
-    let mut cluster = Cluster::start(2, &[]).unwrap();
-    let left = cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start(2, &FAST_ELECTIONS);
+    let left = cluster.leader();
     let at = cluster.addresses()[left];
     let ready = ["--kind", "readiness", "--user", "vaylix", "--password", "vaylix"];
     wait::until("both are there", || {
         Some(healthcheck(at, &ready, &[])).filter(|outcome| outcome.status == Some(0))
     });
-    cluster.kill(1 - left).unwrap();
+    cluster.kill(1 - left);
     let refused = wait::until("the health check reports the missing node", || {
         Some(healthcheck(at, &ready, &[])).filter(|outcome| outcome.stderr.contains("ready=false"))
     });

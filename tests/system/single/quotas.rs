@@ -10,7 +10,6 @@ use vaylix_testkit::ctl::{admin_address, ctl, program, run};
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, cluster, http, wait};
 
@@ -213,9 +212,8 @@ fn usage_and_metrics_name_only_what_the_client_may_see() {
 
 #[test]
 fn a_follower_sets_a_quota_and_sums_all_nodes_or_names_the_missing_one() {
-    let mut cluster = Cluster::start(3, &[&STABLE_ELECTIONS[..], &["--etcd-port", "0"]].concat()).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start(3, &["--etcd-port", "0"]);
+    let leader = cluster.leader();
     let follower = cluster.server((leader + 1) % 3).unwrap();
     let token = App::create(follower, "shop", " --quota 1").token;
     assert_etcd_refuses(follower, &token);
@@ -237,7 +235,7 @@ fn a_follower_sets_a_quota_and_sums_all_nodes_or_names_the_missing_one() {
     assert_eq!((&admin["watchCount"], &admin["leaseCount"]), (&json!("3"), &json!("1")));
 
     let gone = (leader + 2) % 3;
-    cluster.kill(gone).unwrap();
+    cluster.kill(gone);
     ctl(&at, &["usage"]).failed(3, &format!("node {} is missing", cluster::node_name(gone)));
 }
 

@@ -21,7 +21,6 @@ use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use tonic::{Request, Response, Status};
 use vaylix_proto::request::Metadata;
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::{Cluster, Server, http, wait, wire};
 
 use crate::support::refusing_address;
@@ -272,15 +271,14 @@ fn a_request_of_the_control_plane_joins_the_trace_of_its_client() {
 fn a_write_is_traced_to_its_replication() {
     let collector = Collector::start();
     let variables = collector.variables();
-    let cluster = Cluster::start(3, &flags(&variables)).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start(3, &flags(&variables));
     // A member that is slow hears of an entry when it is over already, so one write need not be followed to any. The leadership may
     // move meanwhile.
     let mut client = None;
     let replicated = wait::until("a write is followed to a member", || {
         let mut leader = match client.take() {
             Some(leader) => leader,
-            None => wire::Connection::login(cluster.addresses()[cluster.leader()?]).ok()?,
+            None => wire::Connection::login(cluster.addresses()[cluster.find_leader()?]).ok()?,
         };
         leader.call_with(&traced(TRACE), &wire::set_command("k", "v")).ok()?.ok()?;
         client = Some(leader);

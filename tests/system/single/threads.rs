@@ -30,7 +30,7 @@ fn a_count_out_of_range_is_a_usage_error() {
 
 #[test]
 fn test_clusters_mix_several_threads_with_one() {
-    let cluster = Cluster::start(3, &[]).unwrap();
+    let cluster = Cluster::start(3, &[]);
     for (node, expected) in [4, 4, 1].into_iter().enumerate() {
         assert_serving_threads(cluster.server(node).unwrap(), expected);
     }

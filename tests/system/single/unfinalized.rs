@@ -8,7 +8,7 @@ use vaylix_testkit::ctl::run;
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::PROGRAM;
-use vaylix_testkit::timeouts::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS};
+use vaylix_testkit::timeouts::SLOW_ELECTIONS;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{Cluster, Server, wait};
 
@@ -27,15 +27,11 @@ fn previous_release() -> String {
 
 /// Three nodes of release 0.12, each with these settings of the administrator's password. The first node leads.
 fn previous_cluster(passwords: [&str; 3]) -> Cluster {
-    let cluster = Cluster::start_each(3, &|node| {
+    Cluster::start_each(3, &|node| {
         let login = ["--user", DEFAULT_LOGIN.0, "--password", passwords[node]];
-        let flags = [&FLAGS[..], &STABLE_ELECTIONS, &LONG_ACK_TIMEOUT, &login].concat();
+        let flags = [&FLAGS[..], &SLOW_ELECTIONS, &login].concat();
         flags.into_iter().map(str::to_owned).chain([previous_release()]).collect()
     })
-    .unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
-    cluster
 }
 
 /// Upgrades all nodes. The last one never leads.
@@ -54,7 +50,7 @@ fn upgrade(cluster: &mut Cluster) {
 }
 
 fn leader(cluster: &Cluster) -> &Server {
-    cluster.server(cluster.await_leader(TIMEOUT).unwrap()).unwrap()
+    cluster.server(cluster.leader()).unwrap()
 }
 
 /// Takes the lock `job` with a new lease of this id.

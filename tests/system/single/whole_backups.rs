@@ -262,9 +262,8 @@ fn the_time_of_the_last_backup_outlasts_its_file_and_a_restart() {
 
 #[test]
 fn a_restore_by_name_takes_no_other_backup_than_the_one_just_made() {
-    let cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader();
     let at = |node: usize| cluster.admin_address(node).unwrap().to_string();
     run_all(&at(leader), &["key put a old", "backup create before.json", "key put a new"]);
     let both = format!("{},{}", at((leader + 1) % 3), at(leader));
@@ -275,9 +274,8 @@ fn a_restore_by_name_takes_no_other_backup_than_the_one_just_made() {
 
 #[test]
 fn a_node_that_is_cut_off_or_removed_makes_no_backup() {
-    let cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start_with_proxies(3, &vaylix_testkit::timeouts::SLOW_ELECTIONS);
+    let leader = cluster.leader();
     let [cut_off, other] = [1, 2].map(|step| (leader + step) % 3);
     let at = |node: usize| cluster.admin_address(node).unwrap().to_string();
     let dir = TempDir::new().unwrap();
@@ -501,11 +499,11 @@ fn a_restore_by_another_user_keeps_the_configured_administrator() {
 
 #[test]
 fn a_node_that_has_not_applied_its_log_after_a_crash_saves_no_stale_backup() {
-    let mut cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let mut cluster = Cluster::start(3, &vaylix_testkit::timeouts::SLOW_ELECTIONS);
+    let leader = cluster.leader();
     let at = cluster.admin_address(leader).unwrap().to_string();
     run(&at, "key put acknowledged 1").ok();
-    (0..3).for_each(|node| cluster.kill(node).unwrap());
+    (0..3).for_each(|node| cluster.kill(node));
     cluster.start_node(leader).unwrap();
     let dir = TempDir::new().unwrap();
     let file = file_in(&dir, "stale.json");

@@ -10,7 +10,7 @@ use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
-use vaylix_testkit::timeouts::{ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT};
+use vaylix_testkit::timeouts::{LONG_ACK_TIMEOUT, SLOW_ELECTIONS};
 use vaylix_testkit::{Server, http, scratch, wait};
 
 /// How many lines of each log explain a run that cannot go on.
@@ -142,7 +142,7 @@ impl Nodes {
         flags.extend(["--auth-failure-limit", "100000"]);
         if self.count() > 1 {
             flags.extend(["--cluster-peers", &peers, "--cluster-secret-file", &key]);
-            flags.extend(ELECTIONS_UNDER_LOAD);
+            flags.extend(SLOW_ELECTIONS);
             flags.push(vaylix_testkit::cluster::serving_threads(node));
         }
         flags.extend(LONG_ACK_TIMEOUT);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{Process, TIMEOUT};
-use vaylix_testkit::timeouts::STABLE_ELECTIONS;
+use vaylix_testkit::timeouts::SLOW_ELECTIONS;
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Cluster, http, skip, wait};
 
@@ -42,7 +42,7 @@ impl Drop for Daemon<'_> {
 
 fn write(cluster: &Cluster, pairs: &[(&str, &str)]) {
     wait::until("the leader has written the keys", || {
-        Connection::login(cluster.addresses()[cluster.leader()?]).ok()?.call(&mset(pairs)).ok()?.ok()
+        Connection::login(cluster.addresses()[cluster.find_leader()?]).ok()?.call(&mset(pairs)).ok()?.ok()
     });
 }
 
@@ -53,7 +53,7 @@ fn haproxy_is_reconfigured_through_failovers_and_reads_no_bad_file() {
     }
     let (folder, site) = (Folder::new(), Port::reserve());
     let address = site.address().to_string();
-    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let release = |cluster: &Cluster, name: &str, timeout: &str| {
         let keys =
             [("lb/first", name), ("lb/second", name), ("lb/timeout", timeout), ("lb/address", &address)];
@@ -70,9 +70,9 @@ fn haproxy_is_reconfigured_through_failovers_and_reads_no_bad_file() {
     };
     release(&cluster, "one", "1m");
     cluster.await_caught_up(TIMEOUT).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     // The client begins at the first address.
-    let mut servers = cluster.addresses().to_vec();
+    let mut servers = cluster.addresses();
     servers.swap(0, leader);
     folder.write("template", TEMPLATE);
     folder.write("pid", "");
@@ -93,7 +93,7 @@ fn haproxy_is_reconfigured_through_failovers_and_reads_no_bad_file() {
             }
             seen
         });
-        cluster.kill(leader).unwrap();
+        cluster.kill(leader);
         release(&cluster, "two", "1m");
         await_answer("two");
 
@@ -102,7 +102,7 @@ fn haproxy_is_reconfigured_through_failovers_and_reads_no_bad_file() {
         await_answer("two");
 
         // Whichever node has the watch now, it fails too.
-        (0..3).filter(|node| *node != leader).for_each(|node| cluster.kill(node).unwrap());
+        (0..3).filter(|node| *node != leader).for_each(|node| cluster.kill(node));
         await_answer("two");
         (0..3).for_each(|node| cluster.start_node(node).unwrap());
         release(&cluster, "three", "1m");

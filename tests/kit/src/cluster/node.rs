@@ -137,6 +137,12 @@ impl Node {
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
     }
 
+    /// Gives the node other election timeouts for its next start.
+    pub fn set_elections(&mut self, [min, min_ms, max, max_ms]: [&str; 4]) {
+        self.replace_flag(min, min_ms);
+        self.replace_flag(max, max_ms);
+    }
+
     /// Gives one of its flags another value.
     pub fn replace_flag(&mut self, name: &str, value: &str) {
         let at = self.flags.iter().position(|flag| flag == name).expect("the flag is there");
@@ -211,6 +217,15 @@ impl Node {
     }
 
     pub(super) fn status(&self) -> Option<Status> {
+        self.ask(|connection| {
+            let mut fields = connection.entries(&Command::ShowCluster)?;
+            fields.extend(connection.entries(&Command::Health)?);
+            Ok(Status(fields))
+        })
+    }
+
+    /// Makes requests on the status connection; `None` when the node does not answer them.
+    pub(super) fn ask<T>(&self, requests: impl FnOnce(&mut Connection) -> Result<T>) -> Option<T> {
         let server = self.server.as_ref().filter(|_| !self.frozen)?;
         let mut kept = self.status_connection.lock().unwrap_or_else(PoisonError::into_inner);
         // Not through the network, so that its faults do not affect this request.
@@ -219,17 +234,16 @@ impl Node {
             connection.socket().ok()?.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
             Some(connection)
         })?;
-        let mut fields = connection.entries(&Command::ShowCluster).ok()?;
-        fields.extend(connection.entries(&Command::Health).ok()?);
+        let answer = requests(&mut connection).ok()?;
         *kept = Some(connection);
-        Some(Status(fields))
+        Some(answer)
     }
 
     pub(super) fn running(&self) -> Result<&Server> {
         self.server.as_ref().with_context(|| format!("{} does not run", self.name))
     }
 
-    pub(super) fn try_kill(&mut self) -> Result<()> {
+    fn try_kill(&mut self) -> Result<()> {
         self.disconnect();
         self.server.as_mut().with_context(|| format!("{} does not run", self.name))?.kill()?;
         self.await_end().map(drop)

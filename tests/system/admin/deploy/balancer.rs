@@ -14,6 +14,7 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
+use vaylix_testkit::timeouts::FAST_ELECTIONS;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, binary, wait};
 
@@ -57,9 +58,7 @@ impl Balancer {
 
 /// A cluster, and HAProxy in front of it.
 fn start_balanced_cluster() -> (Cluster, Balancer) {
-    let cluster = Cluster::start(3, &[]).unwrap();
-    cluster.await_leader(TIMEOUT).unwrap();
-    cluster.await_caught_up(TIMEOUT).unwrap();
+    let cluster = Cluster::start_with_proxies(3, &FAST_ELECTIONS);
     let nodes = [0, 1, 2]
         .map(|node| (cluster.addresses()[node].to_string(), cluster.admin_address(node).unwrap().port()));
     let balancer = Balancer::start(&deployed("haproxy/haproxy.cfg"), &nodes);
@@ -110,8 +109,8 @@ fn writes_reach_the_next_leader_when_the_leader_is_killed() {
     for number in 0..WRITES {
         write(&mut connection, writes, &format!("before:{number}"));
     }
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    cluster.kill(leader).unwrap();
+    let leader = cluster.leader();
+    cluster.kill(leader);
     write(&mut connection, writes, "again");
     await_only_the_leader(writes);
     for number in 0..WRITES {
@@ -141,10 +140,10 @@ fn writes_reach_the_next_leader_when_the_leader_is_stopped() {
     let writes = balancer.writes.address();
     let mut connection = None;
     write(&mut connection, writes, "before");
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     assert!(cluster.stop(leader).unwrap().success());
     write(&mut connection, writes, "again");
-    assert_ne!(cluster.await_leader(TIMEOUT).unwrap(), leader);
+    assert_ne!(cluster.leader(), leader);
 }
 
 /// A name server that knows no name until it is told an address, which every name then has.

@@ -12,6 +12,7 @@ use vaylix_admin_proto::v1::maintenance_service_client::MaintenanceServiceClient
 use vaylix_proto::Command;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
+use vaylix_testkit::timeouts::FAST_ELECTIONS;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{Cluster, http, reference, wait};
 
@@ -45,7 +46,7 @@ fn start(nodes: usize) -> (TempDir, Cluster) {
         "--etcd-port",
         "0",
     ];
-    let cluster = Cluster::start(nodes, &flags).unwrap();
+    let cluster = Cluster::start_with_proxies(nodes, &[&FAST_ELECTIONS[..], &flags].concat());
     (archive, cluster)
 }
 
@@ -75,7 +76,7 @@ backup, snapshot or verification. The archive metrics require `--archive`, and t
 |---|---|---|
 ";
     let (_archive, cluster) = start(3);
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     cluster.await_caught_up(TIMEOUT).unwrap();
     let server = cluster.server(leader).unwrap();
     for (path, body) in [
@@ -113,7 +114,7 @@ backup, snapshot or verification. The archive metrics require `--archive`, and t
 #[test]
 fn every_metric_of_rules_and_dashboard_exists() {
     let (_archive, cluster) = start(3);
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let leader = cluster.leader();
     cluster.await_caught_up(TIMEOUT).unwrap();
     // Without a backup there is no metric of its time.
     let mut connection = Connection::login(cluster.server(leader).unwrap().address()).unwrap();
@@ -237,7 +238,7 @@ fn the_dashboard_is_valid() {
 #[ignore = "needs prometheus: tests/slow runs it"]
 fn prometheus_evaluates_the_rules_and_scrapes_every_node() {
     let (_archive, cluster) = start(3);
-    cluster.await_leader(TIMEOUT).unwrap();
+    cluster.leader();
     let dir = TempDir::new().unwrap();
     fs::copy(deployed("prometheus/rules.yml"), dir.path().join("rules.yml")).unwrap();
     let nodes: Vec<_> = (0..3).map(|node| format!("\"{}\"", metrics(&cluster, node))).collect();

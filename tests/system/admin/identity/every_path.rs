@@ -21,7 +21,6 @@ use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::timeouts::{ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT};
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, grpc, http, wait};
 
@@ -260,12 +259,10 @@ impl Fixture {
         let [cert, key, ca] = ["server.pem", "server.key", "ca.pem"].map(|name| files.path(name));
         let tls = ["--ssl", "--tls-cert", &cert, "--tls-key", &key, "--tls-client-ca", &ca];
         let listeners = ["--admin-cert-user", "uri", "--flags-port", "0", "--etcd-port", "0"];
-        let flags = [&tls[..], &listeners, &ELECTIONS_UNDER_LOAD, &LONG_ACK_TIMEOUT].concat();
+        let flags = [&tls[..], &listeners].concat();
         let ports = std::array::from_fn(|_| Port::reserve());
-        let mut cluster = Cluster::without_proxies(&ports.each_ref().map(Port::address), &flags).unwrap();
-        for node in 0..NODES {
-            cluster.start_node(node).unwrap();
-        }
+        let mut cluster = Cluster::prepare_at(&ports.each_ref().map(Port::address), &flags);
+        cluster.start_all();
         let runtime = Runtime::new().unwrap();
         let provider = Provider::start();
         let fixture = Self { runtime, cluster, authority, provider, _ports: ports, _certificates: folder };

@@ -11,7 +11,7 @@ use super::provider::Provider;
 use super::{
     await_event, await_refusal, create_user, remove_rule, set_issuer, settled_user_of, trust, user_of,
 };
-use crate::support::{caught_up_leader, run, stable_cluster};
+use crate::support::{caught_up_leader, cluster_with_failover, run};
 use crate::tokens::by_token;
 
 /// A program that holds a lock and watches a key.
@@ -50,7 +50,7 @@ fn servers(cluster: &Cluster) -> [&Server; 3] {
 #[test]
 fn a_lock_and_a_watch_outlive_renewals_a_rotation_and_a_failover_and_a_restart_needs_no_provider() {
     let provider = Provider::start();
-    let mut cluster = stable_cluster();
+    let mut cluster = cluster_with_failover();
     let leader = caught_up_leader(&cluster);
     let follower = (leader + 1) % 3;
     create_user(servers(&cluster)[follower], "shop");
@@ -81,7 +81,7 @@ fn a_lock_and_a_watch_outlive_renewals_a_rotation_and_a_failover_and_a_restart_n
         await_refusal(&servers(&cluster), &first);
         program.expect_progress("withdrawal").await;
 
-        cluster.kill(leader).unwrap();
+        cluster.kill(leader);
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         program.expect_progress("failover").await;
         program.client.set_login("shop", provider.token(&json!({})));
@@ -91,7 +91,7 @@ fn a_lock_and_a_watch_outlive_renewals_a_rotation_and_a_failover_and_a_restart_n
 
     provider.freeze();
     for node in [follower, (leader + 2) % 3] {
-        cluster.kill(node).unwrap();
+        cluster.kill(node);
     }
     for node in 0..3 {
         cluster.start_node(node).unwrap();

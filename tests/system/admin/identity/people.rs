@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::{Server, binary, ctl, http, wait};
+use vaylix_testkit::{Cluster, Server, binary, ctl, http, wait};
 
 use super::provider::{CLIENT_SECRET, Provider, now};
 use super::{
     audit_log, await_event, await_refusal, create_user, events, remove_rule, set_issuer, settled_user_of,
     text, trust, user_of,
 };
-use crate::support::{admin_address, call, call_as, caught_up_leader, cluster_without_failover};
+use crate::support::{admin_address, call, call_as, caught_up_leader};
 use crate::tokens::{PASSWORD, by_token, change, create_token};
 
 const ANN: &str = "ann@example.com";
@@ -51,7 +51,7 @@ fn log_in(server: &Server, provider: &Provider, person: &Value) -> Value {
 #[test]
 fn a_person_logs_in_through_a_follower_and_gets_roles_from_groups() {
     let provider = Provider::start();
-    let cluster = cluster_without_failover();
+    let cluster = Cluster::start(3, &[]);
     let leader = caught_up_leader(&cluster);
     let servers = [0, 1, 2].map(|offset| cluster.server((leader + offset) % 3).unwrap());
     let [leader, follower, other] = servers;

@@ -6,7 +6,7 @@ use vaylix_testkit::{Link, Party, Server, binary, scratch};
 use super::steps::{
     REFUSED, SMALL_SEGMENTS, assert_contains, expect_one_cluster, pin_port, recover, start, write,
 };
-use crate::support::{Cluster, Node, TIMEOUT};
+use crate::support::{Cluster, Node, SLOW_ELECTIONS, TIMEOUT};
 use crate::upstream::await_value;
 
 const REASON: &str = "`vaylix recover` has replaced the cluster of this node";
@@ -62,7 +62,7 @@ fn old_nodes_that_return_exit_and_keep_their_data() {
 #[test]
 #[ignore = "run by `tests/slow recover`"]
 fn an_old_leader_and_its_follower_exit_when_a_partition_heals() {
-    let mut cluster = Cluster::start_with_proxies(&SMALL_SEGMENTS);
+    let mut cluster = Cluster::start_with_proxies(3, &[&SLOW_ELECTIONS[..], &SMALL_SEGMENTS].concat());
     write(&cluster, b"old");
     let _port = pin_port(&mut cluster.nodes[2]);
     cluster.promote(0, TIMEOUT).unwrap();

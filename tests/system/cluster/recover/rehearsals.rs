@@ -23,7 +23,7 @@ enum Advertised {
 fn rehearse(advertised: Advertised, goes_back: bool) {
     let place = Place::new();
     let mut production =
-        Cluster::start_with_proxies(&[&place.flags()[..], &SMALL_SEGMENTS, &FAST_ELECTIONS].concat());
+        Cluster::start_with_proxies(3, &[&place.flags()[..], &SMALL_SEGMENTS, &FAST_ELECTIONS].concat());
     write(&production, b"old");
     let at = if goes_back { format!("--at {}", last_change(&production)) } else { String::new() };
     write(&production, b"copied");

@@ -17,7 +17,7 @@ use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Cluster, Link, wait};
 
 use self::connection::Connection;
-use crate::trial::{CLUSTERS, Client, TIMEOUT, assert_same_state, rounds};
+use crate::trial::{Client, FAST_ELECTIONS, TIMEOUT, assert_same_state, rounds};
 
 const NODES: usize = 3;
 /// The keys of the test, in their order. All begin with [`PREFIX`].
@@ -63,16 +63,22 @@ fn await_answers(shared: &Shared, clients: &[JoinHandle<Record>], broken: Option
     let count = |client: usize| shared.answers[client].load(Ordering::Relaxed);
     let served = (0..=NODES).filter(|client| Some(*client) != broken);
     let goals: Vec<_> = served.map(|client| (client, count(client) + ANSWERS_BETWEEN)).collect();
-    wait::until("all clients get more answers", || {
+    let missing = || Vec::from_iter(goals.iter().map(|(client, goal)| goal.saturating_sub(count(*client))));
+
+    let begun = Instant::now();
+    let outcome = wait::within("all clients get more answers", TIMEOUT, || {
         assert!(!clients.iter().any(JoinHandle::is_finished), "a client has failed");
-        goals.iter().all(|(client, goal)| count(*client) >= *goal).then_some(())
+        missing().iter().all(|count| *count == 0).then_some(())
     });
+    // A stuck client lacks all of its answers, and a slow one only some.
+    println!("broken node {broken:?}: after {:?}, the other clients lack {:?}", begun.elapsed(), missing());
+    outcome.unwrap();
 }
 
 fn break_things(cluster: &mut Cluster, await_answers: impl Fn(Option<usize>)) {
-    let leader = |cluster: &Cluster| cluster.await_leader(TIMEOUT).unwrap();
+    let leader = |cluster: &Cluster| cluster.leader();
     let killed = leader(cluster);
-    cluster.kill(killed).unwrap();
+    cluster.kill(killed);
     await_answers(Some(killed));
     cluster.start_node(killed).unwrap();
     await_answers(None);
@@ -92,7 +98,7 @@ fn break_things(cluster: &mut Cluster, await_answers: impl Fn(Option<usize>)) {
         await_answers(None);
     }
 
-    (0..NODES).for_each(|node| cluster.kill(node).unwrap());
+    (0..NODES).for_each(|node| cluster.kill(node));
     (0..NODES).for_each(|node| cluster.start_node(node).unwrap());
     await_answers(None);
 }
@@ -109,10 +115,12 @@ fn plant_early_progress(watches: &mut [Watch]) {
 
 #[test]
 fn etcd_clients_and_their_watches_agree_with_native_clients() {
-    let _permit = CLUSTERS.acquire();
     let ports = [(); NODES].map(|()| Port::reserve());
-    let flags = |node: usize| vec!["--etcd-port".to_owned(), ports[node].number.to_string()];
-    let mut cluster = Cluster::start_each(NODES, &flags).unwrap();
+    let flags = |node: usize| {
+        let listener = ["--etcd-port".to_owned(), ports[node].number.to_string()];
+        listener.into_iter().chain(FAST_ELECTIONS.map(String::from)).collect()
+    };
+    let mut cluster = Cluster::start_each(NODES, &flags);
     let addresses = ports.each_ref().map(Port::address);
     let shared = Arc::new(Shared {
         epoch: Instant::now(),
@@ -132,7 +140,7 @@ fn etcd_clients_and_their_watches_agree_with_native_clients() {
     let mut watchers: Vec<_> = (0..NODES).map(|node| watch(in_turn(node))).collect();
     let call_at = |node: usize| runtime.spawn(caller::run(Arc::clone(&shared), node, addresses[node]));
     let mut clients: Vec<_> = (0..NODES).map(call_at).collect();
-    clients.push(runtime.spawn(native::run(Arc::clone(&shared), cluster.addresses().to_vec())));
+    clients.push(runtime.spawn(native::run(Arc::clone(&shared), cluster.addresses())));
 
     await_answers(&shared, &clients, None);
     for _ in 0..rounds() {
