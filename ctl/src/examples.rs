@@ -1,5 +1,7 @@
 //! The examples in `--help` and in the man pages.
 
+use std::collections::BTreeMap;
+
 use clap::{Command, CommandFactory as _};
 
 use crate::options::Options;
@@ -9,16 +11,17 @@ const EXAMPLES: &str = include_str!("examples.txt");
 
 /// The command line definition, with examples at the end of each command's help.
 pub(crate) fn command() -> Command {
-    Options::command().mut_subcommands(|inner| attach(inner, ""))
+    let examples = sections().collect();
+    Options::command().mut_subcommands(|inner| attach(inner, "", &examples))
 }
 
-fn attach(mut command: Command, parent: &str) -> Command {
+fn attach(mut command: Command, parent: &str, examples: &BTreeMap<&str, &str>) -> Command {
     let path = format!("{parent} {}", command.get_name());
-    if let Some((_, lines)) = sections().find(|(name, _)| *name == path.trim_start()) {
+    if let Some(lines) = examples.get(path.trim_start()) {
         let own = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
         command = command.after_help(format!("{own}Examples:\n  {}", lines.replace('\n', "\n  ")));
     }
-    command.mut_subcommands(|inner| attach(inner, &path))
+    command.mut_subcommands(|inner| attach(inner, &path, examples))
 }
 
 /// Each command name with the text of its examples.
