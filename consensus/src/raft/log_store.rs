@@ -399,6 +399,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
         let vote = *vote;
+        // The vote of a bootstrap promises nothing. If a crash left it without the first entry, this node would count
+        // as initialized, and its cluster would never be bootstrapped.
+        if vote.leader_id.term == 0 {
+            return Ok(());
+        }
         // openraft grants a vote, and counts its own, only after this call. The process is about to exit.
         if self.shared.is_retired.load(Ordering::SeqCst) {
             return std::future::pending().await;

@@ -48,7 +48,7 @@ pub(super) async fn form(
     });
     stored.await.map_err(|error| failed(&error))??;
     let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };
-    raft.install_full_snapshot(Vote::new_committed(0, 0), snapshot).await.map_err(|error| failed(&error))?;
+    raft.install_full_snapshot(initial_vote(), snapshot).await.map_err(|error| failed(&error))?;
     Ok(())
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn form(
 async fn append_first_entry(raft: &Raft, members: BTreeMap<u64, Member>) -> Result<(), StartError> {
     let entry = Entry { log_id: LogId::default(), payload: EntryPayload::Membership(all_voters(members)) };
     let request = AppendEntriesRequest {
-        vote: Vote::default(),
+        vote: initial_vote(),
         prev_log_id: None,
         entries: vec![entry],
         leader_commit: None,
@@ -73,6 +73,11 @@ async fn append_first_entry(raft: &Raft, members: BTreeMap<u64, Member>) -> Resu
 pub(super) fn snapshot_meta(index: u64, members: BTreeMap<u64, Member>) -> Meta {
     let last = codec::log_id(&RecordId { term: 0, leader: 0, index });
     codec::snapshot_meta(last, StoredMembership::new(Some(last), all_voters(members)))
+}
+
+/// The vote for no node, which precedes all elections. It is never stored.
+fn initial_vote() -> Vote<u64> {
+    Vote::new_committed(0, 0)
 }
 
 fn all_voters(members: BTreeMap<u64, Member>) -> Membership<u64, Member> {

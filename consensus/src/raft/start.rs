@@ -460,6 +460,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_bootstrap_stores_no_vote_and_begins_no_election() {
+        let temp = TempDir::new().unwrap();
+        let mut config = Config::new(temp.path());
+        config.wal.prezero = false;
+        let Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, recovery, .. } =
+            open(config.clone(), DataDir::open_or_create(temp.path()).unwrap()).unwrap();
+        let node = hard_state.identity.node.get();
+        let log_store =
+            LogStore::new(dir.clone(), keyring.clone(), wal, hard_state, leadership_state, &recovery.wal);
+        let state_machine = StateMachine::new(applied_state.clone(), log_store.clone());
+        let network = Arc::new(PeerReplicators::new(Arc::new(NoPeers), applied_state.clone()));
+        let raft_config = Arc::new(member_config(config.timing));
+        let raft = Raft::new(node, raft_config, network, log_store, state_machine).await.unwrap();
+
+        let members = BTreeMap::from([(node, Member::default())]);
+        origin::form(&raft, &applied_state, members.clone(), None).await.unwrap();
+        assert_eq!(HardState::load(&dir, &keyring).unwrap().unwrap().vote, None);
+        assert_eq!(raft.with_raft_state(|state| state.vote_ref().leader_id.term).await.unwrap(), 0);
+
+        raft.trigger().elect().await.unwrap();
+        origin::form(&raft, &applied_state, members, None).await.expect_err("this node has voted");
+        raft.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
     async fn a_restarted_leader_reads_nothing_before_it_is_elected_again() {
         let temp = TempDir::new().unwrap();
         let mut config = Config::new(temp.path());
