@@ -49,6 +49,17 @@ pub(crate) struct PendingWrite {
     _done: oneshot::Sender<()>,
 }
 
+impl PendingWrite {
+    /// Ends the wait when the other members have applied the write too, or have not responded in time. A script that
+    /// has seen this node ready may go on at any other node.
+    pub(crate) async fn end_when_replicated(self, gateway: &Gateway) {
+        let behind = gateway.members_behind().await;
+        if !behind.is_empty() {
+            tracing::debug!(?behind, "not all members have applied a write of this node's start");
+        }
+    }
+}
+
 impl Gateway {
     /// Call this before the probes are served, so that a ready node never becomes unready for its start.
     pub(crate) fn begin_start_write(&self, write: StartWrite) -> PendingWrite {

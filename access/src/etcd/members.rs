@@ -162,12 +162,8 @@ impl Etcd {
             tokio::time::sleep(pause).await;
         }
 
-        if has_announced {
-            // A script that has seen this node ready may ask any other node for the member list.
-            let behind = node.members_behind().await;
-            if !behind.is_empty() {
-                tracing::debug!(?behind, "not all members have the etcd API URL of this node yet");
-            }
+        if let Some(pending) = pending.filter(|_| has_announced) {
+            pending.end_when_replicated(&self.gateway).await;
         }
     }
 

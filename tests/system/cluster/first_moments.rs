@@ -10,11 +10,10 @@ use vaylix_proto::{Code, Command, Retry};
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::isolated;
-use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Link, http, scratch};
 
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, SLOW_ELECTIONS, until};
 
 /// The outcome of a request. The error describes a failure that clients retry; any other failure panics.
 type Attempt<T = ()> = Result<T, String>;
@@ -23,6 +22,9 @@ type Attempt<T = ()> = Result<T, String>;
 type Use = fn(&Listeners) -> Attempt;
 
 const USES: [Use; 4] = [use_data_plane, use_control_plane, use_etcd_api, use_flags];
+
+/// A round trip of 100 ms makes each write of a start take longer than a poll of the probe.
+const DISTANT: Link = Link::Delay(Duration::from_millis(50));
 
 /// The addresses of a node, which are known before it starts.
 struct Listeners {
@@ -121,7 +123,14 @@ fn use_etcd_api(node: &Listeners) -> Attempt {
 }
 
 fn use_flags(node: &Listeners) -> Attempt {
-    request(&node.flags, "POST", "/ofrep/v1/evaluate/flags", &administrator(), &json!({})).map(drop)
+    let change = |path, body| request(&node.control, "POST", path, &administrator(), &body);
+    change("/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }))?;
+    let mut authorization = String::new();
+    if node.has_logins {
+        let created = change("/v1/tokens", json!({ "user": DEFAULT_LOGIN.0 }))?;
+        authorization = format!("Bearer {}", created["token"].as_str().unwrap());
+    }
+    request(&node.flags, "POST", "/ofrep/v1/evaluate/flags", &authorization, &json!({})).map(drop)
 }
 
 fn await_ready(control_plane: SocketAddr) {
@@ -147,13 +156,12 @@ fn every_listener_gives_only_errors_that_clients_retry_until_it_serves() {
     }
 }
 
-/// The distance makes each write of the start take longer than a poll of the probe.
 #[test]
 fn a_distant_cluster_elects_once_and_serves_everything_as_soon_as_it_is_ready() {
     for has_logins in [true, false] {
         let mut cluster = Cluster::prepare_with_proxies(3, &|_| Vec::new());
         let nodes = reserve_listeners(&mut cluster, has_logins);
-        cluster.network().set_between_nodes(Link::Delay(Duration::from_millis(50)));
+        cluster.network().set_between_nodes(DISTANT);
         cluster.start_all();
 
         nodes.iter().for_each(|node| await_ready(node.control.address()));
@@ -177,18 +185,23 @@ fn a_distant_cluster_elects_once_and_serves_everything_as_soon_as_it_is_ready() 
 }
 
 #[test]
-fn a_restarted_leader_is_ready_only_with_its_new_password() {
+fn a_restarted_cluster_is_ready_only_with_its_new_password() {
     const PASSWORD: &str = "sample-ops-111";
-    let mut cluster = Cluster::start(1, &["--user", DEFAULT_LOGIN.0, "--password", DEFAULT_LOGIN.1]);
-    let node = &mut cluster.nodes[0];
-    node.stop();
-    node.replace_flag("--password", PASSWORD);
-    // The change takes several hashes, which then last longer than a poll of the probe.
-    node.add_flags(&[REAL_HASHES]);
-    node.start();
+    let login = ["--user", DEFAULT_LOGIN.0, "--password", DEFAULT_LOGIN.1];
+    let mut cluster = Cluster::start_with_proxies(3, &[&SLOW_ELECTIONS[..], &login].concat());
+    cluster.network().set_between_nodes(DISTANT);
+    for node in &mut cluster.nodes {
+        node.kill();
+        node.replace_flag("--password", PASSWORD);
+    }
+    cluster.start_all();
 
-    await_ready(cluster.admin_address(0).unwrap());
-    assert!(cluster.nodes[0].try_login_as(DEFAULT_LOGIN.0, PASSWORD).is_some());
+    (0..3).for_each(|node| await_ready(cluster.admin_address(node).unwrap()));
+    std::thread::scope(|scope| {
+        for node in &cluster.nodes {
+            scope.spawn(|| assert!(node.try_login_as(DEFAULT_LOGIN.0, PASSWORD).is_some(), "{}", node.name));
+        }
+    });
 }
 
 #[test]
