@@ -99,6 +99,10 @@ fixed! {
         "permission denied: cross-site browser requests are not allowed (Origin, Sec-Fetch-Site)";
     /// The server is not ready yet.
     starting, EngineWorkerClosed, "engine worker is unavailable: the server is starting; see /startupz";
+    /// The node cannot tell yet whether its cluster has the feature that a request needs.
+    feature_level_unknown, EngineWorkerClosed,
+        "this node does not know the feature level of its cluster yet: it has no leader or is catching up; \
+         try again";
     /// The server is stopping, so streams end.
     stopping, EngineWorkerClosed, "engine worker is unavailable: the server is stopping";
     /// Too many requests are in progress.

@@ -206,6 +206,12 @@ impl Gateway {
         self.reader.feature_level()
     }
 
+    /// Whether this node has applied no write yet, so that it does not know the feature level of its cluster.
+    #[must_use]
+    pub fn is_feature_level_unknown(&self) -> bool {
+        self.reader.is_new()
+    }
+
     /// Whether this node can serve clients: it has caught up since its start, and is neither removed nor quarantined.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {

@@ -137,7 +137,10 @@ where
         EncodedRequest::Json(request) => json::decode::<Q>(&request),
         EncodedRequest::Protobuf(bytes) => large::check_protobuf(&bytes).and_then(|()| from_protobuf(bytes)),
     };
-    Box::pin(async move {
+    // Read before the handler runs, because the level may arrive just after a refusal.
+    let is_level_unknown = !operation.is(Mark::Own)
+        && auth.lifecycle.gateway().is_some_and(|gateway| gateway.is_feature_level_unknown());
+    let response = Box::pin(async move {
         let request = decoded?;
         if !operation.is(Mark::Own)
             && let Some(gateway) = auth.lifecycle.gateway()
@@ -174,6 +177,19 @@ where
             None => handler(auth, request).await?,
         };
         if is_json { json::encode(&response) } else { Ok(response.encode_to_vec().into()) }
+    });
+    if is_level_unknown { without_final_refusal(response) } else { response }
+}
+
+/// Replaces `SRV-104`, which clients do not retry: a new cluster gets its feature level with its first entry.
+fn without_final_refusal(response: EncodedResponse) -> EncodedResponse {
+    Box::pin(async move {
+        match response.await {
+            Err(error) if error.code() == Some(Code::FeatureNotActive) => {
+                Err(ApiError::feature_level_unknown())
+            }
+            other => other,
+        }
     })
 }
 

@@ -157,6 +157,23 @@ fn every_listener_gives_only_errors_that_clients_retry_until_it_serves() {
 }
 
 #[test]
+fn a_node_that_waits_for_its_cluster_gives_only_errors_that_clients_retry() {
+    for has_logins in [true, false] {
+        let mut cluster = Cluster::prepare(3, &[]);
+        let nodes = reserve_listeners(&mut cluster, has_logins);
+        cluster.nodes[0].start();
+
+        // Some requests wait for a leader before they fail.
+        std::thread::scope(|scope| {
+            for attempt in USES {
+                let node = &nodes[0];
+                scope.spawn(move || attempt(node).unwrap_err());
+            }
+        });
+    }
+}
+
+#[test]
 fn a_distant_cluster_elects_once_and_serves_everything_as_soon_as_it_is_ready() {
     for has_logins in [true, false] {
         let mut cluster = Cluster::prepare_with_proxies(3, &|_| Vec::new());
