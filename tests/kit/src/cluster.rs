@@ -40,8 +40,8 @@ const LOG_LINES_SHOWN: usize = 40;
 /// The secret with which the nodes of a cluster authenticate each other.
 const SECRET: &str = "vaylix-testkit-cluster-secret-0123456789abcdef\n";
 
-/// Clusters that run at a time in one test program. They wait more than they work, but with more of them the short
-/// election timeouts would expire. Each [`Cluster`] holds a permit.
+/// Clusters with elections that run at a time in one test program. With more of them, election timeouts would expire.
+/// A [`Cluster`] holds a permit if its test has set timeouts.
 pub static CLUSTERS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     Semaphore::new(2 * cpus)
@@ -57,7 +57,7 @@ pub struct Cluster {
     /// The flags of every node without a proxy.
     flags: Vec<String>,
     dir: TempDir,
-    _permit: Permit,
+    permit: Option<Permit>,
 }
 
 impl Cluster {
@@ -97,12 +97,11 @@ impl Cluster {
     /// When no temporary directory can be written.
     #[must_use]
     pub fn prepare_at(addresses: &[SocketAddr], flags: &[&str]) -> Self {
-        let _permit = CLUSTERS.acquire();
         let dir = scratch::directory().expect("a directory for the cluster");
         std::fs::write(dir.path().join("secret"), SECRET).expect("the cluster's secret is written");
 
         let flags = flags.iter().map(ToString::to_string).collect();
-        let mut cluster = Self { nodes: Vec::new(), network: None, flags, dir, _permit };
+        let mut cluster = Self { nodes: Vec::new(), network: None, flags, dir, permit: None };
         for (node, address) in addresses.iter().enumerate() {
             cluster.add(&node_name(node), *address, &peers(addresses));
         }
@@ -162,6 +161,9 @@ impl Cluster {
         if let Some(peers) = peers {
             // A variable, because earlier releases reject the option. The flags of a test override it.
             flags.insert(0, "VAYLIX_CLUSTER_BOOTSTRAP_DELAY_MS=0".to_owned());
+            if flags.iter().any(|flag| flag == NO_ELECTIONS[0]) {
+                self.permit.get_or_insert_with(|| CLUSTERS.acquire());
+            }
             for default in NO_ELECTIONS.chunks(2).chain([&LONG_ACK_TIMEOUT[..]]) {
                 if !flags.iter().any(|flag| flag == default[0]) {
                     flags.extend(default.iter().map(ToString::to_string));

@@ -13,8 +13,9 @@ pub const fn elections(min_ms: &'static str, max_ms: &'static str) -> [&'static 
     ["--replication-election-timeout-min-ms", min_ms, "--replication-election-timeout-max-ms", max_ms]
 }
 
-/// No election timeout ends during a test. The first election and transfers of leadership need none.
-pub const NO_ELECTIONS: [&str; 4] = elections("1800000", "1800000");
+/// Five times as long as any wait of a test. The first election and transfers of leadership need no timeout.
+/// The shortest lease lasts 600 seconds.
+pub const NO_ELECTIONS: [&str; 4] = elections("300000", "300000");
 
 /// A lost leader is replaced within seconds. A leader that runs stays the leader, also on a busy machine.
 pub const SLOW_ELECTIONS: [&str; 4] = elections("3000", "5000");

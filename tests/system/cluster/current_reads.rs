@@ -153,7 +153,7 @@ fn twenty_processes_under_one_lock_lose_no_update_at_a_slow_follower() {
         cluster.server(leader).unwrap().address()
     );
     let program = binary::CLIENT.path().unwrap();
-    let words = ["lock", "job", "--ttl", "60", "--", "sh", "-c", job, program.to_str().unwrap(), &url];
+    let words = ["lock", "job", "--ttl", "600", "--", "sh", "-c", job, program.to_str().unwrap(), &url];
     for mut process in [(); 20].map(|()| Process::spawn(client(&cluster, &[leader], &words)).unwrap()) {
         assert!(process.wait().unwrap().success(), "{:?}", process.take_lines());
     }

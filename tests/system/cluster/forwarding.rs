@@ -52,7 +52,7 @@ fn a_pipeline_keeps_its_order_through_a_follower() {
     }
     cluster.expect_everywhere("n", b"700");
 
-    let Ok(Reply::Count(lease)) = session.call(&command("lease 60")).unwrap() else { panic!("no lease") };
+    let Ok(Reply::Count(lease)) = session.call(&command("lease 600")).unwrap() else { panic!("no lease") };
     assert_eq!(session.call(&Command::RenewLease { lease }).unwrap(), Ok(Reply::Ok));
     assert_eq!(session.call(&Command::Multi).unwrap().unwrap_err().code, "SRV-037");
 }
@@ -94,7 +94,7 @@ fn a_job_under_a_lock_writes_through_the_follower_that_gave_it_the_lock() {
     let url = format!("vaylix://vaylix:vaylix@{}", cluster.nodes[cluster.followers()[0]].address);
     let mut job = CLIENT.command().unwrap();
     job.env("VAYLIX_URL", &url)
-        .args(["lock", "job", "--"])
+        .args(["lock", "job", "--ttl", "600", "--"])
         .arg(CLIENT.path().unwrap())
         .args(["set", "day", "1"]);
     let output = job.output().unwrap();
