@@ -797,7 +797,7 @@ fn health_checks_need_credentials_for_readiness() {
 
 #[test]
 fn a_node_without_its_cluster_is_alive_and_not_ready() {
-    let mut cluster = Cluster::start(2, &FAST_ELECTIONS);
+    let mut cluster = Cluster::start_with_proxies(2, &FAST_ELECTIONS);
     let left = cluster.leader();
     let at = cluster.addresses()[left];
     let ready = ["--kind", "readiness", "--user", "vaylix", "--password", "vaylix"];
