@@ -83,7 +83,8 @@ impl Local {
 
     /// The leader that this node follows, even if it may be gone.
     pub(crate) fn current_leader(&self) -> Option<u64> {
-        self.raft.server_metrics().borrow().current_leader
+        // The vote of a bootstrap names the node 0, which does not exist.
+        self.raft.server_metrics().borrow().current_leader.filter(|leader| *leader != 0)
     }
 
     /// See [`LeadershipState::who_leads`].

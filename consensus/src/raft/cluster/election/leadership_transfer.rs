@@ -116,6 +116,8 @@ impl Election {
         let mut metrics = self.local.raft.server_metrics();
         // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
         let election_time = timing.lease() + self.health.vote_timeout();
+        // The target gives up a round in which this node's vote is late, and only the next request starts another.
+        let resend_after = timing.election_min.min(TRANSFER_TIME_MAX) / 2;
         let mut may_have_arrived = false;
         while begun.elapsed() < TRANSFER_TIME_MAX || !state.is_elected() && begun.elapsed() < election_time {
             let to = listed.member.name.clone();
@@ -127,7 +129,7 @@ impl Election {
                 Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
                 Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
                 // The connection may date from before a restart of the target. Asking twice does no harm.
-                Err(_) if begun.elapsed() < timing.election_min.min(TRANSFER_TIME_MAX) / 2 => {
+                Err(_) if begun.elapsed() < resend_after => {
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
@@ -143,7 +145,7 @@ impl Election {
             }
             let new_leader =
                 metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
-            match timeout(timing.election_min / 2, new_leader).await {
+            match timeout(resend_after, new_leader).await {
                 Ok(Ok(elected)) if elected.current_leader == Some(target) => {
                     tracing::info!(to = %listed.member.name, "leadership transferred");
                     return Ok(());
