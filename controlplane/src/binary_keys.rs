@@ -37,6 +37,9 @@ pub(crate) fn check_forwarded(request: &dyn Any, auth: &RequestAuth) -> Result<(
         || request.downcast_ref::<BreakLockRequest>().is_some_and(|lock| lock.escaped);
     let is_early =
         || auth.lifecycle.gateway().is_none_or(|gateway| gateway.feature_level() < FeatureLevel::BINARY_KEYS);
+    if is_escaped && auth.lifecycle.gateway().is_some_and(|gateway| gateway.is_feature_level_unknown()) {
+        return Err(ApiError::feature_level_unknown());
+    }
     if is_escaped && is_early() {
         return Err(ApiError::field("escaped", "keys that are not UTF-8 require feature level 5"));
     }

@@ -21,6 +21,9 @@ impl Etcd {
         expected: Option<Operand>,
     ) -> CallFuture<'a, Option<bool>> {
         Box::pin(async move {
+            if self.gateway.is_feature_level_unknown() {
+                return Err(errors::not_leader(None).into());
+            }
             if self.gateway.feature_level() < FeatureLevel::BINARY_KEYS {
                 return Err(errors::invalid("keys that are not UTF-8 require feature level 5").into());
             }

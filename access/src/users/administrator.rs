@@ -123,16 +123,16 @@ impl Users {
         let mut differs_since = None;
         loop {
             let settled = self.try_to_settle(&administrator, is_changed, &mut differing).await;
-            if let Some(pending) = pending.take()
-                && self.is_administrator_created()
-            {
-                pending.end_when_replicated(&self.gateway).await;
-            }
             let is_overdue = differing.is_some()
                 && differs_since.get_or_insert_with(Instant::now).elapsed() > UNSETTLED_TIME_MAX;
             // A leader that cannot store the pair, as on a full disk, must not lock its administrator out.
             if is_overdue || !matches!(settled, Ok(false)) {
                 self.gateway.auth.unsettled_administrator.send_replace(None);
+            }
+            if let Some(pending) = pending.take()
+                && self.is_administrator_created()
+            {
+                pending.end_when_replicated(&self.gateway).await;
             }
             match settled {
                 Ok(true) => return,
