@@ -36,8 +36,8 @@ impl Cluster {
             if status.get("ready") != "true" {
                 return Err(format!("{} is not ready: {}", node.name, status.get("reason")));
             }
-            // A new leader begins with a comparison, which takes two entries.
-            if self.len() > 1 && !node.has_compared_state() {
+            // The first leader begins with a comparison, which takes two entries. An election can abort it.
+            if self.len() > 1 && status.term() == 1 && !node.has_compared_state() {
                 return Err(format!("{} has not compared its state", node.name));
             }
             positions
