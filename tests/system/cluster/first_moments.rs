@@ -83,6 +83,7 @@ fn use_data_plane(node: &Listeners) -> Attempt {
 }
 
 /// Clients retry the status 503, which is also how the etcd API spells gRPC's `UNAVAILABLE` in JSON.
+/// The control plane's 307 sends them to the leader.
 fn request(port: &Port, method: &str, path: &str, authorization: &str, body: &Value) -> Attempt<Value> {
     let mut headers = vec![("content-type", "application/json")];
     headers.extend((!authorization.is_empty()).then_some(("authorization", authorization)));
@@ -91,7 +92,7 @@ fn request(port: &Port, method: &str, path: &str, authorization: &str, body: &Va
     let description = format!("{method} {path}: {} {}", response.status, response.text());
     match response.status {
         200 => Ok(serde_json::from_slice(&response.body).unwrap()),
-        503 => Err(description),
+        307 | 503 => Err(description),
         _ => panic!("{description}"),
     }
 }
