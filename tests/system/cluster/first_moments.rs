@@ -10,6 +10,7 @@ use vaylix_proto::{Code, Command, Retry};
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::isolated;
+use vaylix_testkit::server::REAL_HASHES;
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Link, http, scratch};
 
@@ -211,6 +212,8 @@ fn a_restarted_cluster_is_ready_only_with_its_new_password() {
     for node in &mut cluster.nodes {
         node.kill();
         node.replace_flag("--password", PASSWORD);
+        // The leader hashes the password before it stores it, which then takes longer than a round trip.
+        node.add_flags(&[REAL_HASHES]);
     }
     cluster.start_all();
 
