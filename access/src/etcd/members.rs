@@ -162,7 +162,7 @@ impl Etcd {
             tokio::time::sleep(pause).await;
         }
 
-        if let Some(pending) = pending.filter(|_| has_announced) {
+        if has_announced && let Some(pending) = pending {
             pending.end_when_replicated(&self.gateway).await;
         }
     }

@@ -116,7 +116,8 @@ impl Counting {
             call(cluster, &Command::GrantPermission { permission, pattern, role });
         }
         call(cluster, &Command::GrantRole { role: USER.into(), user: USER.into() });
-        let (tally, addresses) = (Arc::new(Tally::default()), cluster.addresses());
+        let tally = Arc::new(Tally::default());
+        let addresses = cluster.addresses();
         Self(Arc::clone(&tally), Some(std::thread::spawn(move || tally.run(&addresses))))
     }
 

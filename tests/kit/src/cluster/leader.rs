@@ -34,7 +34,8 @@ impl Cluster {
         (leader, (0..self.nodes.len()).filter(|at| *at != leader).filter(runs).collect())
     }
 
-    /// The id of the member with this name, as the leader lists it; `None` while it is listed with two ids after a loss of its disk.
+    /// The id of the member with this name, as the leader lists it; `None` while it is listed with two ids
+    /// after a loss of its disk.
     pub fn id_of(&self, name: &str) -> Option<String> {
         let leader = self.nodes[self.find_leader()?].server.as_ref()?;
         let authorization = http::basic("vaylix", "vaylix");
