@@ -79,6 +79,11 @@ pub fn check_candidate<'a>(
     })
 }
 
+/// Whether CLUSTER REMOVE accepts this name although no member has it: a recovered cluster still expects the node.
+pub fn is_former_member<'a>(gateway: &'a Gateway, name: &'a str) -> BoxFuture<'a, bool> {
+    gateway.node.is_former_member(name)
+}
+
 /// Transfers leadership to this node.
 async fn promote(gateway: &Gateway) -> Result<Reply, ErrorReply> {
     if gateway.node.rpc_handler().is_none() {

@@ -161,6 +161,9 @@ pub struct RestoredFrom {
     /// Whether `vaylix recover` has restored it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_recovery: bool,
+    /// Whether the operator has chosen an earlier state in that command. Release 0.17 does not record it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) goes_back: bool,
 }
 
 /// How a drill ended.

@@ -54,9 +54,4 @@ pub use origin::{LastWrite, NewCluster, RestoreRequest, origin_of_recovery, orig
 pub use restore::{Restored, Verification};
 pub use store::{Credentials, S3Settings};
 pub use survey::{Range, Survey};
-
-/// A time in milliseconds since 1970, as messages show it and `--restore-at` takes it.
-#[must_use]
-pub fn shown_time(ms: u64) -> String {
-    vaylix_settings::timestamp::rfc3339(ms).unwrap_or_else(|| ms.to_string())
-}
+pub use vaylix_settings::timestamp::shown_time;

@@ -325,6 +325,7 @@ mod tests {
             rebuilt_ms: Some(began * MINUTE_MS),
             followed,
             is_recovery: false,
+            goes_back: false,
         });
         let last_ms = last * MINUTE_MS;
         Life { cluster: id(number), origin, began_ms: began * MINUTE_MS, changed_ms: last_ms, last_ms }

@@ -131,6 +131,7 @@ impl NewCluster {
             rebuilt_ms: Some(now_ms()),
             followed,
             is_recovery: false,
+            goes_back: false,
         };
         // In the state, so that every later leader knows it.
         restored.state.set_origin(encode(&origin).into());
@@ -157,7 +158,11 @@ pub fn origin_of_recovery(cluster: ClusterId, restored: &offline::Restored, requ
     }
 
     encode(&Origin {
-        from: RestoredFrom { is_recovery: true, ..from_disk(cluster, restored) },
+        from: RestoredFrom {
+            is_recovery: true,
+            goes_back: request.goes_back(),
+            ..from_disk(cluster, restored)
+        },
         recovery: request,
     })
 }
@@ -170,6 +175,7 @@ fn from_disk(cluster: ClusterId, restored: &offline::Restored) -> RestoredFrom {
         rebuilt_ms: Some(now_ms()),
         followed: Vec::new(),
         is_recovery: false,
+        goes_back: false,
     }
 }
 
@@ -224,8 +230,12 @@ fn last_write_since(folder: &Folder, base: &Object) -> Result<LastWrite> {
     })
 }
 
-/// Describes the writes that the archive has, and that a state from the disk of a node lacks. `None` without any.
+/// Describes the writes that the archive has, and that a state from the disk of a node lacks. `None` without any, and
+/// if the operator has discarded them on purpose.
 pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<Option<String>> {
+    if origin.goes_back {
+        return Ok(None);
+    }
     let (Some(restored), Ok(cluster)) = (origin.disk_index, parse_cluster(&origin.cluster)) else {
         return Ok(None);
     };

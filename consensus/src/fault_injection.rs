@@ -52,6 +52,10 @@ pub enum Fault {
     RepairWithoutSnapshot,
     /// A replacement removes only one earlier member of its name.
     NamesakeKept,
+    /// The source of a recovery replaces its files without asking whether the old cluster has gone on.
+    MembersUnchecked,
+    /// The source of a recovery serves clients before the participants have stored the request.
+    ReservationsTrusted,
     /// The node judges expiry by its own clock when it applies an entry.
     ExpiryByOwnClock {
         /// How far the node's clock is ahead, in milliseconds.

@@ -110,7 +110,7 @@ impl Node {
 
     async fn open(config: Config, transport: Arc<dyn PeerTransport>) -> Result<Self, StartError> {
         let (queue, jobs) = queue::channel();
-        let node = Arc::new(start(&config, transport, queue).await?);
+        let node = Arc::new(start(&config, transport.clone(), queue).await?);
         let snapshots = Arc::new(Snapshots {
             node: node.clone(),
             retained_segments: config.retained_segments,
@@ -154,6 +154,9 @@ impl Node {
         let inner = Inner { node, cluster, snapshots, keys, leases, lease_ttl_min, worker, background };
         if let Some(cluster) = &inner.cluster {
             cluster.membership.check_foreign_cluster().await?;
+        }
+        if let Some(outcome) = &inner.node.outcome {
+            outcome.confirm(&inner.node, transport, &config.progress).await?;
         }
         inner.node.leadership_state.serve();
         tracing::info!(
@@ -676,6 +679,13 @@ impl Node {
         self.0.cluster.as_ref().is_some_and(|cluster| cluster.membership.is_newcomer())
     }
 
+    /// What the start has done about a request of a [recovery](crate::recover). Later starts report a completed
+    /// recovery again, until the caller [forgets](vaylix_engine::replacement::forget_finished) it.
+    #[must_use]
+    pub fn recovery_outcome(&self) -> Option<&crate::recover::Outcome> {
+        self.0.node.outcome.as_ref()
+    }
+
     /// Starts the [bootstrap delay](Config::bootstrap_delay). Call it when other nodes can connect.
     pub fn begin_listening(&self) {
         if let Some(cluster) = &self.0.cluster {
@@ -718,6 +728,14 @@ impl Node {
     /// [`MembershipError`].
     pub fn join<'a>(&'a self, name: &'a str, address: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
         Box::pin(async move { self.membership()?.join(name, address).await.map_err(refused) })
+    }
+
+    /// Whether `name` was a member of the cluster that a recovery has replaced, and has not been removed since.
+    pub fn is_former_member<'a>(&'a self, name: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(cluster) = &self.0.cluster else { return false };
+            cluster.membership.is_former_member(name).await
+        })
     }
 
     /// Removes the member called `name` from the cluster. If that is this node itself, it transfers its leadership

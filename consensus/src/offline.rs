@@ -8,7 +8,7 @@ use std::path::Path;
 use vaylix_engine::error::StorageError;
 use vaylix_engine::kek::Kek;
 use vaylix_engine::keyring::Keyring;
-use vaylix_engine::layout::DataDir;
+use vaylix_engine::layout::{DataDir, Files};
 use vaylix_engine::lock::LockMode;
 use vaylix_engine::pitr::{self, RecoveryTarget, RestoredState};
 use vaylix_engine::verify::{self, Inspection, Verified};
@@ -94,6 +94,7 @@ pub fn restore(
     let target = pitr::Target::prepare(&dir, target)?;
     let mut rebuilt = pitr::rebuild(&dir, &keyring, &RaftContent, point)?;
     let restored = Restored::of(&rebuilt);
+    warn_of_findings(&rebuilt);
     match HardState::cluster(&dir, &keyring) {
         Ok(Some(cluster)) => rebuilt.root.set_origin(origin(cluster, &restored).into()),
         Ok(None) | Err(_) => tracing::warn!(
@@ -106,13 +107,29 @@ pub fn restore(
     Ok(restored)
 }
 
+/// Logs what a successful restore has noticed in its source.
+pub(crate) fn warn_of_findings(rebuilt: &RestoredState) {
+    if let Some(damage) = &rebuilt.unneeded_damage {
+        tracing::warn!(error = %damage, "WAL is damaged outside the restored entries; the restored data is intact");
+    }
+    if rebuilt.has_diverged {
+        tracing::warn!(
+            "the restored data differs from what a quorum had: restore from another node if you can"
+        );
+    }
+}
+
 pub(crate) fn open(
     data_dir: &Path,
     kek: Option<Kek>,
     lock_mode: LockMode,
 ) -> Result<(DataDir, Keyring), StorageError> {
     let dir = DataDir::read_only(data_dir, lock_mode)?;
-    if !dir.keyring().exists() {
+    let files = Files::read(data_dir)?;
+    if let Some(what) = files.interrupted_move() {
+        tracing::warn!("{what}, so they may be incomplete: start the server, which finishes that");
+    }
+    if !files.has_data() {
         return Err(StorageError::new(
             Code::UnsupportedStorageFormat,
             "the keyring is missing, and all other files are encrypted with its keys",

@@ -14,6 +14,7 @@ use crate::raft::Raft;
 use crate::raft::applied_state::AppliedState;
 use crate::raft::cluster::replication::PeerReplicators;
 use crate::raft::log_store::LogStore;
+use crate::recover::Outcome;
 use crate::status::{BatchStatus, Recovery, SweepStatus};
 
 /// The components of a started node. They know none of the tasks that use them.
@@ -36,6 +37,8 @@ pub(crate) struct Parts {
     pub(crate) has_remembered_state: bool,
     /// Whether the start has found files that a [recovery](crate::recover) has replaced.
     pub(crate) has_replaced_files: bool,
+    /// What the start has done about a request of a [recovery](crate::recover).
+    pub(crate) outcome: Option<Outcome>,
     pub(crate) batches: Mutex<BatchStatus>,
     pub(crate) sweeps: Mutex<SweepStatus>,
 }

@@ -11,6 +11,9 @@ use vaylix_engine::wal;
 
 use crate::raft::applied_state::AppliedState;
 
+/// The reason of a quarantined node not to lead.
+pub(crate) const STATE_DIVERGED: &str = "state_diverged";
+
 /// Why a node is not ready, even if it is in touch with its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {

@@ -35,8 +35,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use vaylix_engine::layout::Contents;
 use vaylix_engine::scrub::{Scrubbed, Watch};
-use vaylix_engine::{DataDir, StorageError, set_aside, snapshot};
+use vaylix_engine::{DataDir, StorageError, snapshot};
 
 use crate::error::{RepairError, SnapshotError};
 use crate::host;
@@ -397,7 +398,9 @@ pub(crate) async fn watch_files_set_aside(node: Arc<Parts>) {
         sleep(SET_ASIDE_POLL_INTERVAL).await;
         let dir = node.dir.clone();
         // After an error, the next look decides.
-        if let Ok(Ok(false)) = host::blocking(move || set_aside::is_in_use(&dir)).await {
+        if let Ok(Ok(false)) =
+            host::blocking(move || Contents::read(dir.root()).map(|found| found.has_damaged())).await
+        {
             repairs.0.lock().has_files_set_aside = false;
         }
     }

@@ -167,6 +167,11 @@ impl Disk {
         Self { probe: Some(probe), ..Self::default() }
     }
 
+    /// A handle with the same probe, which shares no reserves and no open directories.
+    pub(crate) fn for_other_directory(&self) -> Self {
+        Self { probe: self.probe.clone(), ..Self::default() }
+    }
+
     /// A handle for operations that must not fail for lack of space as long as there are reserves.
     pub(crate) fn essential(&self) -> Self {
         Self { essential: true, ..self.clone() }

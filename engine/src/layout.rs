@@ -1,5 +1,8 @@
 //! The paths of a data directory.
 
+mod contents;
+mod mounts;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,10 +10,15 @@ use std::sync::Arc;
 
 use vaylix_proto::Code;
 
+pub use self::contents::{Contents, Files, KeptFolder};
 use crate::disk::{Disk, OnFailedSync, Operation, Probe, list_directory, read_small, temporary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::lock::{DirectoryLock, LockMode};
 
+const KEYRING_FILE: &str = "keyring.bin";
+const VOTE_FILE: &str = "vote.bin";
+const OLD_COPY_FILE: &str = "old-copy";
+const DAMAGED_DIR: &str = "damaged";
 const ADMINISTRATOR_FILE: &str = "administrator.bin";
 const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 
@@ -103,19 +111,24 @@ impl DataDir {
         Self::with_disk(root.into(), Disk::default())
     }
 
-    /// Locks a directory that has a keyring. Creates nothing in any other directory.
+    /// Locks a directory whose files are in place. Creates nothing in any other directory.
     ///
     /// # Errors
-    /// `ENG-011` when another process has locked it or it has no keyring, `ENG-002` for I/O.
+    /// `ENG-011` when another process has locked it, it has no keyring, or its files are partly moved; `ENG-002` for I/O.
     pub fn open_existing(root: impl Into<PathBuf>) -> Result<Self> {
         let root = root.into();
-        let keyring = root.join("keyring.bin");
-        if !keyring.exists() {
+        if root.is_file() || !Files::read(&root)?.has_data() {
             let message = "this is not a data directory: it contains no keyring";
-            return Err(StorageError::invalid(message, &keyring)
+            return Err(StorageError::invalid(message, &root.join(KEYRING_FILE))
                 .advise("specify the directory that the server uses as --data-dir"));
         }
-        Self::open_or_create(root)
+
+        let dir = Self::open_or_create(root)?;
+        match Files::read(dir.root())?.interrupted_move() {
+            Some(what) => Err(StorageError::invalid(what, dir.root())
+                .advise("start the server, which finishes that; then stop it, and repeat this command")),
+            None => Ok(dir),
+        }
     }
 
     /// As [`open_or_create`](Self::open_or_create), with a probe that is called for every change of a file; for tests
@@ -150,6 +163,11 @@ impl DataDir {
                 .advise("specify the directory that the server uses as --data-dir"));
         }
         Ok(dir)
+    }
+
+    /// Opens or creates a data directory inside this one. A probe of this directory sees its changes too.
+    pub(crate) fn open_inner(&self, root: PathBuf) -> Result<Self> {
+        Self::with_disk(root, self.disk().for_other_directory())
     }
 
     fn with_disk(root: PathBuf, disk: Disk) -> Result<Self> {
@@ -240,25 +258,25 @@ impl DataDir {
     /// The storage keys.
     #[must_use]
     pub fn keyring(&self) -> PathBuf {
-        self.0.root.join("keyring.bin")
+        self.0.root.join(KEYRING_FILE)
     }
 
     /// The vote.
     #[must_use]
     pub fn vote(&self) -> PathBuf {
-        self.0.root.join("vote.bin")
+        self.0.root.join(VOTE_FILE)
     }
 
     /// The file whose existence says that the directory is an old copy.
     #[must_use]
     pub fn old_copy_marker(&self) -> PathBuf {
-        self.0.root.join("old-copy")
+        self.0.root.join(OLD_COPY_FILE)
     }
 
     /// The directory of the files that were [set aside](crate::set_aside).
     #[must_use]
     pub fn damaged(&self) -> PathBuf {
-        self.0.root.join("damaged")
+        self.0.root.join(DAMAGED_DIR)
     }
 
     /// The last snapshot.

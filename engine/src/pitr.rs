@@ -2,7 +2,7 @@
 //!
 //! A restore begins with the newest snapshot at or before the target, or with the empty state if the log is complete,
 //! and applies the log up to the target. Later records are not restored, and may be damaged. The source is only read.
-//! An older snapshot that cannot be loaded is skipped, because an earlier one and the log give the same state.
+//! A snapshot that cannot be loaded is skipped, because an earlier one and the log give the same state.
 //!
 //! By time, every state since the first change can be restored if the log is complete; otherwise every state since the
 //! last change in the oldest snapshot that the log continues. Earlier states cannot be restored.
@@ -15,21 +15,24 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use vaylix_proto::Code;
+use vaylix_proto::{Code, Reply};
 
 use crate::content::Content;
 use crate::disk::{Disk, list_directory, read_small, resolve_path};
 use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
+use crate::op::{Batch, Op};
 use crate::progress::Progress;
 use crate::sequence::Sequence;
-use crate::snapshot;
-use crate::state::{ReachedRevision, State, StateView};
+use crate::snapshot::{self, Listing};
+use crate::state::{Outcome, ReachedRevision, State, StateView};
 use crate::wal::{ReadOnlyLog, RecordId};
+pub use readable::{Readable, readable, stored_end};
 pub(crate) use recovery_window::PitrSource;
 pub use recovery_window::RecoveryWindow;
 
+mod readable;
 mod recovery_window;
 
 /// Bytes of records that are read at once.
@@ -59,47 +62,80 @@ pub struct RestoredState {
     pub replayed: u64,
     /// The revisions to which later records have raised the state. The new node must [outrun](StateView::outrun) them.
     pub raised_later: Vec<ReachedRevision>,
+    /// Whether the last [comparison](Op::Check) in the applied records found that a quorum had another state.
+    pub has_diverged: bool,
+    /// Damage in the log that the restore did not need.
+    pub unneeded_damage: Option<StorageError>,
+}
+
+/// The snapshots that have not failed to load, and the log.
+struct Sources {
+    listing: Listing,
+    log: ReadOnlyLog,
+    /// Why a snapshot is not listed. If the log does not make up for it, this is the cause of the failure.
+    skipped: Option<StorageError>,
+}
+
+impl Sources {
+    fn open(dir: &DataDir, keyring: &Keyring) -> Result<Self> {
+        let (listing, damage) = snapshot::list_readable(dir, keyring)?;
+        let log = Self::open_log(dir, keyring, &listing)?;
+        Ok(Self { listing, log, skipped: damage.map(Self::note_skipped) })
+    }
+
+    fn open_log(dir: &DataDir, keyring: &Keyring, listing: &Listing) -> Result<ReadOnlyLog> {
+        ReadOnlyLog::open_readable(dir, keyring, listing.last.as_ref().and_then(|listed| listed.last))
+    }
+
+    /// Drops the snapshot in which `error` has occurred. Fails if the error is not in a snapshot.
+    fn skip(&mut self, dir: &DataDir, keyring: &Keyring, error: StorageError) -> Result<()> {
+        let Listing { older, last, .. } = &mut self.listing;
+        if let Some(position) = older.iter().position(|older| error.file() == Some(&older.path)) {
+            older.remove(position);
+        } else if last.as_ref().is_some_and(|last| error.file() == Some(&last.path)) {
+            *last = older.pop();
+            self.log = Self::open_log(dir, keyring, &self.listing)?;
+        } else {
+            return Err(self.skipped.take().unwrap_or(error));
+        }
+        self.skipped = Some(Self::note_skipped(error));
+        Ok(())
+    }
+
+    fn note_skipped(error: StorageError) -> StorageError {
+        tracing::warn!(cause = error.summary(), "skipping a snapshot file that cannot be loaded");
+        error.advise_unless_io("choose another target, or restore from another node, a backup or the archive")
+    }
 }
 
 /// Restores the state at `target`, in memory.
 ///
 /// # Errors
 /// `ENG-012` when the target is outside of the retained history; otherwise as for the start of a server, for damage in
-/// what is needed. Damage in the newest segment after the target is only logged.
+/// what is needed.
 pub fn rebuild(
     dir: &DataDir,
     keyring: &Keyring,
     content: &impl Content,
     target: RecoveryTarget,
 ) -> Result<RestoredState> {
-    let log = ReadOnlyLog::open_up_to_damage(dir, keyring)?;
-    let mut listing = snapshot::list_checked(dir, keyring)?;
-    let mut skipped = None;
+    let mut sources = Sources::open(dir, keyring)?;
     let (mut state, mut last) = loop {
-        let source = PitrSource { keyring, content, listing: &listing, log: &log };
-        let error = match load_base(&source, target) {
+        let source = PitrSource { keyring, content, listing: &sources.listing, log: &sources.log };
+        match load_base(&source, target) {
             Ok(base) => break base,
-            Err(error) => error,
-        };
-        let Some(position) = listing.older.iter().position(|older| error.file() == Some(&older.path)) else {
-            // Without an earlier base, the skipped snapshot is the cause.
-            return Err(skipped.unwrap_or(error));
-        };
-        tracing::warn!(cause = error.summary(), "skipping an older snapshot that cannot be loaded");
-        listing.older.remove(position);
-        skipped = Some(error.advise_unless_io(
-            "choose a later target, or restore from another node, a backup or the archive",
-        ));
+            Err(error) => sources.skip(dir, keyring, error)?,
+        }
     };
+    let Sources { listing, mut log, skipped } = sources;
     let source = PitrSource { keyring, content, listing: &listing, log: &log };
     let base = last.map(|last| last.index);
     let end = log.last_id().map(|last| last.index).max(base).unwrap_or(0);
     let up_to = match target {
         RecoveryTarget::Sequence(wanted) if wanted > end => {
             source.refuse_damage()?;
-            return Err(unavailable(format!(
-                "sequence {wanted} is outside retained WAL history, which ends with {end}"
-            )));
+            let message = format!("sequence {wanted} is outside retained WAL history, which ends with {end}");
+            return Err(skipped.unwrap_or_else(|| unavailable(message)));
         }
         RecoveryTarget::Sequence(wanted) => wanted,
         RecoveryTarget::TimestampMs(_) => end,
@@ -109,12 +145,13 @@ pub fn rebuild(
     let mut replayed = 0;
     // The time of the first change after the target.
     let mut later = None;
+    let mut has_diverged = false;
     'log: while next <= up_to {
         let records = log.read(next, up_to + 1, READ_BYTES_MAX)?;
         if records.first().is_none_or(|first| first.id.index != next) {
             source.refuse_damage()?;
             let message = format!("entry {next} is outside retained WAL history");
-            return Err(unavailable(message));
+            return Err(skipped.unwrap_or_else(|| unavailable(message)));
         }
         for record in &records {
             let at = Sequence::new(record.id.index).expect("records are numbered from 1");
@@ -125,7 +162,7 @@ pub fn rebuild(
                     later = Some(record.time_ms);
                     break 'log;
                 }
-                Some(batch) => drop(state.apply(at, &batch)),
+                Some(batch) => has_diverged = apply(&mut state, at, &batch).unwrap_or(has_diverged),
                 None => state.skip(at),
             }
             last = Some(record.id);
@@ -144,25 +181,45 @@ pub fn rebuild(
             }
             Some(_) => {}
             // Damaged changes may be earlier than the target.
-            None => source.refuse_damage()?,
+            None => {
+                source.refuse_damage()?;
+                // The skipped snapshot may have had changes that the log lacks.
+                if let Some(skipped) = skipped
+                    && readable::end_of(dir, keyring, &log)?.is_some_and(|stored| stored.index > end)
+                {
+                    return Err(skipped);
+                }
+            }
         }
-    }
-    if let Some(damage) = &log.damage {
-        tracing::warn!(
-            error = %damage, last = end,
-            "WAL is damaged after the restore point; the restored data is intact"
-        );
     }
     match (last, target) {
         (Some(last), _) => {
             let raised_later = raised_after(&log, content, last.index);
-            Ok(RestoredState { root: state.root(), last, base, replayed, raised_later })
+            let unneeded_damage = log.damage.take();
+            Ok(RestoredState {
+                root: state.root(),
+                last,
+                base,
+                replayed,
+                raised_later,
+                has_diverged,
+                unneeded_damage,
+            })
         }
         (None, RecoveryTarget::Sequence(wanted)) => {
             Err(unavailable(format!("sequence {wanted} is outside retained WAL history")))
         }
         (None, RecoveryTarget::TimestampMs(_)) => Err(unavailable("the log is empty".to_owned())),
     }
+}
+
+/// Applies the batch. If it compares the state with that of a quorum, returns whether they differ.
+fn apply(state: &mut State, at: Sequence, batch: &Batch<'_>) -> Option<bool> {
+    let outcomes = state.apply(at, batch);
+    batch.ops.iter().zip(&outcomes).rev().find_map(|applied| match applied {
+        (Op::Check { .. }, Outcome::Reply(Reply::Bool(is_equal))) => Some(!is_equal),
+        _ => None,
+    })
 }
 
 /// The state with which a restore to `target` begins, and its last record.

@@ -22,13 +22,13 @@ use rustix::io::Errno;
 
 use crate::disk::{exists, file_len, if_exists, list_directory, read_small};
 use crate::error::{Result, StorageError, failed_to};
-use crate::layout::DataDir;
+use crate::layout::{Contents, DataDir};
 use crate::pitr::copy_keyring;
 use crate::set_aside::{self, has_same_content, move_files, move_raft_files, same_name_in};
 
 // Every start acts on these files, so their names must differ from any that an operator would give to a copy.
 const REQUEST_FILE: &str = "recovery.request";
-const COMMIT_FILE: &str = "recovery.commit";
+pub(crate) const COMMIT_FILE: &str = "recovery.commit";
 const FINISHED_FILE: &str = "recovery.done";
 const STAGING_DIR: &str = "recovery.staging";
 const REPLACED_DIR: &str = "replaced";
@@ -76,13 +76,21 @@ pub fn store_request(dir: &DataDir, request: &[u8]) -> Result<()> {
     dir.disk().replace(&request_file(dir.root()), request)
 }
 
-/// Removes the request and the staged files, if there are any. The request must not be [committed](is_committed).
+/// Removes the request and the staged files, if there are any. The request must not be [committed](commit).
 ///
 /// # Errors
 /// `ENG-002` for I/O.
 pub fn abandon(dir: &DataDir) -> Result<()> {
     remove_tree(&dir.root().join(STAGING_DIR))?;
     remove_durably(dir, &request_file(dir.root()))
+}
+
+/// Why the files could not be replaced, or the node could not take the data of the new cluster afterwards.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn obstacle(dir: &DataDir) -> Result<Option<String>> {
+    set_aside::obstacle_with(dir, &dir.root().join(REPLACED_DIR))
 }
 
 /// The bytes that the disk lacks for [`stage`] and [`commit`], if the restored state is as large as the last snapshot.
@@ -115,7 +123,7 @@ pub fn stage(dir: &DataDir, source: &DataDir) -> Result<DataDir> {
     remove_tree(&path)?;
     set_aside::release_preallocated(dir)?;
 
-    let staged = DataDir::open_or_create(path)?;
+    let staged = dir.open_inner(path)?;
     copy_keyring(source, &staged)?;
     Ok(staged)
 }
@@ -123,8 +131,17 @@ pub fn stage(dir: &DataDir, source: &DataDir) -> Result<DataDir> {
 /// Decides that the files go to `replaced/NAME`, or to `replaced/NAME.2` and so on if that is taken.
 ///
 /// # Errors
-/// `ENG-002` for I/O, and if the restored node would have no space to accept writes.
+/// `ENG-002` for I/O, and if the restored node would have no space to accept writes. `ENG-011` if the files cannot be
+/// moved.
 pub fn commit(dir: &DataDir, name: &str, administrator: Administrator) -> Result<()> {
+    let replaced = dir.root().join(REPLACED_DIR);
+    if let Some(obstacle) = dir.obstacle_to_move(&replaced)? {
+        return Err(StorageError::invalid(
+            format!("the files cannot be moved, because {obstacle}"),
+            dir.root(),
+        ));
+    }
+
     set_aside::release_preallocated(dir)?;
     let snapshot = same_name_in(&dir.root().join(STAGING_DIR), &dir.snapshot());
     if exists(&snapshot)? {
@@ -139,13 +156,15 @@ pub fn commit(dir: &DataDir, name: &str, administrator: Administrator) -> Result
         }
     }
 
-    let replaced = dir.root().join(REPLACED_DIR);
     let mut unused = name.to_owned();
     let mut number = 1;
     while tree_bytes(&replaced.join(&unused))? > 0 {
         number += 1;
         unused = format!("{name}.{number}");
     }
+    // An empty file with the name of the keyring would look like a finished move.
+    remove_tree(&replaced.join(&unused))?;
+
     // Directories take space, and after the commit there is no way back.
     for directory in [dir.wal(), dir.older_snapshots()] {
         dir.disk().create_directory(&same_name_in(&replaced.join(&unused), &directory))?;
@@ -153,14 +172,6 @@ pub fn commit(dir: &DataDir, name: &str, administrator: Administrator) -> Result
 
     let second_line = if administrator == Administrator::Forgotten { FORGETS_ADMINISTRATOR } else { "" };
     dir.disk().replace(&dir.root().join(COMMIT_FILE), format!("{unused}\n{second_line}\n").as_bytes())
-}
-
-/// Whether the files are being replaced, so that nothing may read them before [`finish`].
-///
-/// # Errors
-/// `ENG-002` for I/O.
-pub fn is_committed(root: &Path) -> Result<bool> {
-    exists(&root.join(COMMIT_FILE))
 }
 
 /// Replaces the files, if that is committed. Durable on return.
@@ -218,16 +229,12 @@ pub fn forget_finished(dir: &DataDir) -> Result<()> {
     remove_durably(dir, &dir.root().join(FINISHED_FILE))
 }
 
-/// The folders of replaced files, as `replaced/NAME`, in order.
-///
-/// # Errors
-/// `ENG-002` for I/O.
-pub fn folders(root: &Path) -> Result<Vec<String>> {
+/// The folders in `replaced/`, as `replaced/NAME`, in order. They may be empty.
+pub(crate) fn folder_paths(root: &Path) -> Result<Vec<String>> {
     let mut folders = Vec::new();
     for path in list_directory(&root.join(REPLACED_DIR))? {
         if let Some(name) = path.file_name().and_then(|name| name.to_str())
             && path.is_dir()
-            && tree_bytes(&path)? > 0
         {
             folders.push(format!("{REPLACED_DIR}/{name}"));
         }
@@ -236,22 +243,19 @@ pub fn folders(root: &Path) -> Result<Vec<String>> {
     Ok(folders)
 }
 
-/// Deletes one of the [`folders`].
+/// Deletes one of the [kept](Contents::kept) folders in `replaced/`.
 ///
 /// # Errors
 /// `ENG-011` for any other path, `ENG-002` for I/O.
 pub fn remove_folder(root: &Path, folder: &str) -> Result<()> {
-    if !folders(root)?.iter().any(|known| known == folder) {
+    if !Contents::read(root)?.kept.iter().any(|kept| kept.path == folder && !kept.is_damaged()) {
         return Err(StorageError::invalid("this is not a folder of replaced files", &root.join(folder)));
     }
     remove_tree(&root.join(folder))
 }
 
 /// The size of all files below a directory; 0 if it does not exist.
-///
-/// # Errors
-/// `ENG-002` for I/O.
-pub fn tree_bytes(directory: &Path) -> Result<u64> {
+pub(crate) fn tree_bytes(directory: &Path) -> Result<u64> {
     let mut bytes = 0;
     for path in list_directory(directory)? {
         let found = if_exists(path.symlink_metadata()).map_err(failed_to("stat the file", &path))?;
@@ -279,6 +283,7 @@ mod tests {
 
     use super::*;
     use crate::crash_simulator::CrashSimulator;
+    use crate::layout::Files;
     use crate::testing::scratch;
 
     const STAGED: [&str; 5] = ["vote.bin", "keyring.bin", "snapshot.bin", "manifest.bin", "wal/origin.bin"];
@@ -312,7 +317,7 @@ mod tests {
             let mut outcomes = BTreeSet::new();
             for (what, root) in crashed.chain([("the end", simulator.lose_power())]) {
                 let dir = DataDir::open_or_create(root.path()).unwrap();
-                let was_committed = is_committed(dir.root()).unwrap();
+                let was_committed = Files::read(dir.root()).unwrap() == Files::BeingReplaced;
                 finish(&dir).unwrap();
 
                 let read = |name: &str| fs::read_to_string(root.path().join(name)).ok();
@@ -331,6 +336,35 @@ mod tests {
             }
             assert_eq!(outcomes.len(), 3, "{outcomes:?}");
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn nothing_is_committed_if_the_files_could_not_be_moved() {
+        for name in ["wal", "snapshots", REPLACED_DIR] {
+            let root = scratch();
+            let dir = DataDir::open_or_create(root.path()).unwrap();
+            assert_eq!(obstacle(&dir).unwrap(), None);
+            std::os::unix::fs::symlink("/proc", root.path().join(name)).unwrap();
+
+            let expected = format!("{name} is on another file system");
+            assert!(obstacle(&dir).unwrap().unwrap().contains(&expected));
+            assert!(commit(&dir, "id", Administrator::Kept).unwrap_err().message().contains(&expected));
+            assert_eq!(Files::read(root.path()).unwrap(), Files::None);
+        }
+    }
+
+    #[test]
+    fn a_folder_of_truncated_files_is_used_again() {
+        let root = scratch();
+        fill(root.path(), &["keyring.bin", "vote.bin"], "old");
+        fill(root.path(), &["replaced/id/keyring.bin", "replaced/id/vote.bin"], "");
+        let dir = DataDir::open_or_create(root.path()).unwrap();
+
+        commit(&dir, "id", Administrator::Kept).unwrap();
+        finish(&dir).unwrap();
+        assert_eq!(Files::read(root.path()).unwrap(), Files::None);
+        assert_eq!(fs::read(root.path().join("replaced/id/vote.bin")).unwrap(), b"old");
     }
 
     #[test]

@@ -21,15 +21,14 @@
 
 use std::fs::File;
 use std::io::{BufReader, Read as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::committed;
 use crate::disk::{Disk, exists, file_len, if_exists, list_directory, read_small};
 use crate::error::{Result, StorageError, failed_to};
-use crate::layout::DataDir;
+use crate::layout::{Contents, DataDir};
 
-const MARKER_FILE: &str = "rejoining";
+pub(crate) const MARKER_FILE: &str = "rejoining";
 const CAUSE_FILE: &str = "cause.txt";
 /// Far more than a message with two paths.
 const CAUSE_BYTES_MAX: u64 = 64 << 10;
@@ -39,21 +38,25 @@ const CAUSE_BYTES_MAX: u64 = 64 << 10;
 /// # Errors
 /// `ENG-002` for I/O.
 pub fn obstacle(dir: &DataDir) -> Result<Option<String>> {
-    let stat = |path: &Path| if_exists(path.metadata()).map_err(failed_to("stat the file", path));
-    let device = stat(dir.root())?.map(|root| root.dev());
-    for directory in [dir.wal(), dir.older_snapshots(), dir.damaged()] {
-        if stat(&directory)?.is_some_and(|found| Some(found.dev()) != device) {
-            return Ok(Some(format!("{} is on another file system", directory.display())));
-        }
+    obstacle_with(dir, &dir.damaged())
+}
+
+/// As [`obstacle`], for a move into the directory `target`.
+pub(crate) fn obstacle_with(dir: &DataDir, target: &Path) -> Result<Option<String>> {
+    if let Some(obstacle) = dir.obstacle_to_move(target)? {
+        return Ok(Some(obstacle));
     }
-    let needed = stat(&dir.snapshot())?.map_or(0, |snapshot| snapshot.len());
+
+    let snapshot =
+        if_exists(dir.snapshot().metadata()).map_err(failed_to("stat the file", &dir.snapshot()))?;
+    let needed = snapshot.map_or(0, |snapshot| snapshot.len());
     let space = dir.space().map_err(failed_to("stat the file system", dir.root()))?;
     // Some network file systems report no size.
     let is_short = space.total_bytes != 0 && space.free_bytes < needed;
     Ok(is_short.then(|| format!("the disk has no room for another snapshot of {needed} bytes")))
 }
 
-/// Sets the files aside. Durable on return. The caller must have checked that `damaged/` is not [in use](is_in_use).
+/// Sets the files aside. Durable on return. The caller must have checked that `damaged/` [holds no files](Contents::has_damaged).
 ///
 /// # Errors
 /// `ENG-002` for I/O. Either all files are in place then, or the next start resumes.
@@ -62,19 +65,16 @@ pub fn begin(dir: &DataDir, cause: &str) -> Result<()> {
     move_all(dir)
 }
 
-/// Whether the files are partly set aside.
-///
-/// # Errors
-/// `ENG-002` for I/O.
-pub fn is_interrupted(dir: &DataDir) -> Result<bool> {
-    exists(&marker(dir))
-}
-
-/// Finishes an [interrupted](is_interrupted) move, or abandons it if the directory has a vote. Durable on return.
+/// Finishes an interrupted move, if there is one, or abandons it if the directory has a vote. Durable on return.
 ///
 /// # Errors
 /// `ENG-002` for I/O; the next start resumes again. `ENG-011` if a file in `damaged/` would be replaced.
 pub fn resume(dir: &DataDir) -> Result<()> {
+    if !exists(&marker(dir))? {
+        return Ok(());
+    }
+    tracing::warn!("an earlier start was interrupted while it set damaged files aside");
+
     if !exists(&dir.vote())? {
         return move_all(dir);
     }
@@ -84,7 +84,7 @@ pub fn resume(dir: &DataDir) -> Result<()> {
         disk.remove(&moved_vote)?;
         disk.sync_directory(&dir.damaged())?;
     }
-    if is_in_use(dir)? {
+    if Contents::read(dir.root())?.has_damaged() {
         return finish(dir);
     }
     disk.remove(&marker(dir))?;
@@ -133,15 +133,7 @@ fn finish(dir: &DataDir) -> Result<()> {
     disk.sync_directory(dir.root())
 }
 
-/// Whether `damaged/` holds anything.
-///
-/// # Errors
-/// `ENG-002` for I/O.
-pub fn is_in_use(dir: &DataDir) -> Result<bool> {
-    Ok(!list_directory(&dir.damaged())?.is_empty())
-}
-
-/// Why the files in `damaged/` were set aside; `None` if there are none.
+/// Why the files in `damaged/` were set aside; `None` if that note is missing.
 ///
 /// # Errors
 /// `ENG-002` for I/O.
@@ -171,7 +163,8 @@ pub(crate) fn move_files(disk: &Disk, source: &Path, files: &[PathBuf], target: 
 }
 
 fn move_file(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
-    if !exists(to)? {
+    // A folder whose files are all empty counts as unused.
+    if !exists(to)? || file_len(to)? == 0 {
         return disk.rename(from, to);
     }
     // A crash can leave a file under both names.
@@ -239,14 +232,15 @@ mod tests {
             let has = |name: &str| fs::read(root.path().join(name)).ok();
             let is_whole = || MOVED.iter().all(|name| has(name).is_some());
             assert!(is_whole() || !dir.vote().exists(), "{what}: the id outlasts other files");
-            let was_interrupted = is_interrupted(&dir).unwrap();
-            if was_interrupted {
-                resume(&dir).unwrap();
-            }
-            assert!(!is_interrupted(&dir).unwrap(), "{what}");
+            let was_interrupted = marker(&dir).exists();
+            resume(&dir).unwrap();
+            assert!(!marker(&dir).exists(), "{what}");
             outcomes.insert((was_interrupted, is_whole()));
             if is_whole() {
-                assert!(!is_in_use(&dir).unwrap(), "{what}: the node could not ask again");
+                assert!(
+                    !Contents::read(dir.root()).unwrap().has_damaged(),
+                    "{what}: the node could not ask again"
+                );
                 continue;
             }
             for name in MOVED {
@@ -276,7 +270,7 @@ mod tests {
         assert!(resume(&dir).unwrap_err().message().contains("would replace"));
         fs::write(dir.vote(), "vote.new").unwrap();
         resume(&dir).unwrap();
-        assert!(dir.vote().exists() && dir.keyring().exists() && !is_interrupted(&dir).unwrap());
+        assert!(dir.vote().exists() && dir.keyring().exists() && !marker(&dir).exists());
         for name in MOVED {
             assert_eq!(fs::read(dir.damaged().join(name)).unwrap(), name.as_bytes());
         }

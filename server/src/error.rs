@@ -55,6 +55,14 @@ pub(crate) enum ServerError {
     /// A recovery needs a new start, for which the server cannot read this file again.
     #[error("start the server again to continue the recovery: it cannot read {} a second time", .0.display())]
     NotRestarted(PathBuf),
+    /// The program cannot execute itself again.
+    #[error("cannot execute {}: {source}", path.display())]
+    Execute {
+        /// The file of the program.
+        path: PathBuf,
+        /// The operating system's reason.
+        source: io::Error,
+    },
     /// A health check found the server not alive or not ready.
     #[error("{0}")]
     Healthcheck(String),
@@ -114,9 +122,11 @@ impl ServerError {
             Self::Archive(error) => error.code(),
             Self::Healthcheck(_) => Code::HealthcheckFailed,
             Self::Probe(error) => error.code(),
-            Self::Output(_) | Self::Provision { .. } | Self::Runtime(_) | Self::Randomness(_) => {
-                Code::ServerFilesystemIoFailure
-            }
+            Self::Output(_)
+            | Self::Execute { .. }
+            | Self::Provision { .. }
+            | Self::Runtime(_)
+            | Self::Randomness(_) => Code::ServerFilesystemIoFailure,
         }
     }
 }

@@ -122,7 +122,7 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let control = start_runtime("control-plane", 1, 0)?;
     let handlers = start_runtime("handlers", HANDLER_THREADS, 0)?;
     let runtimes = steps::ControlRuntimes { connections: control.handle(), handlers: handlers.handle() };
-    let ended = runtime.block_on(steps::serve(config, runtimes, telemetry.as_ref()));
+    let ended = runtime.block_on(steps::serve(config, &program, runtimes, telemetry.as_ref()));
     if let Some(telemetry) = telemetry {
         telemetry.stop();
     }

@@ -78,6 +78,12 @@ pub(crate) async fn spend_apply_time() {
 /// An idle log takes a step at this interval, in which it looks for space on a full disk.
 const IDLE_STEP_INTERVAL: Duration = Duration::from_millis(500);
 
+/// On a simulated machine, configures a log that gets no appends to run without a thread.
+pub(crate) fn without_thread(mut config: wal::Config) -> wal::Config {
+    drop(LogDriver::attach(&mut config));
+    config
+}
+
 /// Takes the place of the log's thread.
 pub(crate) struct LogDriver {
     machine: Arc<dyn Machine>,

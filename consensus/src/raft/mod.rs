@@ -36,7 +36,7 @@ mod types;
 pub(crate) use raft_status::{
     current_status, is_leader, propose, purge, report_snapshot, wait_until_stopped,
 };
-pub(crate) use types::{Applied, EntryBody, Image, Member, OpResult, TypeConfig};
+pub(crate) use types::{Applied, Awaited, EntryBody, Image, Member, OpResult, TypeConfig};
 
 /// A running openraft node with our types.
 pub(crate) type Raft = openraft::Raft<TypeConfig>;

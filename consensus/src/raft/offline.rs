@@ -9,13 +9,12 @@ use vaylix_engine::error::{StorageError, unless_damaged};
 use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::op::Batch;
-use vaylix_engine::pitr::RestoredState;
+use vaylix_engine::pitr::{self, Readable, RestoredState};
 use vaylix_engine::snapshot::Head;
 use vaylix_engine::wal::{self, ReadOnlyLog, Record, Wal};
 use vaylix_proto::Code;
 
 use super::Member;
-use super::cluster::MemberEntry;
 use super::codec;
 use super::hard_state::HardState;
 use super::snapshot_file::{self, PreviousSnapshot};
@@ -23,7 +22,6 @@ use crate::error::StartError;
 use crate::host;
 use crate::identity::Identity;
 use crate::limits::LOG_READ_BYTES_MAX;
-use crate::recover::Listed;
 
 /// Decodes the Raft parts of log records, snapshot headers and the vote for the engine.
 pub struct RaftContent;
@@ -50,26 +48,43 @@ impl Content for RaftContent {
 }
 
 /// The newest membership in the readable part of the files.
-pub(crate) fn stored_members(dir: &DataDir, keyring: &Keyring) -> Result<Vec<Listed>, StorageError> {
+pub(crate) fn stored_members(
+    dir: &DataDir,
+    keyring: &Keyring,
+) -> Result<Membership<u64, Member>, StorageError> {
     let snapshot = unless_damaged(snapshot_file::load_meta(dir, keyring))?.flatten().unwrap_or_default();
-    let mut membership = snapshot.last_membership.membership().clone();
     let mut next = codec::record_index(snapshot.last_log_id) + 1;
+    let mut in_log = None;
 
     let log = ReadOnlyLog::open_up_to_damage(dir, keyring)?;
     while let Some(records) = unless_damaged(log.read(next, u64::MAX, LOG_READ_BYTES_MAX))?
         && let Some(last) = records.last()
     {
         next = last.id.index + 1;
-        for record in &records {
-            // A restore reports an entry that cannot be decoded.
-            if let Ok(entry) = codec::to_entry(record.clone())
-                && let EntryPayload::Membership(newer) = entry.payload
-            {
-                membership = newer;
-            }
-        }
+        in_log = records.iter().rev().find_map(membership_in).or(in_log);
     }
-    Ok(MemberEntry::list(&membership).into_iter().map(Listed::from).collect())
+    Ok(in_log.unwrap_or_else(|| snapshot.last_membership.membership().clone()))
+}
+
+/// Reads all that a restore of the newest state needs. Also returns the newest membership in that.
+pub(crate) fn read_through(
+    dir: &DataDir,
+    keyring: &Keyring,
+) -> Result<(Readable, Membership<u64, Member>), StorageError> {
+    let mut in_log = None;
+    let mut visit = |record: &Record| in_log = membership_in(record).or(in_log.take());
+    let found = pitr::readable(dir, keyring, &RaftContent, &mut visit)?;
+
+    let in_snapshot = found.head.as_ref().map(snapshot_file::membership).transpose()?;
+    Ok((found, in_log.or(in_snapshot).unwrap_or_default()))
+}
+
+/// `None` also for an entry that cannot be decoded, which a restore reports.
+fn membership_in(record: &Record) -> Option<Membership<u64, Member>> {
+    match codec::to_entry(record.clone()).ok()?.payload {
+        EntryPayload::Membership(membership) => Some(membership),
+        EntryPayload::Blank | EntryPayload::Normal(_) => None,
+    }
 }
 
 /// Fills a directory that holds nothing but a keyring: a new node that has applied everything up to the rebuilt state
@@ -86,6 +101,8 @@ pub(crate) fn write_restored(
     let last = codec::log_id(&rebuilt.last);
 
     let config = wal::Config { prezero: false, initial_size_bytes: 0, ..wal::Config::default() };
+    #[cfg(feature = "simulation")]
+    let config = host::simulated::without_thread(config);
     let (wal, _) = Wal::open(dir, config, keyring.clone())?;
     wal.purge_to(rebuilt.last)?;
     wal.close()?;

@@ -87,6 +87,11 @@ pub(crate) fn check(head: &Head) -> Result<(), StorageError> {
     position(head).map(|_| ())
 }
 
+/// The membership in the header of a snapshot.
+pub(crate) fn membership(head: &Head) -> Result<openraft::Membership<u64, super::Member>, StorageError> {
+    Ok(position(head)?.membership.membership().clone())
+}
+
 fn position(head: &Head) -> Result<SnapshotPosition, StorageError> {
     rmp_serde::from_slice(&head.meta).map_err(|error| {
         StorageError::new(

@@ -1,4 +1,5 @@
-//! Starts a node on a data directory: recovers everything on disk, then runs openraft on top.
+//! Starts a node on a data directory: continues a [recovery](recover), finishes setting damaged files aside, reads
+//! everything on disk, and then runs openraft on top.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,11 +10,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use vaylix_engine::error::StorageError;
 use vaylix_engine::keyring::Keyring;
-use vaylix_engine::layout::DataDir;
+use vaylix_engine::layout::{Contents, DataDir};
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
 use vaylix_engine::wal::{self, VerifiedLog, Wal};
-use vaylix_engine::{replacement, set_aside, snapshot, vote};
+use vaylix_engine::{set_aside, snapshot, vote};
 use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
@@ -36,6 +37,7 @@ use crate::queue::Queue;
 use crate::raft::cluster::reads::learn_time;
 use crate::raft::cluster::recovery::set_files_aside;
 use crate::raft::cluster::replication::{PeerReplicators, check_marker};
+use crate::recover;
 use crate::status::Recovery;
 use crate::transport::PeerTransport;
 
@@ -61,11 +63,13 @@ pub(crate) async fn start(
     queue: Queue,
 ) -> Result<Parts, StartError> {
     let started_at = Instant::now();
-    #[cfg_attr(not(feature = "simulation"), expect(unused_mut, reason = "a simulation changes it"))]
     let mut settings = config.clone();
     #[cfg(feature = "simulation")]
     let log_driver = host::simulated::LogDriver::attach(&mut settings.wal);
-    let opened = open_or_rejoin(settings, &transport).await?;
+    let dir = lock(&mut settings).await?;
+    // Not part of the attempt below: a node that a recovery has stopped must not rejoin its replaced cluster.
+    let outcome = recover::resume(&dir, config, &transport).await?;
+    let opened = open_or_rejoin(settings, dir, &transport).await?;
     let Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, mut recovery, .. } = opened;
     #[cfg(feature = "simulation")]
     if let Some(driver) = log_driver {
@@ -109,26 +113,29 @@ pub(crate) async fn start(
         newer_access: opened.newer_access,
         has_remembered_state: opened.has_remembered_state,
         has_replaced_files: opened.has_replaced_files,
+        outcome,
         peers,
         batches: Mutex::default(),
         sweeps: Mutex::default(),
     })
 }
 
+/// The lock is held throughout the start, so that no other process uses the files between its steps.
+async fn lock(config: &mut Config) -> Result<DataDir, StartError> {
+    config.progress.begin("opening the data directory");
+    if let Some(dir) = config.held.take() {
+        return Ok(dir);
+    }
+    let path = config.data_dir.clone();
+    Ok(host::blocking(move || DataDir::open_or_create(path)).await.map_err(consensus)??)
+}
+
 /// Recovers the directory. If its files are of no use and a leader agrees, begins again without them.
 async fn open_or_rejoin(
-    mut config: Config,
+    config: Config,
+    dir: DataDir,
     transport: &Arc<dyn PeerTransport>,
 ) -> Result<Opened, StartError> {
-    config.progress.begin("opening the data directory");
-    // The lock is held throughout, so that no other process uses the files between the two attempts.
-    let dir = match config.held.take() {
-        Some(dir) => dir,
-        None => {
-            let path = config.data_dir.clone();
-            host::blocking(move || DataDir::open_or_create(path)).await.map_err(consensus)??
-        }
-    };
     let attempt = || {
         let config = config.clone();
         let dir = dir.clone();
@@ -210,12 +217,8 @@ fn member_config(timing: Timing) -> openraft::Config {
 
 fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
     let tracker = config.progress.clone();
-    if set_aside::is_interrupted(&dir)? {
-        tracing::warn!("an earlier start was interrupted while it set damaged files aside");
-        set_aside::resume(&dir)?;
-    }
-    let set_aside_for = set_aside::cause(&dir)?;
-    let has_replaced_files = !replacement::folders(dir.root())?.is_empty();
+    set_aside::resume(&dir)?;
+    let contents = Contents::read(dir.root())?;
     let keyring = Arc::new(Keyring::open_or_create_with(&dir, config.kek, host::wall_ms())?);
     match keyring.kek_id() {
         Some(kek) => tracing::info!(%kek, keys = keyring.count(), "the keyring is wrapped"),
@@ -234,7 +237,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         None if config.cluster.is_some() => {
             HardState { identity: Identity::generate_unattached()?, vote: None }
         }
-        None if set_aside_for.is_some() || has_replaced_files => return Err(StartError::ClusterMember),
+        None if !contents.kept.is_empty() => return Err(StartError::ClusterMember),
         None => HardState { identity: Identity::generate()?, vote: None },
     };
     if config.cluster.is_none() && hard_state.identity.cluster == ClusterId::NONE {
@@ -275,7 +278,8 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         hard_state.store(&dir, &keyring)?;
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
     }
-    if let Some(cause) = set_aside_for {
+    if contents.has_damaged() {
+        let cause = set_aside::cause(&dir)?.unwrap_or_else(|| "the cause was not recorded".to_owned());
         let is_empty = found.last.is_none() && snapshot_index == 0;
         applied_state.repairs.note_files_set_aside(&dir, cause, is_empty);
     }
@@ -308,7 +312,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
         recovery,
         newer_access,
         has_remembered_state,
-        has_replaced_files,
+        has_replaced_files: contents.has_replaced(),
     })
 }
 

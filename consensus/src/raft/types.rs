@@ -26,11 +26,28 @@ pub(crate) struct Member {
     /// neither write nor read this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) founding_level: Option<u8>,
+    /// In a recovered cluster, the same on all members. Releases up to 0.17 neither write nor read this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) awaited: Option<Awaited>,
+}
+
+/// The members of the cluster that a recovery has replaced, without those that the operator has removed since.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Awaited {
+    pub(crate) names: Vec<String>,
+    /// Whether empty nodes with these names join by themselves. False if an earlier release may have removed some.
+    pub(crate) may_join: bool,
+}
+
+impl Awaited {
+    pub(crate) fn of<'a>(mut members: impl Iterator<Item = &'a Member>) -> Option<&'a Self> {
+        members.find_map(|member| member.awaited.as_ref())
+    }
 }
 
 impl Member {
     pub(crate) fn new(name: &str, address: &str) -> Self {
-        Self { addr: address.to_owned(), name: name.to_owned(), founding_level: None }
+        Self { addr: address.to_owned(), name: name.to_owned(), ..Self::default() }
     }
 
     /// Whether the two have the same name and address.

@@ -2,37 +2,41 @@
 
 use std::path::Path;
 
+use openraft::Membership;
 use vaylix_engine::error::unless_damaged;
+use vaylix_engine::layout::{Contents, KeptFolder};
 use vaylix_engine::lock::LockMode;
 use vaylix_engine::pitr::{self, RecoveryTarget};
 use vaylix_engine::wal::{ReadOnlyLog, RecordId};
-use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, set_aside, snapshot, verify, vote};
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, snapshot, verify, vote};
 use vaylix_proto::Code;
 
 use super::marker::{Action, Marker};
-use super::{Extent, KeptFolder, Position, Report, Request};
+use super::{Extent, Listed, Position, Report, Request};
 use crate::identity::ClusterId;
 use crate::offline;
+use crate::raft::Member;
+use crate::raft::cluster::MemberEntry;
 use crate::raft::hard_state::HardState;
-use crate::raft::offline::{RaftContent, stored_members};
+use crate::raft::offline::{RaftContent, read_through, stored_members};
 use crate::raft::start::require_no_gap;
-
-const DAMAGED_FOLDER: &str = "damaged";
 
 /// How often a running node reads its files. An append or a purge at the same time can look like damage.
 const READ_ATTEMPTS_MAX: usize = 3;
 
 /// A data directory without a server. None can start on it while this exists.
 pub struct StoppedNode {
-    _lock: DataDir,
+    dir: DataDir,
+    keyring: Keyring,
+    kek: Option<Kek>,
     report: Report,
 }
 
 impl StoppedNode {
-    /// Reads the files. Needs the memory of the state.
+    /// Reads the files, and restores the newest state that they still hold. Needs the memory of that state.
     ///
     /// # Errors
-    /// As [`offline::inspect`].
+    /// As [`offline::inspect`], except for damage in the vote, a snapshot or the log.
     pub fn open(
         root: &Path,
         kek: Option<Kek>,
@@ -40,30 +44,50 @@ impl StoppedNode {
         folder: Option<&str>,
     ) -> Result<Self, StorageError> {
         let (dir, keyring) = offline::open(root, kek.clone(), LockMode::Exclusive)?;
-        let identity = HardState::identity(&dir, &keyring)?;
-        let last = verify::inspect(&dir, &keyring, &RaftContent)?.last;
+        let identity = unless_damaged(HardState::identity(&dir, &keyring))?.flatten();
+        let (found, membership) = read_through(&dir, &keyring)?;
         let mut report = Report {
             name: name.to_owned(),
             node: identity.map_or(0, |identity| identity.node.get()),
             cluster: identity.and_then(|identity| identity.cluster.known()),
-            members: stored_members(&dir, &keyring)?,
-            log_end: last.map(Position::from),
+            members: listed(&membership),
+            log_end: pitr::stored_end(&dir, &keyring)?.map(Position::from),
             is_local: true,
             ..Report::default()
         };
-        inspect(&mut report, &dir, &keyring, kek, folder)?;
+        inspect_directory(&mut report, &dir)?;
 
-        if let Some((last, cluster)) = last.zip(report.cluster) {
-            // Damage in the newest state does not rule out an earlier one.
-            match pitr::rebuild(&dir, &keyring, &RaftContent, RecoveryTarget::Sequence(last.index)) {
+        let mut current = Restorable::from(found);
+        if let Some(extent) = &current.extent {
+            match pitr::rebuild(&dir, &keyring, &RaftContent, RecoveryTarget::Sequence(extent.last.index)) {
                 Ok(rebuilt) => {
+                    let request =
+                        report.cluster.and_then(|cluster| Request::of_state(&rebuilt.root, cluster));
+                    report.recovered_by = request.map(|request| request.without_removed(&membership));
                     report.revision = rebuilt.root.revision();
-                    report.recovered_by = Request::of_state(&rebuilt.root, cluster);
+                    report.has_diverged = rebuilt.has_diverged;
                 }
-                Err(error) => report.damage = Some(error.summary()),
+                Err(error) => current = Restorable::failed(error),
             }
         }
-        Ok(Self { _lock: dir, report })
+
+        let wanted = folder.map(|folder| read_folder(&dir, kek.clone(), folder, &report.kept));
+        wanted.unwrap_or(current).add_to(&mut report);
+        Ok(Self { dir, keyring, kek, report })
+    }
+
+    /// Restores the state of the request in memory, unless [`open`](Self::open) has. Changes no file.
+    ///
+    /// # Errors
+    /// The error with which the next start would give the request up.
+    pub fn try_restore(&self, request: &Request) -> Result<(), StorageError> {
+        if let Some(folder) = &request.folder {
+            let (dir, keyring) = open_folder(&self.dir, self.kek.clone(), folder)?;
+            pitr::rebuild(&dir, &keyring, &RaftContent, request.target())?;
+        } else if request.at_ms.is_some() {
+            pitr::rebuild(&self.dir, &self.keyring, &RaftContent, request.target())?;
+        }
+        Ok(())
     }
 
     /// What the node would report.
@@ -102,7 +126,7 @@ pub(crate) fn check_startable(dir: &DataDir, kek: Option<Kek>) -> Result<(), Sto
     require_no_gap(dir, log.purged(), covered)
 }
 
-/// Like [`inspect`], for files that are in use. The report must have its `log_end` already.
+/// Adds what the files of a running node tell. The report must have its `log_end` already.
 pub(crate) fn inspect_running(
     report: &mut Report,
     dir: &DataDir,
@@ -110,11 +134,14 @@ pub(crate) fn inspect_running(
     kek: Option<&Kek>,
     folder: Option<&str>,
 ) -> Result<(), StorageError> {
+    inspect_directory(report, dir)?;
+    if let Some(folder) = folder {
+        read_folder(dir, kek.cloned(), folder, &report.kept).add_to(report);
+        return Ok(());
+    }
+
     for _ in 0..READ_ATTEMPTS_MAX {
-        inspect(report, dir, keyring, kek.cloned(), folder)?;
-        if folder.is_some() {
-            break;
-        }
+        read_headers(dir, keyring).unwrap_or_else(Restorable::failed).add_to(report);
         if report.extent.as_ref().map(|extent| extent.last) >= report.log_end {
             report.damage = None;
             break;
@@ -124,53 +151,69 @@ pub(crate) fn inspect_running(
     Ok(())
 }
 
-fn inspect(
-    report: &mut Report,
-    dir: &DataDir,
-    keyring: &Keyring,
-    kek: Option<Kek>,
-    folder: Option<&str>,
-) -> Result<(), StorageError> {
-    report.obstacle = set_aside::obstacle(dir)?;
+fn inspect_directory(report: &mut Report, dir: &DataDir) -> Result<(), StorageError> {
+    report.obstacle = replacement::obstacle(dir)?;
     report.missing_space = replacement::missing_space(dir)?;
-    report.kept = kept_folders(dir.root())?;
-
-    let found = match folder {
-        None => read_extent(dir, keyring),
-        Some(folder) if report.kept.iter().any(|kept| kept.path == folder) => read_folder(dir, kek, folder),
-        Some(_) => Ok(Readable::default()),
-    };
-    let found = found.unwrap_or_else(|error| Readable { extent: None, damage: Some(error) });
-    report.extent = found.extent;
-    report.damage = found.damage.map(|damage| damage.summary());
+    report.kept = Contents::read(dir.root())?.kept;
     Ok(())
 }
 
+/// What one set of files can restore.
 #[derive(Default)]
-struct Readable {
+struct Restorable {
     extent: Option<Extent>,
     damage: Option<StorageError>,
 }
 
-fn read_extent(dir: &DataDir, keyring: &Keyring) -> Result<Readable, StorageError> {
-    let found = verify::inspect(dir, keyring, &RaftContent)?;
-    let extent = found.last.map(|last| Extent {
-        last: last.into(),
-        oldest_ms: found.window.oldest_ms,
-        newest_ms: found.window.newest_ms,
-        ..Extent::default()
-    });
-    Ok(Readable { extent, damage: found.damage })
+impl Restorable {
+    fn failed(error: StorageError) -> Self {
+        Self { extent: None, damage: Some(error) }
+    }
+
+    fn add_to(self, report: &mut Report) {
+        report.extent = self.extent;
+        report.damage = self.damage.map(|damage| damage.summary());
+    }
 }
 
-fn read_folder(dir: &DataDir, kek: Option<Kek>, folder: &str) -> Result<Readable, StorageError> {
-    let (dir, keyring) = open_folder(dir, kek, folder)?;
-    let mut found = read_extent(&dir, &keyring)?;
-    if let Some(extent) = &mut found.extent {
-        extent.cluster = readable_cluster(&dir, &keyring)?;
-        extent.members = stored_members(&dir, &keyring)?;
+impl From<pitr::Readable> for Restorable {
+    fn from(pitr::Readable { last, oldest_ms, newest_ms, damage, .. }: pitr::Readable) -> Self {
+        let extent = last.map(|last| Extent { last: last.into(), oldest_ms, newest_ms, ..Extent::default() });
+        Self { extent, damage }
     }
-    Ok(found)
+}
+
+/// Takes little time, but notices damage only in the headers and at the end of the log.
+fn read_headers(dir: &DataDir, keyring: &Keyring) -> Result<Restorable, StorageError> {
+    let verify::Inspection { last, window, damage, .. } = verify::inspect(dir, keyring, &RaftContent)?;
+    let pitr::RecoveryWindow { oldest_ms, newest_ms, .. } = window;
+    Ok(pitr::Readable { last, oldest_ms, newest_ms, damage, head: None }.into())
+}
+
+fn read_folder(dir: &DataDir, kek: Option<Kek>, path: &str, kept: &[KeptFolder]) -> Restorable {
+    let Some(folder) = kept.iter().find(|kept| kept.path == path) else { return Restorable::default() };
+
+    let read = || {
+        let (dir, keyring) = open_folder(dir, kek, path)?;
+        // The command waits for every node, so only files that are known to be damaged are read in full.
+        let by_headers =
+            if folder.is_damaged() { None } else { unless_damaged(read_headers(&dir, &keyring))? };
+        let (mut found, membership) = match by_headers {
+            Some(found) => (found, stored_members(&dir, &keyring)?),
+            None => read_through(&dir, &keyring).map(|(found, membership)| (found.into(), membership))?,
+        };
+
+        if let Some(extent) = &mut found.extent {
+            extent.cluster = readable_cluster(&dir, &keyring)?;
+            extent.members = listed(&membership);
+        }
+        Ok(found)
+    };
+    read().unwrap_or_else(Restorable::failed)
+}
+
+fn listed(membership: &Membership<u64, Member>) -> Vec<Listed> {
+    MemberEntry::list(membership).into_iter().map(Listed::from).collect()
 }
 
 /// The cluster of these files, unless their vote is missing or damaged.
@@ -178,38 +221,15 @@ pub(super) fn readable_cluster(dir: &DataDir, keyring: &Keyring) -> Result<Optio
     Ok(unless_damaged(HardState::cluster(dir, keyring))?.flatten().and_then(ClusterId::known))
 }
 
-/// Opens one of the [`kept_folders`], and no other path.
+/// Opens one of the [kept](Contents::kept) folders, and no other path.
 pub(super) fn open_folder(
     dir: &DataDir,
     kek: Option<Kek>,
     folder: &str,
 ) -> Result<(DataDir, Keyring), StorageError> {
     let path = dir.root().join(folder);
-    if !kept_folders(dir.root())?.iter().any(|kept| kept.path == folder) {
+    if !Contents::read(dir.root())?.keeps(folder) {
         return Err(StorageError::new(Code::InvalidStorageOperation, "there are no old files").in_file(&path));
     }
     offline::open(&path, kek, LockMode::Shared)
-}
-
-/// The folders of old files in a data directory.
-///
-/// # Errors
-/// `ENG-002` for I/O.
-pub fn kept_folders(root: &Path) -> Result<Vec<KeptFolder>, StorageError> {
-    let mut kept = Vec::new();
-    for path in replacement::folders(root)?.into_iter().chain([DAMAGED_FOLDER.to_owned()]) {
-        let bytes = replacement::tree_bytes(&root.join(&path))?;
-        if bytes > 0 {
-            kept.push(KeptFolder { path, bytes });
-        }
-    }
-    Ok(kept)
-}
-
-impl KeptFolder {
-    /// Whether the node has set these files aside because of damage, and not in a recovery.
-    #[must_use]
-    pub fn is_damaged(&self) -> bool {
-        self.path == DAMAGED_FOLDER
-    }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use vaylix_engine::layout::Files;
 use vaylix_engine::{DataDir, StorageError, replacement};
 use vaylix_proto::Code;
 
@@ -64,7 +65,7 @@ pub fn is_in_progress(root: &Path) -> Result<bool, StorageError> {
     let has_begun = Marker::load(root)?.is_some_and(|marker| {
         marker.attempts > 0 || matches!(marker.action, Action::Restore | Action::Reset)
     });
-    Ok(has_begun || replacement::is_committed(root)?)
+    Ok(has_begun || Files::read(root)? == Files::BeingReplaced)
 }
 
 /// Why a node with [`Action::Stop`] does not run.
@@ -76,4 +77,25 @@ pub(crate) fn reason_to_stop(request: &Request) -> String {
         request.new.short(),
         request.source.name
     )
+}
+
+/// Why a node with [`Action::StopLateSource`] does not run.
+pub(crate) fn late_source(root: &Path) -> StorageError {
+    let message = format!(
+        "a recovery was interrupted on this node, and the other nodes have gone on without it. If they have a \
+         quorum, move the data directory aside, and start the node with an empty one. To finish the recovery \
+         instead, and give up their later writes, stop the other nodes, delete {}, and start this node. Then \
+         start the others with empty data directories, and run `vaylix recover`",
+        replacement::request_file(root).display()
+    );
+    StorageError::new(Code::InvalidArguments, message)
+}
+
+/// Why the server of this directory refuses to start, if it is a source that has returned too late. Blocks.
+///
+/// # Errors
+/// When the request cannot be read.
+pub fn refusal_of_late_source(root: &Path) -> Result<Option<StorageError>, StorageError> {
+    let is_late = Marker::load(root)?.is_some_and(|marker| marker.action == Action::StopLateSource);
+    Ok(is_late.then(|| late_source(root)))
 }

@@ -1,10 +1,14 @@
 //! What the command and the nodes tell each other. MessagePack, structs as maps.
 
+use openraft::Membership;
 use serde::{Deserialize, Serialize};
+use vaylix_engine::layout::KeptFolder;
+use vaylix_engine::pitr::RecoveryTarget;
 use vaylix_engine::state::StateView;
 
 use crate::config::Seed;
 use crate::identity::ClusterId;
+use crate::raft::{Awaited, Member};
 
 /// The end of a log. Of two logs of one cluster, the greater one has all that the other has committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,11 +24,11 @@ pub struct Position {
 /// What the operator has confirmed. It is also stored, so a new field needs a default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The cluster that ends.
+    /// The cluster that ends; [`ClusterId::NONE`] if no readable vote names it.
     pub old: ClusterId,
     /// The cluster that begins. It also identifies the request.
     pub new: ClusterId,
-    /// `old`, and the clusters that it has replaced.
+    /// `old` if it is known, and the clusters that it has replaced.
     pub replaces: Vec<ClusterId>,
     /// The node whose data is restored, at the address that the old cluster has for it.
     pub source: Seed,
@@ -46,6 +50,9 @@ pub struct Request {
     pub time_ms: u64,
     /// The user and the host of the command, as it reports them.
     pub operator: String,
+    /// In the state of the new cluster, whether the restore has found that the source's data differed from a quorum's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_diverged: bool,
 }
 
 /// A running node whose files a request replaces.
@@ -77,6 +84,58 @@ impl Request {
     /// The [invited](Self::invited) nodes that are not among these members.
     pub fn absent_members<'a>(&'a self, members: &'a [Listed]) -> impl Iterator<Item = &'a Seed> {
         self.invited(members).iter().filter(|seed| members.iter().all(|member| member.seed.name != seed.name))
+    }
+
+    pub(crate) fn target(&self) -> RecoveryTarget {
+        self.at_ms.map_or(RecoveryTarget::Sequence(self.last_index), RecoveryTarget::TimestampMs)
+    }
+
+    pub(crate) fn has_participant(&self, name: &str) -> bool {
+        self.participants.iter().any(|participant| participant.seed.name == name)
+    }
+
+    /// The end of the newest log that the plan or a reservation has seen. A later entry means that the old cluster has
+    /// gone on.
+    pub(crate) fn known_log_end(&self) -> Option<Position> {
+        self.participants.iter().map(|one| one.log_end).fold(self.newest_log_end, Ord::max)
+    }
+
+    /// A request that makes the node `source` call `local`, and that no node accepts: the first participant has the
+    /// number of the probe as its id, and no log ends where that of the second should.
+    pub(crate) fn decoy(source: &Participant, local: &Seed, probe: u64) -> Self {
+        let log_end = Some(Position { term: u64::MAX, leader: u64::MAX, index: u64::MAX });
+        let called = Participant { seed: local.clone(), node: probe, log_end };
+        Self {
+            old: ClusterId::NONE,
+            new: ClusterId::NONE,
+            replaces: Vec::new(),
+            source: source.seed.clone(),
+            folder: None,
+            at_ms: None,
+            last_index: 0,
+            newest_log_end: None,
+            participants: vec![called, Participant { log_end, ..source.clone() }],
+            members: Vec::new(),
+            revision: 0,
+            time_ms: 0,
+            operator: "a check of the addresses".to_owned(),
+            has_diverged: false,
+        }
+    }
+
+    /// The number of the probe, if this is a [decoy](Self::decoy).
+    pub(crate) fn probe_of_decoy(&self) -> Option<u64> {
+        self.participants.first().filter(|_| self.new == ClusterId::NONE).map(|called| called.node)
+    }
+
+    /// Drops the former members that the operator has removed from the new cluster, which has this membership.
+    pub(crate) fn without_removed(mut self, membership: &Membership<u64, Member>) -> Self {
+        let members = || membership.nodes().map(|(_, member)| member);
+        if let Some(awaited) = Awaited::of(members()) {
+            let is_member = |seed: &Seed| members().any(|member| member.name == seed.name);
+            self.members.retain(|seed| awaited.names.contains(&seed.name) || is_member(seed));
+        }
+        self
     }
 
     /// The request that has created `cluster`, if a recovery has. `pitr restore` can copy that of another cluster.
@@ -145,6 +204,29 @@ pub struct Report {
     pub obstacle: Option<String>,
     /// An estimate of the bytes that its disk would lack as the source.
     pub missing_space: u64,
+    /// Whether its state is known to differ from that of a quorum. Release 0.17 does not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_diverged: bool,
+}
+
+impl Report {
+    pub(crate) fn is_reserved_for(&self, request: &Request) -> bool {
+        self.pending.as_ref().is_some_and(|pending| pending.new == request.new)
+    }
+}
+
+/// What a node finds at the address of the command's own server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Reach {
+    /// That server.
+    Confirmed,
+    /// Another server with the same name, so the command's server is a copy.
+    OtherServer,
+    /// No such server, for this reason.
+    Failed(String),
+    /// The node was not asked, or both run release 0.17 or earlier.
+    #[default]
+    Unknown,
 }
 
 /// A member of a cluster.
@@ -173,15 +255,6 @@ pub struct Extent {
     pub members: Vec<Listed>,
 }
 
-/// A folder of old files.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptFolder {
-    /// Its path in the data directory: `replaced/NAME` or `damaged`.
-    pub path: String,
-    /// The size of its files.
-    pub bytes: u64,
-}
-
 /// A request to a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -192,4 +265,11 @@ pub(crate) enum Call {
     Reserve(Request),
     /// Deletes this folder of old files.
     Clean(String),
+    /// Returns the report of the server at this address, with this probe. Release 0.17 refuses it as malformed.
+    Locate {
+        address: String,
+        probe: u64,
+    },
+    /// From the source, which has replaced its files, to a participant. Release 0.17 refuses it as malformed.
+    Supersede(Request),
 }

@@ -106,12 +106,13 @@ pub(crate) async fn remove_member(
     let mut caller = auth.identify().await?;
     let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
-    let Some(member) = overview.members.iter().find(|member| member.name == name) else {
+    let member = overview.members.iter().find(|member| member.name == name);
+    if member.is_none() && !cluster::is_former_member(caller.gateway(), &name).await {
         return Err(ApiError::missing("name", &format!("there is no member called {name}")));
-    };
-    let voters_after = overview.status.voters.saturating_sub(usize::from(member.voter));
-    let mut plan = plan(&overview, voters_after);
-    if overview.leader().is_some_and(|leader| leader.node == member.node) {
+    }
+    let is_voter = member.is_some_and(|member| member.voter);
+    let mut plan = plan(&overview, overview.status.voters.saturating_sub(usize::from(is_voter)));
+    if overview.leader().zip(member).is_some_and(|(leader, member)| leader.node == member.node) {
         plan.warnings.push("leader: leadership is transferred first (short write pause)".to_owned());
     }
     let command = Command::ClusterRemove { node: name.into() };

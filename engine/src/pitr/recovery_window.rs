@@ -126,11 +126,8 @@ impl<C: Content> PitrSource<'_, C> {
         }
     }
 
-    /// What can be restored.
-    ///
-    /// # Errors
-    /// For damage at the beginning of a snapshot, and in the parts of the log that are read.
-    pub(crate) fn window(&self) -> Result<RecoveryWindow> {
+    /// [`RecoveryWindow::oldest`] and [`RecoveryWindow::oldest_ms`].
+    pub(super) fn oldest(&self) -> (Option<u64>, Option<u64>) {
         let Listing { older, last, .. } = self.listing;
         // The log continues the oldest snapshot that covers all purged records, or the empty state.
         let base = match self.log.purged() {
@@ -153,6 +150,16 @@ impl<C: Content> PitrSource<'_, C> {
                 })
             }
         };
+        (first, oldest_ms)
+    }
+
+    /// What can be restored.
+    ///
+    /// # Errors
+    /// For damage at the beginning of a snapshot, and in the parts of the log that are read.
+    pub(crate) fn window(&self) -> Result<RecoveryWindow> {
+        let (first, oldest_ms) = self.oldest();
+        let last = &self.listing.last;
         let covered = last.as_ref().map(index);
         let newest_ms = match self.last_change(covered.unwrap_or(0))? {
             Some(time_ms) => Some(time_ms),

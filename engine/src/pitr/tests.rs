@@ -419,6 +419,70 @@ fn a_restore_skips_corrupt_older_snapshots() {
     }
 }
 
+/// Flips a byte at several places of each file but the keyring, and deletes it. `check` gets the file's name and the
+/// last record that is readable then. That state must be the right one, and no loss may go unreported.
+fn check_each_damage(history: &TestHistory, check: impl Fn(&str, u64)) {
+    let end = history.models.len() as u64 - 1;
+    for (path, good) in files(history.root.path()) {
+        let name = path.strip_prefix(history.root.path()).unwrap().to_str().unwrap();
+        if good.is_empty() || ["LOCK", "keyring.bin"].contains(&name) {
+            continue;
+        }
+        for at in [Some(0), Some(good.len() / 3), Some(good.len() / 2), Some(good.len() - 1), None] {
+            match at {
+                Some(at) => {
+                    fs::write(&path, [&good[..at], &[good[at] ^ 0x20], &good[at + 1..]].concat()).unwrap()
+                }
+                None => fs::remove_file(&path).unwrap(),
+            }
+            println!("{name} at {at:?}");
+            let (dir, keyring) = history.open();
+            let found = readable(&dir, &keyring, &Bodies, &mut |_| ()).unwrap();
+            let last = found.last.map_or(0, |last| last.index);
+            assert!(last == end || found.damage.is_some(), "{found:?}");
+            check(name, last);
+
+            if last > 0 {
+                let restored = history.rebuild(RecoveryTarget::Sequence(last)).unwrap();
+                assert_eq!(model_of(&restored.root), history.models[usize::try_from(last).unwrap()]);
+            }
+            match history.rebuild(RecoveryTarget::TimestampMs(u64::MAX)) {
+                Ok(newest) => assert_eq!(newest.last.index, end),
+                Err(error) => assert!(found.damage.is_some(), "{error}"),
+            }
+        }
+        fs::write(&path, &good).unwrap();
+    }
+}
+
+/// Snapshots after the records 10, 20 and 30, and several segments after that.
+fn steps_with_a_long_log() -> Vec<Step> {
+    let later = (0..60_u8).map(|nth| Step { change: Change::Set(nth % 6, nth), then: Then::Continue });
+    some_steps().into_iter().chain(later).collect()
+}
+
+#[test]
+fn damage_loses_only_the_records_from_a_damaged_one_after_the_last_snapshot() {
+    let history = write_history(&steps_with_a_long_log(), Retention { age_ms: 1 << 40, bytes: 1 << 40 });
+    let (dir, keyring) = history.open();
+    let segments = verify::inspect(&dir, &keyring, &Bodies).unwrap().segments;
+    assert!(segments.iter().filter(|segment| segment.start > 30).count() > 1, "{segments:?}");
+
+    check_each_damage(&history, |name, last| {
+        let segment = segments.iter().find(|segment| segment.path.ends_with(name));
+        match segment.filter(|segment| segment.sealed_end.is_none_or(|end| end > 30)) {
+            Some(needed) => assert!(last >= 30.max(needed.start - 1), "{last}"),
+            None => assert_eq!(last, 90),
+        }
+    });
+}
+
+#[test]
+fn a_damaged_snapshot_that_no_log_makes_up_for_is_a_loss() {
+    let history = write_history(&steps_with_a_long_log(), Retention::NONE);
+    check_each_damage(&history, |name, last| assert_eq!(last < 30, name == "snapshot.bin", "{last}"));
+}
+
 #[test]
 fn records_before_damage_in_the_newest_segment_are_restored() {
     let mut steps = some_steps();

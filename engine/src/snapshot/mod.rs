@@ -172,6 +172,24 @@ pub(crate) fn list_checked(dir: &DataDir, keyring: &Keyring) -> Result<Listing> 
     Ok(listing)
 }
 
+/// As [`list_checked`], but an older snapshot takes the place of a damaged last one. Also returns that damage.
+pub(crate) fn list_readable(dir: &DataDir, keyring: &Keyring) -> Result<(Listing, Option<StorageError>)> {
+    let damage = match list_checked(dir, keyring) {
+        Ok(listing) => return Ok((listing, None)),
+        Err(error) if error.is_damage() => error,
+        Err(error) => return Err(error),
+    };
+
+    // A snapshot that contradicts an intact manifest may be that of another history.
+    let is_in_manifest = damage.file() == Some(&dir.manifest());
+    let last = if is_in_manifest { unless_damaged(retention::find_last(dir))?.flatten() } else { None };
+    let mut listing = retention::list_with(dir, last)?;
+    if listing.last.is_none() {
+        listing.last = listing.older.pop();
+    }
+    Ok((listing, Some(damage)))
+}
+
 /// Opens the snapshot in a file.
 ///
 /// # Errors

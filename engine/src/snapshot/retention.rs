@@ -57,7 +57,10 @@ pub(super) struct Found {
 /// # Errors
 /// `ENG-002` for I/O; `ENG-004`, `ENG-007` or `ENG-009` when the header of the last one is damaged.
 pub fn list(dir: &DataDir) -> Result<Listing> {
-    let last = find_last(dir)?;
+    list_with(dir, find_last(dir)?)
+}
+
+pub(super) fn list_with(dir: &DataDir, last: Option<Found>) -> Result<Listing> {
     let (found, unreadable) = find_older(dir)?;
     let is_older = |found: &Found| last.as_ref().is_none_or(|last| last.header.last != found.header.last);
     let mut older = found.into_iter().filter(is_older).map(listed).collect::<Result<Vec<_>>>()?;

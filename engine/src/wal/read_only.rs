@@ -67,6 +67,15 @@ impl ReadOnlyLog {
         Self::of(recovery::examine(dir, keyring, u64::MAX, RecoveryMode::UpToDamage, &mut |_| Ok(()))?)
     }
 
+    /// The same, but despite damage in any other file of the log. The log then begins after the record `base`, and ends
+    /// before the first gap.
+    pub(crate) fn open_readable(dir: &DataDir, keyring: &Keyring, base: Option<RecordId>) -> Result<Self> {
+        match Self::open_up_to_damage(dir, keyring) {
+            Err(error) if error.is_damage() => Self::of(recovery::examine_after(dir, keyring, base, error)?),
+            opened => opened,
+        }
+    }
+
     fn of(plan: RecoveryPlan) -> Result<Self> {
         let RecoveryPlan { classified, recovery, damage, .. } = plan;
         let mut kept = VecDeque::new();

@@ -39,7 +39,7 @@ use super::scan::{self, ScanCallbacks, Scanned};
 use super::term_index::{self, TermIndex};
 use super::{Config, newest_marker, purge_marker};
 use crate::disk::{file_len, list_directory};
-use crate::error::{Result, StorageError, failed_to};
+use crate::error::{Result, StorageError, failed_to, unless_damaged};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::progress::Progress;
@@ -70,6 +70,7 @@ pub struct TornTail {
     pub offset: u64,
 }
 
+#[derive(Clone)]
 pub(super) struct FoundSegment {
     pub(super) path: PathBuf,
     pub(super) name: Name,
@@ -345,6 +346,46 @@ pub(super) fn examine(
     let records = first.zip(last).map_or(0, |(first, last)| (last.index + 1).saturating_sub(first));
     let recovery = Recovery { records, last, purged, torn_tail, ..Recovery::default() };
     Ok(RecoveryPlan { is_new, classified, recovery, damage, leftovers, marker_number, next_number })
+}
+
+/// For a log that [`examine`] has refused with `damage`: the segments that continue after the record `base` without a gap.
+pub(super) fn examine_after(
+    dir: &DataDir,
+    keyring: &Keyring,
+    base: Option<RecordId>,
+    damage: StorageError,
+) -> Result<RecoveryPlan> {
+    let mut segments = Vec::new();
+    for path in list_directory(&dir.wal())? {
+        let Some(name) = Name::of(&path) else { continue };
+        if let Some(header) = unless_damaged(read_header(&path))? {
+            segments.push(FoundSegment { path, name, header, superseded_from: u64::MAX });
+        }
+    }
+    if unless_damaged(sort_segments(&mut segments))?.is_none() {
+        segments.clear();
+    }
+
+    let mut callbacks =
+        ScanCallbacks { progress: Progress::bytes("reading the log", 0), visit: &mut |_| Ok(()) };
+    let classified = loop {
+        let mode = RecoveryMode::UpToDamage;
+        match unless_damaged(classify(segments.clone(), base, keyring, u64::MAX, mode, &mut callbacks))? {
+            Some(classified) => break classified,
+            None => segments.pop(),
+        };
+    };
+
+    let last = classified.live.iter().rev().find_map(|live| live.scanned.live_last).or(base);
+    Ok(RecoveryPlan {
+        is_new: false,
+        classified,
+        recovery: Recovery { last, purged: base, ..Recovery::default() },
+        damage: Some(damage),
+        leftovers: Vec::new(),
+        marker_number: None,
+        next_number: 0,
+    })
 }
 
 #[derive(Default)]

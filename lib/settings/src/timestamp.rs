@@ -28,7 +28,13 @@ pub fn rfc3339(ms: u64) -> Option<String> {
     up_to_seconds(ms).map(|text| format!("{text}.{:03}Z", ms % MS_PER_SECOND))
 }
 
-/// The same without the milliseconds.
+/// A time in ms since 1970, as messages show it and options take it.
+#[must_use]
+pub fn shown_time(ms: u64) -> String {
+    rfc3339(ms).unwrap_or_else(|| ms.to_string())
+}
+
+/// Like [`rfc3339`], without the milliseconds.
 #[must_use]
 pub fn rfc3339_seconds(ms: u64) -> Option<String> {
     up_to_seconds(ms).map(|text| format!("{text}Z"))
@@ -62,6 +68,8 @@ pub fn parse_time(text: &str, now_ms: u64) -> Result<u64, &'static str> {
 
 /// Completes the short forms for the parser of RFC 3339. None for times before 1970, too.
 fn parse_rfc3339(text: &str) -> Option<u64> {
+    // With the name of the zone, an offset would be a contradiction, and fails below.
+    let text = &text.strip_suffix("UTC").map_or_else(|| text.to_owned(), |time| format!("{time}Z"));
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let (clock, offset) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));
     let padded = |parts: &str, separator| {
@@ -106,6 +114,8 @@ mod tests {
     fn a_time_may_be_short() {
         assert_eq!(parse_rfc3339("2023-11-14"), Some(1_699_920_000_000));
         assert_eq!(parse_rfc3339("2023-11-14T22:13"), Some(1_699_999_980_000));
+        assert_eq!(parse_rfc3339("2023-11-14 22:13:00 UTC"), Some(1_699_999_980_000));
+        assert_eq!(parse_rfc3339("2023-11-14 22:13:00+01:00 UTC"), None);
         assert_eq!(parse_rfc3339("2023-1-2T3:04"), parse_rfc3339("2023-01-02T03:04:00Z"));
     }
 

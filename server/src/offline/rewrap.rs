@@ -4,6 +4,7 @@
 //! reports success. Nothing else in the directory changes: the storage keys stay the same.
 
 use tracing::warn;
+use vaylix_engine::layout::Contents;
 use vaylix_engine::{DataDir, Keyring};
 
 use super::{line, or_none};
@@ -27,6 +28,7 @@ pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
     if arguments.remove_kek && !was_wrapped {
         return refuse("--remove-kek: the keyring is not wrapped");
     }
+    let kept = Contents::read(dir.root())?.kept;
     keyring.rewrap(&dir, new.clone())?;
     let keyring = Keyring::open(&dir, new)?;
     if !was_wrapped {
@@ -35,10 +37,11 @@ pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
              decrypt the data: destroy them, and run `vaylix storage rotate-key` to protect new data"
         );
     }
-    if dir.damaged().exists() {
+    for folder in kept {
         warn!(
-            directory = %dir.damaged().display(),
-            "the files that this node has set aside keep their earlier keyring: remove them"
+            directory = %dir.root().join(&folder.path).display(),
+            "these old files keep their earlier keyring, so `vaylix recover --from` cannot read them with the new \
+             key-encryption key: remove them once you no longer need them"
         );
     }
     let mut out = String::new();

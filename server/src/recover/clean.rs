@@ -1,14 +1,13 @@
 //! `vaylix recover --clean` deletes the files that recoveries have replaced.
 
 use vaylix_consensus::Seed;
-use vaylix_consensus::recover::{self, KeptFolder};
+use vaylix_engine::layout::{Contents, KeptFolder};
 use vaylix_engine::replacement;
 
 use super::local::LocalNode;
-use super::plan::{Intent, check_clean};
 use super::{Recover, confirm, say, show, survey};
 use crate::error::{ServerError, refuse};
-use crate::own_files;
+use vaylix_consensus::recover::plan::{Intent, check_clean};
 
 /// The old files, and what the operator should know before they are deleted.
 #[derive(Default, PartialEq, Eq)]
@@ -16,10 +15,18 @@ struct Found {
     folders: Vec<(Seed, KeptFolder)>,
     /// The former members that have not rejoined.
     absent: Vec<String>,
+    /// The members that run 0.16 or earlier, and so do not report their old files.
+    unchecked: Vec<String>,
 }
 
 pub(super) async fn run(local: &LocalNode, arguments: &Recover) -> Result<(), ServerError> {
     let found = find(local).await?;
+    if !found.unchecked.is_empty() {
+        say(&format!(
+            "Warning: these members run release 0.16 or earlier, and keep any old files that they have: {}.",
+            found.unchecked.join(", ")
+        ))?;
+    }
     if found.folders.is_empty() {
         return say("There are no old files.");
     }
@@ -71,15 +78,13 @@ async fn find(local: &LocalNode) -> Result<Found, ServerError> {
 }
 
 fn find_standalone(local: &LocalNode) -> Result<Found, ServerError> {
-    if own_files::exists(&replacement::request_file(&local.dir))? {
+    let contents = Contents::read(&local.dir)?;
+    if contents.has_request {
         return refuse("a recovery is in progress. Wait until the server has started");
     }
 
-    let folders = recover::kept_folders(&local.dir)?;
-    Ok(Found {
-        folders: folders.into_iter().map(|kept| (local.own.clone(), kept)).collect(),
-        absent: Vec::new(),
-    })
+    let folders = contents.kept.into_iter().map(|kept| (local.own.clone(), kept)).collect();
+    Ok(Found { folders, ..Found::default() })
 }
 
 async fn find_in_cluster(local: &LocalNode) -> Result<Found, ServerError> {
@@ -93,6 +98,9 @@ async fn find_in_cluster(local: &LocalNode) -> Result<Found, ServerError> {
         survey.nodes.iter().filter(|node| members.iter().any(|member| member.node == node.report.node))
     {
         found.folders.extend(node.report.kept.iter().map(|kept| (node.seed.clone(), kept.clone())));
+        if node.report.is_earlier_release {
+            found.unchecked.push(node.name());
+        }
     }
     if let Some(request) = survey.last_recovery(leader.report.cluster) {
         found.absent = request.absent_members(members).map(|seed| seed.name.clone()).collect();

@@ -7,11 +7,11 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use vaylix_consensus::Seed;
-use vaylix_consensus::recover::{Caller, Query};
+use vaylix_consensus::recover::{Caller, Query, Reach};
 
 use super::local::LocalNode;
-use super::plan::{Node, Silence, Silent, Survey};
 use crate::error::ServerError;
+use vaylix_consensus::recover::plan::{Node, Silence, Silent, Survey};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(1500);
 
@@ -23,9 +23,11 @@ pub(super) async fn all(local: &LocalNode, mut query: Query) -> Result<Survey, S
 
     let mut probe = None;
     match &local.stopped {
-        Some(stopped) => {
-            survey.nodes.push(Node { seed: local.own.clone(), report: stopped.report().clone() })
-        }
+        Some(stopped) => survey.nodes.push(Node {
+            seed: local.own.clone(),
+            report: stopped.report().clone(),
+            reach: Reach::Unknown,
+        }),
         None => query.probe = Some(probe.insert(local.create_probe()?).number),
     }
     if local.is_standalone() {
@@ -43,7 +45,29 @@ pub(super) async fn all(local: &LocalNode, mut query: Query) -> Result<Survey, S
     }
 
     merge_aliases(&mut survey);
+    if let Some(probe) = &probe {
+        check_reach(&local.caller, probe.number, &mut survey).await;
+    }
     Ok(survey)
+}
+
+/// Asks the other nodes what they find at the address of the local one.
+async fn check_reach(caller: &Caller, probe: u64, survey: &mut Survey) {
+    let Some(local) = survey.nodes.iter().find(|node| node.report.is_local) else { return };
+
+    let mut calls = JoinSet::new();
+    for (position, node) in survey.nodes.iter().enumerate() {
+        if node.report.is_local || node.report.is_earlier_release {
+            continue;
+        }
+        let caller = caller.clone();
+        let from = node.as_participant();
+        let local = local.seed.clone();
+        calls.spawn(async move { (position, caller.reach(&from, &local, probe).await) });
+    }
+    for (position, reach) in calls.join_all().await {
+        survey.nodes[position].reach = reach;
+    }
 }
 
 /// Asks only these nodes, so that lost ones cost no time.
@@ -82,7 +106,13 @@ async fn ask_each(caller: &Caller, seeds: &[Seed], query: &Query, survey: &mut S
 
 async fn ask(caller: Caller, seed: Seed, query: Query) -> Result<Node, Silent> {
     let error = match caller.report(&seed.address, query).await {
-        Ok(report) => return Ok(Node { seed: Seed { name: report.name.clone(), ..seed }, report }),
+        Ok(report) => {
+            return Ok(Node {
+                seed: Seed { name: report.name.clone(), ..seed },
+                report,
+                reach: Reach::Unknown,
+            });
+        }
         Err(error) => error,
     };
 

@@ -7,9 +7,9 @@ use tokio::time::{Instant, sleep};
 use vaylix_consensus::recover::Request;
 
 use super::local::LocalNode;
-use super::plan::{Node, Progress, progress};
 use super::{POLL_INTERVAL, RESTORE_TIME_MAX, collect, say};
 use crate::error::{ServerError, refuse};
+use vaylix_consensus::recover::plan::{Node, Progress, progress};
 
 /// How long a restart, an election or a join may be stuck. A supervisor may have to start the server.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);

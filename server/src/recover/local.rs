@@ -1,7 +1,7 @@
 //! The node on which the command runs: its settings and its data directory.
 
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use vaylix_consensus::recover::{self, Caller, Request, StoppedNode};
 use vaylix_consensus::{NoPeers, PeerTransport, Seed};
 use vaylix_dataplane::peers::Transport;
+use vaylix_engine::layout::Files;
 use vaylix_engine::lock::{DirectoryLock, LockMode};
 use vaylix_engine::replacement;
 use vaylix_files::{DirectorySync, Draft, Existing};
@@ -116,10 +117,21 @@ impl LocalNode {
             }
             return Ok(());
         }
-        if !own_files::exists(&self.dir.join("keyring.bin"))? {
-            return refuse(
-                "this node is stopped and has no data. Start it, or run the command on another node",
-            );
+        match Files::read(&self.dir)? {
+            Files::Present | Files::OldCopy => {}
+            Files::None => {
+                return refuse(
+                    "this node is stopped and has no data. Start it, or run the command on another node",
+                );
+            }
+            Files::BeingSetAside | Files::BeingReplaced => {
+                return refuse(
+                    "this server has stopped while it moved its files. Start it, and it continues",
+                );
+            }
+        }
+        if let Some(refusal) = recover::refusal_of_late_source(&self.dir)? {
+            return Err(refusal.into());
         }
 
         let kek = KekSource::current(options.kek_file.as_deref()).read()?;
@@ -154,7 +166,14 @@ impl LocalNode {
     pub(super) fn create_probe(&self) -> Result<Probe, ServerError> {
         let number = getrandom::u64().map_err(ServerError::Randomness)?;
         let path = replacement::probe(&self.dir, number);
-        File::create_new(&path).map_err(own_files::failed(&path))?;
+        let created = File::create_new(&path).map(drop).or_else(|error| match error.kind() {
+            // A full XFS has no room for another inode, but still for another name.
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                std::fs::hard_link(self.dir.join("LOCK"), &path)
+            }
+            _ => Err(error),
+        });
+        created.map_err(own_files::failed(&path))?;
         Ok(Probe { number, path })
     }
 }

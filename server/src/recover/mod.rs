@@ -7,8 +7,8 @@ mod collect;
 mod environment;
 mod follow;
 mod local;
+pub(crate) mod needs;
 mod options;
-mod plan;
 pub(crate) mod restart;
 mod show;
 
@@ -24,11 +24,13 @@ use vaylix_settings::timestamp::now_ms;
 
 use self::local::LocalNode;
 pub(crate) use self::options::Recover;
-use self::plan::{Decision, Intent, Plan, Refusal, Silence, Survey, missing_members};
 use crate::archive::{self, options::StoreOptions};
 use crate::error::{ServerError, refuse};
 use crate::offline::print;
 use crate::options::ParsedSettings;
+use vaylix_consensus::recover::plan::{
+    self, Decision, Intent, Plan, Refusal, Silence, Survey, missing_members,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the command waits for an election or a start that may be in progress.
@@ -68,14 +70,21 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
     match decision {
         Decision::Healthy => {
             say(&show::nodes(&survey, &intent, None))?;
+            warn_of_unused_source(&intent, None)?;
             say(
                 "The cluster has a leader, so there is nothing to recover. To go back in time, add --at TIME.",
             )
         }
-        Decision::Finish(request) => finish(&local, arguments, &survey, &request).await,
+        Decision::Finish(request) => {
+            warn_of_unused_source(&intent, Some(&request))?;
+            finish(&local, arguments, &survey, &request).await
+        }
         Decision::Recover(plan) => {
             say(&show::headline(&survey, &plan))?;
             say(&show::nodes(&survey, &intent, Some(&plan)))?;
+            if let Some(stopped) = &local.stopped {
+                stopped.try_restore(&request(&survey, &intent, &plan)?)?;
+            }
             if plan.may_lack_writes(&survey, &intent) {
                 compare_with_archive(&parsed.options.archive.store, &intent, &plan).await?;
             }
@@ -83,6 +92,17 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
 
             if confirm(arguments)? { carry_out(&local, &intent, &plan).await } else { Ok(()) }
         }
+    }
+}
+
+/// Beside a leader, `--from NODE` restores nothing, so that a repeated command is safe.
+fn warn_of_unused_source(intent: &Intent, done: Option<&Request>) -> Result<(), ServerError> {
+    match &intent.from {
+        Some(name) if !done.is_some_and(|request| intent.repeats(request)) => say(&format!(
+            "Warning: --from {name} has no effect while the cluster has a leader. To read the writes of an old node, \
+             see \"Lost nodes that return\" in docs/reference/recovery.md."
+        )),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -129,6 +149,11 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
     let Some(location) = store.archive.clone() else { return Ok(()) };
     let store = store.clone();
     let cluster = plan.extent.cluster.unwrap_or(plan.old);
+    if cluster == ClusterId::NONE {
+        return say(
+            "Warning: the archive was not compared, because the cluster is unknown. See `vaylix archive list`.",
+        );
+    }
     let read = tokio::task::spawn_blocking(move || -> Result<_, ServerError> {
         let archive =
             archive::open(&location, &store, archive::keys(&store)?)?.with_patience(ARCHIVE_PATIENCE);
@@ -191,7 +216,7 @@ fn confirm(arguments: &Recover) -> Result<bool, ServerError> {
 async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Result<(), ServerError> {
     let (survey, decision) = decide(local, intent).await?;
     let request = match decision {
-        Decision::Recover(plan) if confirmed.covers(&plan, intent) => request(&survey, intent, *plan)?,
+        Decision::Recover(plan) if confirmed.covers(&plan, intent) => request(&survey, intent, &plan)?,
         Decision::Finish(other) if other.old == confirmed.old && intent.repeats(&other) => {
             say(&format!("{} has just requested the same recovery.", other.operator))?;
             return complete(local, &other, &missing_members(&survey, &other)).await;
@@ -231,22 +256,9 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
     complete(local, &request, &missing_members(&survey, &request)).await
 }
 
-fn request(survey: &Survey, intent: &Intent, plan: Plan) -> Result<Request, ServerError> {
-    Ok(Request {
-        old: plan.old,
-        new: ClusterId::generate().map_err(ServerError::Randomness)?,
-        replaces: plan.replaces,
-        source: plan.source,
-        folder: intent.folder.clone(),
-        at_ms: intent.at_ms,
-        last_index: plan.extent.last.index,
-        newest_log_end: survey.nodes_of(Some(plan.old)).filter_map(|node| node.report.log_end).max(),
-        participants: plan.participants,
-        members: plan.members,
-        revision: survey.nodes.iter().map(|node| node.report.revision).max().unwrap_or(0),
-        time_ms: now_ms(),
-        operator: operator(),
-    })
+fn request(survey: &Survey, intent: &Intent, plan: &Plan) -> Result<Request, ServerError> {
+    let new = ClusterId::generate().map_err(ServerError::Randomness)?;
+    Ok(plan.request(survey, intent, new, now_ms(), operator()))
 }
 
 /// `USER@HOST`. A container may have no name for its user.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use vaylix_archive::{parse_cluster, shown_time};
 use vaylix_settings::{clean, timestamp};
 
-use super::plan::Intent;
 use crate::value_parser::{path, time};
+use vaylix_consensus::recover::plan::Intent;
 
 #[derive(clap::Args)]
 #[command(after_help = "\

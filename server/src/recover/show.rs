@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use vaylix_archive::shown_time;
-use vaylix_consensus::recover::{Extent, Request};
+use vaylix_consensus::recover::{Extent, Reach, Request};
 
-use super::plan::{Intent, Node, Plan, Silence, Survey};
+use vaylix_consensus::recover::plan::{Intent, Node, Plan, Silence, Survey};
 
 /// The nodes, and what the plan does with each of them.
 pub(super) fn nodes(survey: &Survey, intent: &Intent, plan: Option<&Plan>) -> String {
@@ -59,7 +59,7 @@ fn action(survey: &Survey, plan: &Plan, node: &Node) -> &'static str {
         "stop, keeping its data"
     } else if !plan.members.contains(&node.seed) {
         "not a member"
-    } else if survey.is_stopped {
+    } else if survey.is_stopped || matches!(node.reach, Reach::Failed(_)) {
         "add later"
     } else {
         "add"
@@ -81,6 +81,10 @@ pub(super) fn table(rows: Vec<Vec<String>>) -> String {
 }
 
 pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
+    if !plan.knows_old_cluster() {
+        return "No readable vote names the cluster of this data.".to_owned();
+    }
+
     let cluster = plan.old.short();
     match survey.leader(Some(plan.old)) {
         Some(leader) => format!("Cluster {cluster} is running, with the leader {}.", leader.seed.name),
@@ -93,10 +97,28 @@ pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
 pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan) -> String {
     let mut lines = Vec::new();
     let reaches_time = plan.reaches_time(intent);
-    for Node { seed, report } in &survey.nodes {
+    for Node { seed, report, reach } in &survey.nodes {
         let name = &seed.name;
         if let Some(damage) = &report.damage {
             lines.push(format!("Warning: {name} cannot read all of its data: {damage}."));
+        }
+        if report.has_diverged && *name == plan.source.name && intent.folder.is_none() {
+            lines.push(format!(
+                "Warning: the data of {name} has diverged from that of a quorum. Consider another node with --from, \
+                 or a rebuild from the archive."
+            ));
+        }
+        if *reach == Reach::Unknown
+            && !report.is_local
+            && plan.participants.iter().any(|one| one.seed == *seed)
+        {
+            lines.push(format!(
+                "Warning: {name} and this server run release 0.17, so a copy is not always recognized. Make sure \
+                 that this server is not a copy."
+            ));
+        }
+        if survey.is_stopped && !report.is_local && report.cluster.is_some() {
+            lines.push(format!("Stop {name} before you start this server."));
         }
         let is_newer = report.extent.as_ref().is_some_and(|extent| extent.last > plan.extent.last);
         if is_newer && intent.from.is_some() && !reaches_time {
@@ -119,6 +141,12 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan) -> Str
     let folder = intent.folder.as_ref().map(|folder| format!(":{folder}")).unwrap_or_default();
     lines.push(format!("The new cluster gets the data of {}{folder}{time}.", plan.source.name));
     lines.push("Later writes and revocations are lost. Clients lose their locks.".to_owned());
+    if !plan.knows_old_cluster() {
+        lines.push(
+            "Warning: old nodes that return will not stop by themselves. Empty their data directories."
+                .to_owned(),
+        );
+    }
     if !plan.excluded.is_empty() {
         lines.push(format!(
             "Make sure that the excluded nodes serve no clients: {}.",
@@ -140,8 +168,15 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
         let name = &seed.name;
         lines.push(match survey.named(name) {
             Some(node) if node.report.cluster == Some(request.new) => continue,
+            Some(Node { reach: Reach::Failed(reason), .. }) => {
+                format!("{name} was not added, because it does not reach this server: {reason}.")
+            }
             Some(_) => format!("{name} is running, but has not joined. If it has old data, stop it now."),
-            None => format!("Start {name} with an empty data directory, and run this command again."),
+            None => format!(
+                "Start {name} with an empty data directory, and run this command again. If it has a new address and \
+                 does not join, run `vaylixctl member add {name} ADDRESS`. If it is gone for good, run `vaylixctl \
+                 member remove {name}`."
+            ),
         });
     }
     if request.invited(members).is_empty() {
@@ -161,7 +196,16 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
     }
 
     // Only the cluster's copy of the request has the ends of the logs at their reservation.
-    if let Some(folder) = newest_old_files(survey, leader.report.recovered_by.as_ref().unwrap_or(request)) {
+    let stored = leader.report.recovered_by.as_ref().unwrap_or(request);
+    if stored.has_diverged {
+        lines.push(format!(
+            "Warning: the data of {} had diverged from that of a quorum. To use the old files of another node, run \
+             `vaylix recover --from NODE:replaced/{}`.",
+            stored.source.name,
+            stored.old.short()
+        ));
+    }
+    if let Some(folder) = newest_old_files(survey, stored) {
         lines.push(format!("The old files are in {folder}. `vaylix recover --clean` deletes them."));
         if request.goes_back() {
             lines

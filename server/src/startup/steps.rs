@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 use vaylix_access::{Access, Settings, TokenKey, audit};
-use vaylix_archive::{Archiver, origin_of_recovery};
-use vaylix_consensus::{ClusterConfig, Config as NodeConfig, NoPeers, Node, PeerTransport, recover};
+use vaylix_archive::Archiver;
+use vaylix_consensus::{ClusterConfig, Config as NodeConfig, NoPeers, Node, PeerTransport};
 use vaylix_controlplane::Lifecycle;
 use vaylix_dataplane::peers::{ClusterSecret, Transport};
 use vaylix_dataplane::server::{BindError, Settings as ListenerSettings, Socket};
@@ -28,7 +28,8 @@ use crate::error::ServerError;
 use crate::kek::KekSource;
 use crate::listeners::Listeners;
 use crate::options::Options;
-use crate::recover::restart;
+use crate::recover::needs::{self, Needs};
+use crate::recover::restart::{self, Program};
 use crate::shutdown_wait::ShutdownWait;
 use crate::signals::{SIGTERM, Signals};
 use crate::{administrator, archive, etcd, open_files, openfeature, package_secrets, tls};
@@ -61,6 +62,7 @@ pub(crate) struct ControlRuntimes<'a> {
 /// The first step that fails, with its stable code. Files that earlier steps created stay.
 pub(crate) async fn serve(
     config: Config,
+    program: &Program,
     control: ControlRuntimes<'_>,
     telemetry: Option<&Telemetry>,
 ) -> Result<Ended, ServerError> {
@@ -68,8 +70,8 @@ pub(crate) async fn serve(
     let (mut bound, settings) = Bound::open(config, control).await?;
     // A second registration sees each signal too, whatever the server is waiting for.
     let mut signals = Signals::register(None).map_err(ServerError::Runtime)?;
-    let single_use_file = restart::single_use_file(&bound.config.options).map(PathBuf::from);
-    let Some(started) = bound.recover(settings).await? else { return Ok(Ended::BeforeReady) };
+    let single_use_file = needs::single_use_file(&bound.config.options).map(PathBuf::from);
+    let Some(started) = bound.recover(settings, program).await? else { return Ok(Ended::BeforeReady) };
     if let Some(telemetry) = telemetry {
         telemetry.identify(&started.node.status().identity.node.to_string());
     }
@@ -206,7 +208,11 @@ impl Bound {
     }
 
     /// Starts the node from its files. Returns none after a stop signal, which does not wait for a long recovery.
-    async fn recover(&mut self, mut settings: NodeConfig) -> Result<Option<Started>, ServerError> {
+    async fn recover(
+        &mut self,
+        mut settings: NodeConfig,
+        program: &Program,
+    ) -> Result<Option<Started>, ServerError> {
         let config = &self.config;
         let transport: Arc<dyn PeerTransport> = match &config.cluster {
             Some(cluster) => {
@@ -218,17 +224,15 @@ impl Bound {
         };
         let start = async {
             let (dir, audit) = open_for_start(config).await?;
-            let outcome = recover::resume(&dir, &settings, transport.clone(), origin_of_recovery).await;
-            let outcome = outcome.map_err(ServerError::Start)?;
-            let check_restart = restart::check_of(config.backup_dir(), audit.path.clone());
-            let (recovery, hooks) = restart::Events::new(outcome.clone(), check_restart);
+            let (recovery, hooks) = restart::Events::new(Needs::of(
+                &config.options,
+                program,
+                config.backup_dir(),
+                audit.path.clone(),
+            ));
             settings.recovery = Some(hooks);
             settings.held = Some(dir);
-            let node =
-                Node::start_clustered(settings, transport.clone()).await.map_err(ServerError::Start)?;
-            if let Some(outcome) = outcome {
-                outcome.confirm(&node, transport).await.map_err(ServerError::Start)?;
-            }
+            let node = Node::start_clustered(settings, transport).await.map_err(ServerError::Start)?;
             Ok(Some(Started { node, audit, recovery }))
         };
         tokio::select! {
@@ -245,7 +249,7 @@ impl Bound {
     async fn serve(self, started: Started) -> Result<Drained, ServerError> {
         let Started { node, audit, mut recovery } = started;
         let access = self.open_access(&node, audit).await?;
-        recovery.audit_start(&access, node.data_dir()).await?;
+        restart::audit_start(&access, &node).await?;
         let gateway = &access.gateway;
         let tls = self.tls();
         let Self { config, mut signals, shutdown_wait, mut archive, lifecycle, mut listeners, .. } = self;

@@ -85,6 +85,10 @@ pub(crate) enum ClusterError {
     RecoveryInProgress,
     #[error("the cluster has changed since the plan was made")]
     PlanOutdated,
+    #[error("it has the probe {0:016x}")]
+    HasProbe(u64),
+    #[error("it does not find the request at {address}, where it expects {name}: {reason}")]
+    SourceNotFound { name: String, address: String, reason: String },
     #[error(
         "{name} could not start on its files: {damage}. Keep it running, and repair them from its memory with \
          `vaylixctl storage verify` on that node. If that fails, choose another node with --from, or stop {name} \

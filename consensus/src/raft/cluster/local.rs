@@ -78,7 +78,9 @@ impl Local {
     pub(crate) async fn recovered_by(&self) -> Option<Request> {
         let reader = self.applied_state.reader().clone();
         let cluster = self.log_store.identity().cluster;
-        host::blocking(move || Request::of_state(&reader.root(), cluster)).await.ok()?
+        let request = host::blocking(move || Request::of_state(&reader.root(), cluster)).await.ok()??;
+        let membership = self.raft.metrics().borrow().membership_config.clone();
+        Some(request.without_removed(membership.membership()))
     }
 
     /// The leader that this node follows, even if it may be gone.

@@ -71,7 +71,7 @@ use self::health::{Health, Link};
 use self::local::Local;
 use self::membership::Membership;
 pub use self::peers::Caller;
-pub(crate) use self::peers::MemberEntry;
+pub(crate) use self::peers::{MemberEntry, Superseded};
 use self::peers::{NodeInfo, Peers};
 use self::reads::Reads;
 use self::recovery::{Participation, Recovery};
@@ -125,7 +125,7 @@ impl Cluster {
             settings.origin.clone(),
             settings.bootstrap_delay,
         );
-        let participation = Participation::new(settings, node.keyring.clone());
+        let participation = Participation::new(settings, node);
         let recovery = Recovery::new(
             local.clone(),
             peers.clone(),

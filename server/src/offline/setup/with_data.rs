@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 use vaylix_consensus::Seed;
+use vaylix_engine::layout::Files;
 use vaylix_settings::INSTALLED_DIR;
 
 use super::invitation::Invitation;
@@ -26,7 +27,7 @@ pub(super) fn data_dir(dir: &Path, settings: &Table) -> PathBuf {
 }
 
 pub(super) fn has_data(dir: &Path, settings: &Table) -> Result<bool, ServerError> {
-    exists(&data_dir(dir, settings).join("keyring.bin"))
+    Ok(Files::read(&data_dir(dir, settings))?.has_data())
 }
 
 /// Gives the nodes the names that they have in the `present` settings. The first one is this node. Without

@@ -1,10 +1,8 @@
 //! Whether this node may lead. The three rules differ on purpose: a node that should not lead may hold the only
 //! complete log, so it stands for election late, but it stands.
 
-use crate::readiness::Obstacle;
+use crate::readiness::{Obstacle, STATE_DIVERGED};
 
-/// The reason of a quarantined node not to lead.
-pub(crate) const STATE_DIVERGED: &str = "state_diverged";
 /// A drained or stalled node becomes a candidate after this many maximum election timeouts without a leader.
 const UNFIT_CANDIDATE_AFTER: u32 = 5;
 

@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::condition::Condition;
-pub(crate) use self::condition::STATE_DIVERGED;
 use self::disk_speed::DiskSpeed;
 pub(crate) use self::reachability::Link;
 use super::local::Local;

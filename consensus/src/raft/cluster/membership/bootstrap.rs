@@ -5,8 +5,8 @@
 //!   cluster with all of them as voters. The others learn of it when this node calls them.
 //! - A seed has a log, so a cluster exists. If the cluster has a member with this node's name but another id,
 //!   this node was that member and has lost its disk: it asks the leader to add it under its new id.
-//!   Otherwise it asks to be added if it [joins](crate::ClusterConfig::joins), or waits until an operator
-//!   adds it with `CLUSTER JOIN`.
+//!   Otherwise it asks to be added if it [joins](crate::ClusterConfig::joins) or is a [former] member of a recovered
+//!   cluster, or waits until an operator adds it with `CLUSTER JOIN`.
 //!
 //! A node that is not among its own seeds never bootstraps a cluster. It uses them only to find one.
 //!
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Membership;
+use super::{Membership, former};
 use crate::config::Seed;
 use crate::error::StartError;
 use crate::fatal::refuse_data;
@@ -301,7 +301,8 @@ impl Membership {
         let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
         let namesakes = members.iter().filter(|listed| listed.member.name == self.local.config.name);
         let is_replacing = namesakes.filter(|listed| listed.voter).any(|listed| listed.node != own);
-        if self.local.config.joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
+        let joins = self.local.config.joins || former::may_join(&members, &self.local.config.name);
+        if joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
             // The leader that has added this node may have failed before giving it a vote.
             return self.ask_to_join(&self.peers.listed_leader()?).await;
         }
@@ -458,7 +459,7 @@ impl Membership {
                 return Err(ClusterError::NameTaken { name, address: other.member.addr.clone() });
             }
             let Some(leader) = info.leader_entry() else { continue };
-            if !is_listed && joins {
+            if !is_listed && (joins || former::may_join(&info.members, &name)) {
                 return self.ask_to_join(leader).await;
             }
             if !is_listed {

@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 
 use super::Membership;
 use crate::host;
-use crate::raft::cluster::health::STATE_DIVERGED;
 use crate::raft::cluster::peers::{Departure, MemberEntry, NodeInfo, Reports};
 use crate::raft::cluster::thresholds::CATCHING_UP_LAG;
 use crate::readiness::Obstacle;
+use crate::readiness::STATE_DIVERGED;
 
 /// The time between two decisions is at least this, and less than twice this.
 const RETRY_INTERVAL_MS: u64 = 200;

@@ -17,6 +17,7 @@
 mod bootstrap;
 mod delay;
 mod departure;
+mod former;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,14 +122,14 @@ impl Membership {
         self.promote_to_voter(node, member, &[]).await
     }
 
-    /// Removes the node called `name`, with all its ids.
+    /// Removes the node called `name`, with all its ids, or a [former] member that has not joined yet.
     pub(crate) async fn remove(&self, name: &str) -> ClusterResult {
         // The id that works goes last: the removal of the others may need its vote.
         let works = |listed: &MemberEntry| {
             (listed.node == self.local.id(), !self.is_silent(listed.node), listed.voter)
         };
         let listed = self.peers.members_named(name).into_iter().max_by_key(works);
-        let listed = listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))?;
+        let Some(listed) = listed else { return self.remove_former(name).await };
         for namesake in self.namesakes(name, listed.node) {
             self.remove_node(namesake).await?;
         }
@@ -227,6 +228,7 @@ impl Membership {
     /// Waits until `node` has caught up as a learner, then makes it a voter in place of the members `replaced`.
     async fn promote_to_voter(&self, node: u64, member: Member, replaced: &[u64]) -> ClusterResult {
         let listed = self.peers.member(node);
+        let member = Member { awaited: former::awaited(&self.peers.members()).cloned(), ..member };
         let is_current =
             listed.as_ref().is_some_and(|listed| listed.member.has_same_name_and_address(&member));
         let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
@@ -322,6 +324,7 @@ impl Membership {
         } else {
             ChangeMembers::RemoveNodes(BTreeSet::from([node]))
         };
+        self.forget(&listed.member.name).await?;
         self.commit_membership(change, false).await
     }
 

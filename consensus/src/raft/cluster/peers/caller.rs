@@ -10,7 +10,7 @@ use crate::identity::{ClusterId, Identity};
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::raft::Member;
 use crate::raft::cluster::error::RpcError;
-use crate::readiness::Obstacle;
+use crate::readiness::{Obstacle, STATE_DIVERGED};
 use crate::recover::messages::Call;
 use crate::recover::{Listed, Query, Report, Request};
 use crate::transport::{NodeIdentity, Peer, PeerTransport, Unreachable};
@@ -23,6 +23,15 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(6);
 pub struct Caller {
     transport: Arc<dyn PeerTransport>,
     identity: NodeIdentity,
+}
+
+/// What a participant has done about [`Caller::supersede`].
+pub(crate) enum Superseded {
+    /// It gives up its files at its next start.
+    Done,
+    /// It has restarted, and has a leader or later entries.
+    HasGoneOn,
+    Unknown(Unreachable),
 }
 
 impl Caller {
@@ -55,7 +64,8 @@ impl Caller {
     ) -> BoxFuture<'a, Result<Report, Unreachable>> {
         Box::pin(async move {
             let peer = Peer { node: None, address: address.to_owned() };
-            let timeout = if query.inspects_files { PEER_REQUEST_TIME_MAX } else { REPORT_TIME_MAX };
+            let inspects_files = query.inspects_files;
+            let timeout = if inspects_files { PEER_REQUEST_TIME_MAX } else { REPORT_TIME_MAX };
             let request = ClusterRequest::Recover(Box::new(Call::Report(query)));
 
             let mut response = self.ask(&peer, &request, timeout).await;
@@ -64,7 +74,17 @@ impl Caller {
                 response = self.ask(&peer, &ClusterRequest::NodeInfo, timeout).await;
             }
             match response {
-                Ok(ClusterResponse::Report(report)) => Ok(*report),
+                Ok(ClusterResponse::Report(mut report)) => {
+                    report.pending.take_if(|pending| pending.probe_of_decoy().is_some());
+                    // Release 0.17 tells of its quarantine only in this response.
+                    if inspects_files
+                        && let Ok(ClusterResponse::NodeInfo(info)) =
+                            self.ask(&peer, &ClusterRequest::NodeInfo, REPORT_TIME_MAX).await
+                    {
+                        report.has_diverged = Report::from(*info).has_diverged;
+                    }
+                    Ok(*report)
+                }
                 Ok(ClusterResponse::NodeInfo(info)) => {
                     Ok(Report { is_earlier_release: true, ..(*info).into() })
                 }
@@ -112,9 +132,23 @@ impl Caller {
     pub(crate) async fn reserve(&self, address: &str, request: &Request) -> Result<Report, Unreachable> {
         let peer = Peer { node: None, address: address.to_owned() };
         let request = ClusterRequest::Recover(Box::new(Call::Reserve(request.clone())));
-        match self.ask(&peer, &request, REPORT_TIME_MAX).await {
+        // The participant first calls the source.
+        match self.ask(&peer, &request, 2 * REPORT_TIME_MAX).await {
             Ok(ClusterResponse::Report(report)) => Ok(*report),
             other => Err(failure(other)),
+        }
+    }
+
+    /// Tells a participant that the new cluster exists.
+    pub(crate) async fn supersede(&self, address: &str, request: &Request) -> Superseded {
+        let peer = Peer { node: None, address: address.to_owned() };
+        let request = ClusterRequest::Recover(Box::new(Call::Supersede(request.clone())));
+        match self.ask(&peer, &request, REPORT_TIME_MAX).await {
+            Ok(ClusterResponse::Done) => Superseded::Done,
+            Ok(ClusterResponse::Report(_)) => Superseded::HasGoneOn,
+            // A node of release 0.17 stores the request when it meets the new cluster.
+            Err(error) if error.is_invalid_request() => Superseded::Done,
+            other => Superseded::Unknown(failure(other)),
         }
     }
 
@@ -140,7 +174,7 @@ impl Caller {
 }
 
 /// The error for any result but the expected response.
-fn failure(result: Result<ClusterResponse, RpcError>) -> Unreachable {
+pub(super) fn failure(result: Result<ClusterResponse, RpcError>) -> Unreachable {
     let reason = match result {
         Err(RpcError::Unreachable(error)) => return error,
         Ok(ClusterResponse::Rejected(reason)) => reason,
@@ -156,6 +190,7 @@ impl From<NodeInfo> for Report {
             knows_leader: info.leader.is_some(),
             is_ready: info.leader.is_some() && info.can_serve() && !info.is_catching_up,
             has_full_disk: info.reason_not_to_lead.as_deref() == Some(Obstacle::DiskFull.name()),
+            has_diverged: info.reason_not_to_lead.as_deref() == Some(STATE_DIVERGED),
             node: info.node,
             cluster: ClusterId::from_bytes(info.cluster).known(),
             members: info.members.into_iter().map(Listed::from).collect(),

@@ -1,6 +1,7 @@
 //! The member list, calls to other nodes, and the [table](table) of what they last reported.
 
 mod caller;
+mod reach;
 mod rpc;
 mod table;
 
@@ -17,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 pub use self::caller::Caller;
+pub(crate) use self::caller::Superseded;
 pub(crate) use self::rpc::{
     ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, PartRequest,
     PartResponse, RaftResponse, RejoinRequest, Reports, VoteRpc, decode, encode,

@@ -26,8 +26,8 @@
 //!   or an I/O error in one of them ends the attempt.
 //! - **A crash at any point is harmless.** Before the move, the next start asks again. Once the vote has moved, it
 //!   finishes the move first. After the move, it is the start of an empty node.
-//! - **The empty node bootstraps no cluster**, and keeps the other seeds from that, while `damaged/` exists.
-//! - **It happens once.** While `damaged/` exists, the node does not rejoin again: the disk is probably bad, and the files
+//! - **The empty node bootstraps no cluster**, and keeps the other seeds from that, while `damaged/` holds files.
+//! - **It happens once.** While `damaged/` holds files, the node does not rejoin again: the disk is probably bad, and the files
 //!   are evidence. A damaged audit log stops the server before it gets here.
 
 use std::sync::Arc;
@@ -38,6 +38,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use vaylix_engine::error::unless_damaged;
 use vaylix_engine::kek::Kek;
+use vaylix_engine::layout::Contents;
 use vaylix_engine::wal::ReadOnlyLog;
 use vaylix_engine::{DataDir, FeatureLevel, Keyring, StorageError, committed, set_aside, snapshot};
 
@@ -173,7 +174,7 @@ impl Remains {
         let named = in_snapshot.into_iter().chain(remembered).chain(of_first_leader);
         let applied = named.max_by_key(|record| record.index);
         Ok(Self {
-            has_rejoined_before: set_aside::is_in_use(dir)?,
+            has_rejoined_before: Contents::read(dir.root())?.has_damaged(),
             cluster: cluster.unwrap_or(ClusterId::NONE),
             applied: applied.as_ref().map(codec::log_id),
         })

@@ -9,14 +9,15 @@ use tokio::time::timeout;
 use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement};
 
 use super::Recovery;
-use crate::config::Config;
+use crate::config::{Config, Seed};
 use crate::host;
+use crate::parts::Parts;
 use crate::raft::cluster::error::{ClusterError, ClusterResult};
 use crate::raft::cluster::peers::ClusterResponse;
 use crate::raft::codec;
 use crate::recover::marker::{Action, Marker};
 use crate::recover::messages::Call;
-use crate::recover::{Event, Hooks, Position, Query, Report, Request, files};
+use crate::recover::{Event, Hooks, Outcome, Position, Query, Report, Request, files};
 
 /// How long a report waits for a quorum to confirm the leadership.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
@@ -25,6 +26,8 @@ const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Participation {
     /// Without them, the node refuses all requests.
     hooks: Option<Hooks>,
+    /// What the start has done about a request.
+    outcome: Option<Outcome>,
     keyring: Arc<Keyring>,
     kek: Option<Kek>,
     requests: Mutex<Requests>,
@@ -42,10 +45,11 @@ struct Requests {
 }
 
 impl Participation {
-    pub(crate) fn new(config: &Config, keyring: Arc<Keyring>) -> Self {
+    pub(crate) fn new(config: &Config, node: &Parts) -> Self {
         Self {
             hooks: config.recovery.clone(),
-            keyring,
+            outcome: node.outcome.clone(),
+            keyring: node.keyring.clone(),
             kek: config.kek.clone(),
             requests: Mutex::default(),
             reserved: Notify::new(),
@@ -80,8 +84,18 @@ impl Recovery {
     pub(crate) async fn answer(&self, call: Call) -> ClusterResult<ClusterResponse> {
         let query = match call {
             Call::Report(query) => query,
+            Call::Locate { address, probe } => {
+                let found =
+                    self.report_at(&address, Query { probe: Some(probe), ..Query::default() }).await?;
+                return Ok(ClusterResponse::Report(Box::new(found)));
+            }
             _ if !self.participation.is_enabled() => return Err(ClusterError::CannotRestart),
+            Call::Supersede(request) if self.reserve_again(&request) => {
+                return self.join_successor(&request).await.map(|()| ClusterResponse::Done);
+            }
+            Call::Supersede(_) => Query::default(),
             Call::Reserve(request) => {
+                self.check_source(&request).await?;
                 self.reserve(&request).await?;
                 Query::default()
             }
@@ -99,7 +113,8 @@ impl Recovery {
         }
         report.log_end = self.log_end();
         report.pending = self.participation.pending();
-        let outcome = self.participation.hooks.as_ref().and_then(|hooks| hooks.outcome.as_ref());
+        report.recovered_by = self.local.recovered_by().await;
+        let outcome = self.participation.outcome.as_ref();
         report.failure = outcome.and_then(|outcome| Some((outcome.request.new, outcome.failure.clone()?)));
 
         let _permit = match query.inspects_files {
@@ -111,11 +126,7 @@ impl Recovery {
         let kek = self.participation.kek.clone();
         let check_restart = self.participation.hooks.as_ref().map(|hooks| hooks.check_restart.clone());
         let complete = move |dir: &DataDir| {
-            let state = reader.root();
-            report.revision = state.revision();
-            report.recovered_by = report.cluster.and_then(|cluster| Request::of_state(&state, cluster));
-            drop(state);
-
+            report.revision = reader.root().revision();
             report.is_local = query.probe.is_some_and(|probe| replacement::probe(dir.root(), probe).exists());
             if query.inspects_files {
                 files::inspect_running(&mut report, dir, &keyring, kek.as_ref(), query.folder.as_deref())?;
@@ -188,6 +199,42 @@ impl Recovery {
         Ok(())
     }
 
+    /// Checks that the caller is the node that this one reaches at the source's address, and not a copy of it.
+    async fn check_source(&self, request: &Request) -> ClusterResult {
+        if let Some(probe) = request.probe_of_decoy() {
+            let has_probe =
+                self.on_disk(move |dir| Ok(replacement::probe(dir.root(), probe).exists())).await?;
+            return Err(if has_probe { ClusterError::HasProbe(probe) } else { ClusterError::PlanOutdated });
+        }
+
+        let Seed { name, address } = request.source.clone();
+        let reason = match self.report_at(&address, Query::default()).await {
+            Ok(report) if report.is_reserved_for(request) => return Ok(()),
+            Ok(_) => "the server there does not have it".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(ClusterError::SourceNotFound { name, address, reason })
+    }
+
+    /// Whether this participant is reserved for the request now. One that has restarted is reserved again, unless it may
+    /// have acknowledged writes since.
+    pub(super) fn reserve_again(&self, request: &Request) -> bool {
+        let mut requests = self.participation.requests.lock();
+        if let Some(reserved) = &requests.reserved_for {
+            return reserved.new == request.new;
+        }
+
+        let is_participant =
+            request.participants.iter().any(|participant| participant.node == self.local.id());
+        let has_gone_on = self.local.state.is_elected() || self.log_end() > request.known_log_end();
+        if !is_participant || has_gone_on {
+            return false;
+        }
+        requests.reserved_for = Some(request.clone());
+        self.local.state.set_reserved(true);
+        true
+    }
+
     async fn reserve(&self, request: &Request) -> ClusterResult {
         let planned = request.participants.iter().find(|participant| participant.node == self.local.id());
         let planned = planned.ok_or(ClusterError::PlanOutdated)?;
@@ -228,7 +275,13 @@ impl Recovery {
         self.participation.announce(Event::Abandoned(Box::new(request.clone()), cause)).await;
     }
 
-    pub(super) async fn restart_for(&self, request: &Request, action: Action) -> ClusterResult {
+    /// Restarts as an empty node, which then joins the new cluster.
+    pub(super) async fn join_successor(&self, request: &Request) -> ClusterResult {
+        tracing::warn!(cluster = %request.new, "recovery: restarting to join the new cluster");
+        self.restart_for(request, Action::Reset).await
+    }
+
+    async fn restart_for(&self, request: &Request, action: Action) -> ClusterResult {
         let marker = self.marker(request, action);
         self.on_disk(move |dir| marker.store(dir)).await?;
         self.participation.announce(Event::Restart).await;
@@ -249,6 +302,10 @@ impl Recovery {
         self.on_disk(move |dir| replacement::remove_folder(dir.root(), &removed)).await?;
         self.participation.announce(Event::Cleaned(folder)).await;
         Ok(())
+    }
+
+    pub(super) async fn report_at(&self, address: &str, query: Query) -> ClusterResult<Report> {
+        self.peers.unattached_caller()?.report(address, query).await.map_err(ClusterError::failed)
     }
 
     pub(super) fn log_end(&self) -> Option<Position> {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use vaylix_engine::replacement;
+use vaylix_engine::layout::Contents;
 
 use super::Recovery;
 use crate::config::Seed;
 use crate::fatal::refuse_data;
 use crate::limits::PEER_REQUEST_TIME_MAX;
-use crate::raft::cluster::error::{ClusterError, ClusterResult};
+use crate::raft::cluster::error::ClusterResult;
 use crate::recover::marker::{Action, reason_to_stop};
 use crate::recover::{Listed, Query, Report, Request};
 use crate::transport::Peer;
@@ -71,7 +71,7 @@ impl Recovery {
         if let Some(successor) = self.successor_in(&report) {
             return Some(successor);
         }
-        if report.pending.is_none_or(|pending| pending.new != request.new) {
+        if !report.is_reserved_for(request) {
             self.release(request, format!("{} no longer has the request", request.source.name)).await;
         }
         None
@@ -100,11 +100,8 @@ impl Recovery {
     }
 
     async fn report_of(&self, seed: &Seed) -> Option<Report> {
-        let asked = async {
-            let caller = self.peers.unattached_caller()?;
-            caller.report(&seed.address, Query::default()).await.map_err(ClusterError::failed)
-        };
-        asked.await.inspect_err(|error| tracing::debug!(name = seed.name, %error, "no recovery report")).ok()
+        let report = self.report_at(&seed.address, Query::default()).await;
+        report.inspect_err(|error| tracing::debug!(name = seed.name, %error, "no recovery report")).ok()
     }
 
     fn successor_in(&self, report: &Report) -> Option<Request> {
@@ -115,14 +112,8 @@ impl Recovery {
     /// Restarts as an empty node if the operator has agreed to give up these files. Otherwise exits.
     async fn give_way(&self, successor: &Request) -> ClusterResult {
         self.local.state.set_reserved(true);
-
-        let is_reserved =
-            self.participation.reservation().is_some_and(|request| request.new == successor.new);
-        // A participant that has restarted may have acknowledged writes since.
-        let own = successor.participants.iter().find(|participant| participant.node == self.local.id());
-        if is_reserved || own.is_some_and(|own| own.log_end == self.log_end()) {
-            tracing::warn!(cluster = %successor.new, "recovery: restarting to join the new cluster");
-            return self.restart_for(successor, Action::Reset).await;
+        if self.reserve_again(successor) {
+            return self.join_successor(successor).await;
         }
 
         // This blocks the thread for a few syncs, which no longer matters. Earlier releases know only the second mark.
@@ -142,8 +133,8 @@ impl Recovery {
         }
 
         loop {
-            match self.on_disk(|dir| replacement::folders(dir.root())).await {
-                Ok(folders) if folders.is_empty() => return,
+            match self.on_disk(|dir| Contents::read(dir.root())).await {
+                Ok(contents) if !contents.has_replaced() => return,
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot list the replaced files"),
             }

@@ -7,76 +7,132 @@ mod survey;
 mod tests;
 
 use std::cmp::Reverse;
+use std::ops::Range;
 
-use vaylix_consensus::recover::{Extent, Listed, Participant, Request};
-use vaylix_consensus::{ClusterId, Seed};
+use crate::recover::{Extent, Listed, Participant, Request};
+use crate::{ClusterId, Seed};
 
-pub(super) use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress};
-pub(super) use self::refusal::Refusal;
-pub(super) use self::survey::{Node, Silence, Silent, Survey};
+pub use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress};
+pub use self::refusal::Refusal;
+pub use self::survey::{Node, Silence, Silent, Survey};
 
 /// How many earlier clusters a recovered one remembers.
 const REPLACED_CLUSTERS_MAX: usize = 32;
 
+/// As seconds since 1970, these numbers are the years 2001 to 2286. As milliseconds, no cluster has them.
+const LIKELY_SECONDS: Range<u64> = 1_000_000_000..10_000_000_000;
+
 /// What the operator has asked for.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Intent {
-    pub(super) at_ms: Option<u64>,
-    pub(super) from: Option<String>,
-    /// Only together with `from`.
-    pub(super) folder: Option<String>,
-    pub(super) lost: Vec<String>,
+pub struct Intent {
+    /// The time to restore, in ms since 1970.
+    pub at_ms: Option<u64>,
+    /// The name of the source.
+    pub from: Option<String>,
+    /// The source's folder of old files. Only together with `from`.
+    pub folder: Option<String>,
+    /// The members that stay stopped.
+    pub lost: Vec<String>,
 }
 
 impl Intent {
-    pub(super) fn goes_back(&self) -> bool {
+    /// See [`Request::goes_back`].
+    #[must_use]
+    pub fn goes_back(&self) -> bool {
         self.at_ms.is_some() || self.folder.is_some()
     }
 
-    pub(super) fn repeats(&self, request: &Request) -> bool {
+    /// Whether the request was made with the same options.
+    #[must_use]
+    pub fn repeats(&self, request: &Request) -> bool {
         let is_same_source = self.from.as_ref().is_none_or(|from| *from == request.source.name);
         is_same_source && self.at_ms == request.at_ms && self.folder == request.folder
     }
 }
 
+/// What the command does.
 #[derive(Debug)]
-pub(super) enum Decision {
+pub enum Decision {
     /// The cluster has a leader, and was never recovered.
     Healthy,
     /// This request is in progress, or has created the cluster. At most its joins are left to do.
     Finish(Box<Request>),
+    /// The cluster is replaced, if the operator confirms this plan.
     Recover(Box<Plan>),
 }
 
-/// A recovery that the operator has yet to confirm. [`Request`] explains the fields.
+/// A recovery that the operator has yet to confirm.
 #[derive(Debug)]
-pub(super) struct Plan {
-    pub(super) old: ClusterId,
-    pub(super) replaces: Vec<ClusterId>,
-    pub(super) source: Seed,
-    pub(super) extent: Extent,
-    pub(super) participants: Vec<Participant>,
-    pub(super) members: Vec<Seed>,
+pub struct Plan {
+    /// See [`Request::old`].
+    pub old: ClusterId,
+    /// See [`Request::replaces`].
+    pub replaces: Vec<ClusterId>,
+    /// See [`Request::source`].
+    pub source: Seed,
+    /// What the source can restore.
+    pub extent: Extent,
+    /// See [`Request::participants`].
+    pub participants: Vec<Participant>,
+    /// See [`Request::members`].
+    pub members: Vec<Seed>,
     /// The members that do not answer.
-    pub(super) excluded: Vec<String>,
+    pub excluded: Vec<String>,
     /// Whether the running nodes could still elect a leader, which would make the recovery needless.
-    pub(super) may_elect: bool,
+    pub may_elect: bool,
 }
 
 impl Plan {
+    /// The request that carries out this plan, which was made from `survey` and `intent`.
+    #[must_use]
+    pub fn request(
+        &self,
+        survey: &Survey,
+        intent: &Intent,
+        new: ClusterId,
+        now_ms: u64,
+        operator: String,
+    ) -> Request {
+        Request {
+            old: self.old,
+            new,
+            replaces: self.replaces.clone(),
+            source: self.source.clone(),
+            folder: intent.folder.clone(),
+            at_ms: intent.at_ms,
+            last_index: self.extent.last.index,
+            newest_log_end: survey.nodes_of(Some(self.old)).filter_map(|node| node.report.log_end).max(),
+            participants: self.participants.clone(),
+            members: self.members.clone(),
+            revision: survey.nodes.iter().map(|node| node.report.revision).max().unwrap_or(0),
+            time_ms: now_ms,
+            operator,
+            has_diverged: false,
+        }
+    }
+
+    /// Whether a readable vote names the old cluster. If not, its archive cannot be compared, and its nodes do not stop.
+    #[must_use]
+    pub fn knows_old_cluster(&self) -> bool {
+        self.old != ClusterId::NONE
+    }
+
     /// Whether the source has a change after the wanted time, and so all changes up to it.
-    pub(super) fn reaches_time(&self, intent: &Intent) -> bool {
+    #[must_use]
+    pub fn reaches_time(&self, intent: &Intent) -> bool {
         intent.at_ms.is_some() && self.extent.newest_ms > intent.at_ms
     }
 
     /// Whether the archive could have wanted writes that the source lacks.
-    pub(super) fn may_lack_writes(&self, survey: &Survey, intent: &Intent) -> bool {
+    #[must_use]
+    pub fn may_lack_writes(&self, survey: &Survey, intent: &Intent) -> bool {
         let is_current = intent.folder.is_none() && survey.leader(Some(self.old)).is_some();
         !is_current && !self.reaches_time(intent)
     }
 
     /// Whether an operator who has confirmed this plan has confirmed `other` too.
-    pub(super) fn covers(&self, other: &Self, intent: &Intent) -> bool {
+    #[must_use]
+    pub fn covers(&self, other: &Self, intent: &Intent) -> bool {
         let ids = |plan: &Self| plan.participants.iter().map(|one| one.node).collect::<Vec<_>>();
         // The log of a working cluster keeps growing.
         let is_same_state = intent.at_ms.is_some() || self.extent.last == other.extent.last;
@@ -90,7 +146,16 @@ impl Plan {
     }
 }
 
-pub(super) fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision, Refusal> {
+/// Decides what the command does.
+///
+/// # Errors
+/// Why it changes nothing.
+pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision, Refusal> {
+    if let Some(seconds) =
+        intent.at_ms.filter(|at_ms| LIKELY_SECONDS.contains(at_ms) && LIKELY_SECONDS.end <= now_ms)
+    {
+        return Err(Refusal::Seconds { seconds });
+    }
     if let Some(at_ms) = intent.at_ms.filter(|at_ms| *at_ms > now_ms) {
         return Err(Refusal::FutureTime { at_ms, now_ms });
     }
@@ -140,10 +205,17 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
         return Err(Refusal::EarlierRelease(node.seed.name.clone()));
     }
 
+    let local = survey.local()?;
+    let lacks_vote = survey.is_stopped && local.report.cluster.is_none() && local.report.log_end.is_some();
+    if lacks_vote && intent.from.is_none() {
+        return Err(Refusal::UnknownCluster(local.name()));
+    }
+
     let source = choose_source(survey, intent, cluster)?;
     let extent = source.report.extent.clone().ok_or_else(|| nothing_to_restore(survey, source))?;
-    let old = cluster.or(extent.cluster).ok_or_else(|| nothing_to_restore(survey, source))?;
-    let listed = survey.newest(cluster).map_or(&extent.members, |newest| &newest.report.members);
+    let old = cluster.or(extent.cluster).unwrap_or(ClusterId::NONE);
+    let of_source = if lacks_vote { &source.report.members } else { &extent.members };
+    let listed = survey.newest(cluster).map_or(of_source, |newest| &newest.report.members);
     let last_recovery = survey.last_recovery(cluster);
 
     let may_elect = !intent.goes_back() && has_quorum_with_data(survey, listed);
@@ -178,8 +250,8 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
             });
         }
         if !survey.is_stopped {
-            let seed = node.seed.clone();
-            participants.push(Participant { seed, node: node.report.node, log_end: node.report.log_end });
+            survey.check_reach(node)?;
+            participants.push(node.as_participant());
         }
     }
 
@@ -191,7 +263,8 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
     members.sort_by(|one, other| one.name.cmp(&other.name));
     members.dedup_by(|one, other| one.name == other.name);
 
-    let mut replaces = vec![old];
+    // Empty nodes have the id `NONE`, and must not stop.
+    let mut replaces = Vec::from_iter(old.known());
     replaces.extend(last_recovery.into_iter().flat_map(|last| &last.replaces));
     replaces.truncate(REPLACED_CLUSTERS_MAX);
 
@@ -262,7 +335,7 @@ fn best_source<'a>(
     // Among equals, the name decides, so that two operators choose the same node.
     let best = complete.into_iter().max_by_key(|(node, extent)| {
         let is_required = survey.is_stopped && node.report.is_local;
-        (is_required, node.report.leads, extent.last, Reverse(node.name()))
+        (is_required, !node.report.has_diverged, node.report.leads, extent.last, Reverse(node.name()))
     });
     best.map(|(node, _)| node).ok_or(Refusal::NotRetained(oldest_ms))
 }
@@ -279,7 +352,8 @@ fn nothing_to_restore(survey: &Survey, node: &Node) -> Refusal {
 }
 
 /// Whether a node leads although no quorum of its voters has answered. A leader's lease briefly outlasts its quorum.
-pub(super) fn may_lose_leader(survey: &Survey) -> bool {
+#[must_use]
+pub fn may_lose_leader(survey: &Survey) -> bool {
     survey.nodes.iter().any(|node| node.report.leads && !has_quorum_with_data(survey, &node.report.members))
 }
 
@@ -302,7 +376,9 @@ fn excluded(survey: &Survey, intent: &Intent, listed: &[Listed]) -> Result<Vec<S
     }
 
     let mut names = Vec::new();
-    for member in listed.iter().filter(|member| !survey.has_id(member.node)) {
+    // A stopped node without a vote has no id.
+    let is_local = |member: &Listed| survey.is_stopped && member.seed.name == survey.own.name;
+    for member in listed.iter().filter(|member| !survey.has_id(member.node) && !is_local(member)) {
         // If another node answers at this address, the member has lost its disk.
         let Some(silent) = survey.silent_at(&member.seed.address) else { continue };
         if silent.silence == Silence::Rejects {

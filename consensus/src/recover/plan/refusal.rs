@@ -1,13 +1,15 @@
 //! Why the command changes nothing. Each message names the next step.
 
-use vaylix_archive::shown_time;
-use vaylix_consensus::ClusterId;
-use vaylix_consensus::recover::Request;
+use crate::recover::Request;
+use crate::{ClusterId, Seed};
+use vaylix_settings::timestamp::shown_time;
 
 use super::{Silence, Silent, Survey};
 
+/// Why the command changes nothing.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+#[expect(missing_docs, reason = "the message of each variant explains it")]
+pub enum Refusal {
     // The command's own node.
     #[error(
         "the data directory is in use, but {} does not answer at {}: {}. Wait until the server has started, and \
@@ -16,12 +18,28 @@ pub(crate) enum Refusal {
     )]
     LocalSilent(Silent),
     #[error(
-        "this data directory is not that of the server which the cluster knows as {0}. Run the command on a \
-         member that has data, and add a host with a new name or address with `vaylixctl member add`. If the \
-         only survivor has a new address, stop its server first. To rehearse on a copy, \
-         cut the copy off from the cluster's network"
+        "this data directory is not that of the server which the cluster knows as {0}, so it may be a copy. Run the \
+         command on a member that has data. To rehearse on a copy, cut the copy off from the cluster's network"
     )]
     Copy(String),
+    #[error(
+        "the cluster knows {} at {}, where this server does not answer. If the node has moved, run the command on \
+         another member. If all members have moved, or this is the only survivor, stop this server, and run the \
+         command again. To rehearse on a copy, cut the copy off from the cluster's network",
+        .0.name, .0.address
+    )]
+    OtherAddress(Seed),
+    #[error(
+        "the cluster has no member called {0}. If this node is still joining, wait for that. Otherwise run the \
+         command on a member, and add this node with `vaylixctl member add`"
+    )]
+    NotMember(String),
+    #[error(
+        "{name} does not reach this server at {}, so this server may be a copy of {}: {reason}. Correct the network, \
+         or run the command on another member. To rehearse on a copy, cut the copy off from the cluster's network",
+        .local.address, .local.name
+    )]
+    Unreached { name: String, local: Seed, reason: String },
     #[error(
         "this node is stopped, and its cluster has the leader {0}. Start this node, or run the command on {0}. \
          To rehearse on a copy, cut the copy off from the cluster's network"
@@ -108,6 +126,12 @@ pub(crate) enum Refusal {
          to recover what that node can read"
     )]
     Damaged { name: String, damage: String },
+    #[error(
+        "{0} has no readable vote.bin, so its cluster is unknown. To recover without that file, add --from {0}"
+    )]
+    UnknownCluster(String),
+    #[error("--at takes milliseconds since 1970, and {seconds} looks like seconds: use --at {}", shown_time(.seconds * 1000))]
+    Seconds { seconds: u64 },
     #[error("{} is in the future: it is now {}. Check the time zone", shown_time(*.at_ms), shown_time(*.now_ms))]
     FutureTime { at_ms: u64, now_ms: u64 },
     #[error(
@@ -143,10 +167,13 @@ pub(crate) enum Refusal {
 
 impl Refusal {
     /// Whether an election or a start that is in progress would explain it.
-    pub(crate) fn may_pass(&self, survey: &Survey) -> bool {
+    #[must_use]
+    pub fn may_pass(&self, survey: &Survey) -> bool {
         match self {
             Self::LocalSilent(_)
             | Self::LeaderUnconfirmed(_)
+            | Self::NotMember(_)
+            | Self::Unreached { .. }
             | Self::QuorumHasData
             | Self::OldClusterLeads(_) => true,
             Self::NoData(_) | Self::Silent(_) => {

@@ -1,39 +1,50 @@
 //! What all nodes have reported, and whether that describes one deployment.
 
-use vaylix_consensus::recover::{Report, Request};
-use vaylix_consensus::{ClusterId, Seed};
+use crate::recover::{Participant, Reach, Report, Request};
+use crate::{ClusterId, Seed};
 
 use super::Refusal;
 
+/// The answers of all nodes that the command knows of.
 #[derive(Clone, Debug)]
-pub(crate) struct Survey {
+pub struct Survey {
     /// The node whose settings and data directory the command has.
-    pub(crate) own: Seed,
+    pub own: Seed,
     /// Whether that node is stopped, so that its report comes from its files.
-    pub(crate) is_stopped: bool,
+    pub is_stopped: bool,
     /// The nodes that have answered, by name. Each appears once, even if it has several addresses.
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) silent: Vec<Silent>,
+    pub nodes: Vec<Node>,
+    /// The addresses that have not answered.
+    pub silent: Vec<Silent>,
     /// The addresses at which the local server has answered.
-    pub(crate) local_addresses: Vec<String>,
+    pub local_addresses: Vec<String>,
 }
 
+/// A node that has answered.
 #[derive(Clone, Debug)]
-pub(crate) struct Node {
-    pub(crate) seed: Seed,
-    pub(crate) report: Report,
+pub struct Node {
+    /// Its own name, and the address at which it has answered.
+    pub seed: Seed,
+    /// Its answer.
+    pub report: Report,
+    /// What it finds at the address of the local node.
+    pub reach: Reach,
 }
 
 /// An address that gave no report.
 #[derive(Clone, Debug)]
-pub(crate) struct Silent {
-    pub(crate) seed: Seed,
-    pub(crate) silence: Silence,
-    pub(crate) reason: String,
+pub struct Silent {
+    /// The node that was expected there.
+    pub seed: Seed,
+    /// What was found instead.
+    pub silence: Silence,
+    /// The error of the call.
+    pub reason: String,
 }
 
+/// How an address has failed to answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Silence {
+pub enum Silence {
     /// Nothing accepts connections.
     Down,
     /// The port is open, as during a start.
@@ -43,12 +54,21 @@ pub(crate) enum Silence {
 }
 
 impl Node {
-    pub(crate) fn name(&self) -> String {
+    /// The name of the node.
+    #[must_use]
+    pub fn name(&self) -> String {
         self.seed.name.clone()
     }
 
+    /// The node as a request names it.
+    #[must_use]
+    pub fn as_participant(&self) -> Participant {
+        Participant { seed: self.seed.clone(), node: self.report.node, log_end: self.report.log_end }
+    }
+
     /// The nodes that this one knows of, with the addresses that its cluster has for them.
-    pub(crate) fn known_nodes(&self) -> Vec<&Seed> {
+    #[must_use]
+    pub fn known_nodes(&self) -> Vec<&Seed> {
         let report = &self.report;
         let mut known: Vec<_> = report.members.iter().map(|member| &member.seed).collect();
 
@@ -68,7 +88,7 @@ impl Node {
 
 impl Survey {
     /// Checks that the command may act on these nodes. Returns their current cluster; `None` if all are empty.
-    pub(crate) fn check(&self) -> Result<Option<ClusterId>, Refusal> {
+    pub(super) fn check(&self) -> Result<Option<ClusterId>, Refusal> {
         let local = self.local()?;
         if let Some([one, _]) = self.nodes.array_windows().find(|[one, next]| one.seed.name == next.seed.name)
         {
@@ -77,6 +97,10 @@ impl Survey {
             } else {
                 Refusal::SameName(one.name())
             });
+        }
+
+        if self.nodes.iter().any(|node| node.reach == Reach::OtherServer) {
+            return Err(Refusal::Copy(local.name()));
         }
 
         let cluster = self.current_cluster()?;
@@ -93,7 +117,7 @@ impl Survey {
         Ok(cluster)
     }
 
-    fn local(&self) -> Result<&Node, Refusal> {
+    pub(super) fn local(&self) -> Result<&Node, Refusal> {
         if let Some(local) = self.nodes.iter().find(|node| node.report.is_local) {
             return Ok(local);
         }
@@ -138,42 +162,77 @@ impl Survey {
         let with_folder = || self.nodes.iter().find(|node| node.report.extent.is_some());
         let Some(authority) = authority.or(self.newest(cluster)).or_else(with_folder) else { return Ok(()) };
 
-        let is_local =
-            |seed: &&Seed| seed.name == local.seed.name && self.local_addresses.contains(&seed.address);
-        if authority.known_nodes().iter().any(is_local) { Ok(()) } else { Err(Refusal::Copy(local.name())) }
+        let known = authority.known_nodes();
+        match known.iter().find(|seed| seed.name == local.seed.name) {
+            Some(seed) if self.local_addresses.contains(&seed.address) => Ok(()),
+            Some(seed) => Err(Refusal::OtherAddress((*seed).clone())),
+            None => Err(Refusal::NotMember(local.name())),
+        }
     }
 
-    pub(crate) fn nodes_of(&self, cluster: Option<ClusterId>) -> impl Iterator<Item = &Node> {
+    /// Checks that the command may change this node: the node must reach the local server, and not an original of it.
+    pub(super) fn check_reach(&self, node: &Node) -> Result<(), Refusal> {
+        let local = self.local()?;
+        let reason = match &node.reach {
+            _ if node.report.is_local => return Ok(()),
+            Reach::Confirmed => return Ok(()),
+            Reach::OtherServer => return Err(Refusal::Copy(local.name())),
+            Reach::Failed(reason) => reason.clone(),
+            // A leader sends its heartbeats to the original.
+            Reach::Unknown
+                if node.report.leads && !local.report.knows_leader && local.report.log_end.is_some() =>
+            {
+                "this server gets no heartbeats from it".to_owned()
+            }
+            Reach::Unknown => return Ok(()),
+        };
+        Err(Refusal::Unreached { name: node.name(), local: local.seed.clone(), reason })
+    }
+
+    /// The nodes of this cluster; none for `None`.
+    pub fn nodes_of(&self, cluster: Option<ClusterId>) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(move |node| cluster.is_some() && node.report.cluster == cluster)
     }
 
-    pub(crate) fn leader(&self, cluster: Option<ClusterId>) -> Option<&Node> {
+    /// The confirmed leader of this cluster.
+    #[must_use]
+    pub fn leader(&self, cluster: Option<ClusterId>) -> Option<&Node> {
         self.nodes_of(cluster).find(|node| node.report.leads)
     }
 
     /// The node that knows most: the leader, or else the one with the greatest log.
-    pub(crate) fn newest(&self, cluster: Option<ClusterId>) -> Option<&Node> {
+    #[must_use]
+    pub fn newest(&self, cluster: Option<ClusterId>) -> Option<&Node> {
         self.nodes_of(cluster).filter(|node| node.report.log_end.is_some()).max_by_key(|node| rank(node))
     }
 
-    pub(crate) fn last_recovery(&self, cluster: Option<ClusterId>) -> Option<&Request> {
+    /// The request that has created this cluster.
+    #[must_use]
+    pub fn last_recovery(&self, cluster: Option<ClusterId>) -> Option<&Request> {
         self.nodes_of(cluster).find_map(|node| node.report.recovered_by.as_ref())
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<&Node> {
+    /// The node that has answered with this name.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.seed.name == name)
     }
 
-    pub(crate) fn has_id(&self, id: u64) -> bool {
+    /// Whether a node with this id has answered.
+    #[must_use]
+    pub fn has_id(&self, id: u64) -> bool {
         self.nodes.iter().any(|node| node.report.node == id)
     }
 
-    pub(crate) fn silent_at(&self, address: &str) -> Option<&Silent> {
+    /// Why this address has not answered.
+    #[must_use]
+    pub fn silent_at(&self, address: &str) -> Option<&Silent> {
         self.silent.iter().find(|silent| silent.seed.address == address)
     }
 
     /// The folders of old files, as `--from` takes them.
-    pub(crate) fn folders(&self) -> Vec<String> {
+    #[must_use]
+    pub fn folders(&self) -> Vec<String> {
         let mut folders = Vec::new();
         for node in &self.nodes {
             folders.extend(node.report.kept.iter().map(|kept| format!("{}:{}", node.seed.name, kept.path)));

@@ -1,12 +1,12 @@
 //! The decisions after a request has been made: what to wait for, which node to add, and when to clean up.
 
-use vaylix_consensus::recover::Request;
+use crate::recover::{Reach, Request};
 
 use super::{Node, Refusal, Silence, Survey};
 
 /// How far a request has come.
 #[derive(Debug)]
-pub(crate) enum Progress<'a> {
+pub enum Progress<'a> {
     /// The source reserves the other nodes, restarts or restores.
     Restoring,
     /// The source does not run, or is between two starts.
@@ -17,16 +17,20 @@ pub(crate) enum Progress<'a> {
     NoLeader,
     /// These nodes have no vote in the new cluster yet.
     Add {
+        /// The leader of the new cluster.
         leader: &'a Node,
+        /// At least one node.
         nodes: Vec<&'a Node>,
     },
     /// This node has yet to set its files aside, to restart, or to become ready.
     Awaiting(&'a str),
+    /// All expected nodes are ready voters.
     Done,
 }
 
 /// `expected` names the nodes that must be voters in the end. Other nodes may stay away.
-pub(crate) fn progress<'a>(survey: &'a Survey, request: &Request, expected: &'a [String]) -> Progress<'a> {
+#[must_use]
+pub fn progress<'a>(survey: &'a Survey, request: &Request, expected: &'a [String]) -> Progress<'a> {
     let new = Some(request.new);
     if survey.nodes_of(new).next().is_none() {
         return progress_of_source(survey, request);
@@ -70,7 +74,8 @@ fn is_voter(leader: &Node, node: &Node) -> bool {
 }
 
 /// Whether a participant may be restarting, or has yet to learn that the source has given up.
-pub(crate) fn is_between_steps(survey: &Survey, request: &Request) -> bool {
+#[must_use]
+pub fn is_between_steps(survey: &Survey, request: &Request) -> bool {
     if matches!(progress(survey, request, &[]), Progress::Failed(_)) {
         return true;
     }
@@ -82,9 +87,12 @@ pub(crate) fn is_between_steps(survey: &Survey, request: &Request) -> bool {
 }
 
 /// The running nodes that the cluster of this request should have, and that have no vote in it yet.
-pub(crate) fn missing_members(survey: &Survey, request: &Request) -> Vec<String> {
+#[must_use]
+pub fn missing_members(survey: &Survey, request: &Request) -> Vec<String> {
     let leader = survey.leader(Some(request.new));
     let is_missing = |node: &Node| match node.report.cluster {
+        // A node that does not reach the local server may be waiting for the original of a copy.
+        _ if matches!(node.reach, Reach::Failed(_)) => false,
         None => true,
         Some(cluster) if cluster != request.new => {
             request.participants.iter().any(|participant| participant.node == node.report.node)
@@ -108,7 +116,10 @@ pub(crate) fn missing_members(survey: &Survey, request: &Request) -> Vec<String>
 }
 
 /// The leader, if the old files may be deleted: every voter of its cluster is ready.
-pub(crate) fn check_clean(survey: &Survey) -> Result<&Node, Refusal> {
+///
+/// # Errors
+/// Why they must stay.
+pub fn check_clean(survey: &Survey) -> Result<&Node, Refusal> {
     let cluster = survey.check()?;
     if let Some(pending) = survey.nodes.iter().find_map(|node| node.report.pending.as_ref()) {
         return Err(Refusal::OtherRequest(Box::new(pending.clone())));
@@ -121,6 +132,9 @@ pub(crate) fn check_clean(survey: &Survey) -> Result<&Node, Refusal> {
         if !survey.nodes.iter().any(|node| node.report.node == voter.node && has_data(node)) {
             return Err(Refusal::CleanUnready(voter.seed.name.clone()));
         }
+    }
+    for node in survey.nodes_of(cluster) {
+        survey.check_reach(node)?;
     }
     Ok(leader)
 }

@@ -1,4 +1,4 @@
-use vaylix_consensus::recover::{Position, Report};
+use crate::recover::{Position, Reach, Report};
 
 use super::*;
 
@@ -30,6 +30,7 @@ fn request() -> Request {
         revision: 0,
         time_ms: RECOVERED_MS,
         operator: String::new(),
+        has_diverged: false,
     }
 }
 
@@ -57,6 +58,7 @@ fn survey(text: &str) -> Survey {
         let mut extent = Extent { last, oldest_ms: Some(100), newest_ms: Some(900), ..Extent::default() };
         let mut report = Report { node: number, is_local: number == 1, is_ready: true, ..Report::default() };
         let mut cluster = 1;
+        let mut reach = Reach::Confirmed;
         for word in row.split(' ') {
             let (word, value) =
                 word.split_once('=').map_or((word, 0), |(word, n)| (word, n.parse().unwrap()));
@@ -92,12 +94,17 @@ fn survey(text: &str) -> Survey {
                 "stopped" => survey.is_stopped = true,
                 "remote" => report.is_local = false,
                 "elsewhere" => survey.local_addresses = vec!["copy:9173".into()],
+                "finds-original" => reach = Reach::OtherServer,
+                "finds-nothing" => reach = Reach::Failed(String::new()),
+                "0.17" => reach = Reach::Unknown,
+                "diverged" => report.has_diverged = true,
+                "voteless" => report.node = 0,
                 "called" => seed.name = format!("n{value}"),
                 _ => panic!("{word}"),
             }
         }
         if !row.contains("empty") {
-            report.cluster = Some(id(cluster));
+            report.cluster = Some(id(cluster)).filter(|_| report.node != 0);
             report.members = members(cluster == 2);
             report.log_end = Some(extent.last);
             extent.last.index -= u64::from(report.damage.is_some());
@@ -105,7 +112,7 @@ fn survey(text: &str) -> Survey {
         } else if row.contains("folder") {
             report.extent = Some(Extent { cluster: Some(id(1)), members: members(false), ..extent });
         }
-        survey.nodes.push(Node { seed, report });
+        survey.nodes.push(Node { seed, report, reach });
     }
     survey
 }
@@ -209,10 +216,10 @@ fn false_alarms_recover_nothing() {
 fn a_copy_or_a_stopped_node_changes_no_other_node() {
     check_decisions(
         "remote, leads, data                          | at=200     | Copy
-         elsewhere, leads, data                       | at=200     | Copy
-         elsewhere, empty, empty                      |            | Copy
-         elsewhere empty, data, empty                 |            | Copy
-         removed empty, leads, data                   | at=200     | Copy
+         elsewhere, leads, data                       | at=200     | OtherAddress
+         elsewhere, empty, empty                      |            | OtherAddress
+         elsewhere empty, data, empty                 |            | OtherAddress
+         removed empty, leads, data                   | at=200     | NotMember
          stopped, called=1, down                      | lost=n3    | Copy
          new leads, leads, empty                      |            | OldClusterLeads
          stopped, leads, data                         | at=200     | StoppedBesideLeader
@@ -225,6 +232,51 @@ fn a_copy_or_a_stopped_node_changes_no_other_node() {
          stopped                                      | from=n1    | n1 []
          stopped                                      | at=200     | n1 []",
     );
+}
+
+#[test]
+fn only_nodes_that_reach_the_local_server_are_changed() {
+    check_decisions(
+        "data, leads finds-original, data               | at=200        | Copy
+         data, empty finds-original, empty              |               | Copy
+         data, leads finds-nothing, data finds-nothing  | at=200        | Unreached
+         data, leads, data finds-nothing                | at=200        | Unreached
+         data, data finds-nothing, empty, empty, empty  |               | Unreached
+         data, leads 0.17, data 0.17                    | at=200        | Unreached
+         follows, leads 0.17, data 0.17                 | at=200        | n2 [n1 n2 n3]
+         data, empty finds-nothing, empty               |               | n1 [n1]
+         data, leads finds-nothing, data finds-nothing  |               | Healthy",
+    );
+}
+
+#[test]
+fn a_diverged_node_is_the_source_only_if_no_other_has_its_entries() {
+    check_decisions(
+        "diverged, data, empty, empty, empty          |        | n2 [n1 n2]
+         leads diverged, data, data                   | at=200 | n2 [n1 n2 n3]
+         diverged index=11, data, empty, empty, empty |        | n1 [n1 n2]",
+    );
+}
+
+#[test]
+fn a_survivor_without_a_vote_must_be_named_and_stops_no_empty_node() {
+    check_decisions(
+        "stopped voteless, down, down  | lost=n2,n3         | UnknownCluster
+         stopped voteless, data, empty |                    | UnknownCluster
+         stopped voteless, leads, data | from=n1            | StoppedBesideLeader
+         stopped voteless, down, down  | from=n1            | Silent",
+    );
+
+    let plan = plan_of("stopped voteless, down, down", "from=n1 lost=n2,n3");
+    assert!(!plan.knows_old_cluster() && plan.replaces.is_empty());
+    assert_eq!(plan.members, [1, 2, 3].map(seed));
+    assert_eq!(plan_of("stopped voteless, data, empty", "from=n1").replaces, [id(1)]);
+}
+
+#[test]
+fn seconds_since_1970_are_named_as_such() {
+    let refusal = decide(&survey("leads"), &intent("at=1769846400"), 1_800_000_000_000).unwrap_err();
+    assert!(refusal.to_string().ends_with("use --at 2026-01-31T08:00:00.000Z"), "{refusal}");
 }
 
 #[test]
@@ -344,6 +396,7 @@ fn only_former_members_that_can_join_are_expected() {
                  new leads, data, data               | | n2
                  new leads, starting, starting       | | n2
                  new leads, new learner, new removed | | n2
+                 new leads, empty finds-nothing, empty | | n3
                  new leads, down, new                | |";
     check(table, |survey, _| missing_members(survey, &request()).join(" "));
 }
@@ -356,6 +409,10 @@ fn old_files_are_deleted_only_while_every_voter_is_ready() {
                  new leads, new unready no-space | | n1
                  new, new down, new down        | | CleanWithoutLeader
                  new leads, pending, new        | | OtherRequest
-                 new elsewhere, new leads, new  | | Copy";
+                 new elsewhere, new leads, new  | | OtherAddress
+                 new, new leads, new finds-original | | Copy
+                 new, new leads, new finds-nothing  | | Unreached
+                 new, new leads 0.17, new 0.17      | | Unreached
+                 new follows, new leads 0.17, new   | | n2";
     check(table, |survey, _| check_clean(survey).map_or_else(|refusal| variant(&refusal), Node::name));
 }

@@ -1,0 +1,58 @@
+//! The former members that a [recovered](crate::recover) cluster still expects.
+//!
+//! The request in the state names all members of the old cluster, and never changes. The membership says which of them
+//! the operator has not removed since.
+
+use openraft::ChangeMembers;
+
+use super::Membership;
+use crate::raft::cluster::error::{ClusterError, ClusterResult};
+use crate::raft::cluster::peers::MemberEntry;
+use crate::raft::{Awaited, Member};
+
+/// The list that these members carry.
+pub(super) fn awaited(members: &[MemberEntry]) -> Option<&Awaited> {
+    Awaited::of(members.iter().map(|listed| &listed.member))
+}
+
+/// Whether an empty node with this name may ask to join, as it could have replaced its namesake in the old cluster.
+pub(super) fn may_join(members: &[MemberEntry], name: &str) -> bool {
+    awaited(members)
+        .is_some_and(|awaited| awaited.may_join && awaited.names.iter().any(|known| known == name))
+}
+
+impl Membership {
+    pub(crate) async fn is_former_member(&self, name: &str) -> bool {
+        self.names_without(name).await.is_some()
+    }
+
+    /// Removes a name that no member has. Fails unless the cluster expects a node with that name.
+    pub(super) async fn remove_former(&self, name: &str) -> ClusterResult {
+        if !self.is_former_member(name).await {
+            return Err(ClusterError::UnknownMember(name.to_owned()));
+        }
+        let _guard = self.lock_membership().await?;
+        self.forget(name).await
+    }
+
+    /// Stops expecting the node with this name, if the cluster does. The membership must be locked.
+    pub(super) async fn forget(&self, name: &str) -> ClusterResult {
+        let Some(names) = self.names_without(name).await else { return Ok(()) };
+        let members = self.peers.members();
+        let may_join = awaited(&members).is_some_and(|awaited| awaited.may_join);
+
+        let awaited = Some(Awaited { names, may_join });
+        let with_list =
+            |listed: MemberEntry| (listed.node, Member { awaited: awaited.clone(), ..listed.member });
+        self.commit_membership(ChangeMembers::SetNodes(members.into_iter().map(with_list).collect()), true)
+            .await
+    }
+
+    /// The other expected names; `None` if `name` is not expected.
+    async fn names_without(&self, name: &str) -> Option<Vec<String>> {
+        let expected = self.local.recovered_by().await?.members;
+        let mut names: Vec<_> = expected.into_iter().map(|seed| seed.name).collect();
+        names.remove(names.iter().position(|known| known == name)?);
+        Some(names)
+    }
+}
