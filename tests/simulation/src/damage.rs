@@ -338,6 +338,10 @@ impl Watch for Findings {
 /// A node may refuse to start only on files that are damaged or unreadable. It then exits, and is started again.
 pub(crate) fn judge_failed_start(process: &Process, error: &(dyn Error + 'static)) {
     let name = name_of(process.node);
+    if matches!(error.downcast_ref(), Some(StartError::OldCopy(_))) && process.refuse_replaced_data() {
+        return process.world.note(format_args!("{name} refuses its data"));
+    }
+
     let machine = process.world.machine(process.node);
     let is_expected = match error.downcast_ref::<StartError>() {
         Some(StartError::Storage(error)) if process.unreadable.is_some() => {

@@ -48,8 +48,9 @@ impl Disk {
         }
     }
 
-    pub(crate) fn disarm(&self) {
-        self.state.lock().armed = None;
+    /// Returns the crash that was to come.
+    pub(crate) fn disarm(&self) -> Option<(CrashMode, CrashPoint)> {
+        self.state.lock().armed.take()
     }
 
     pub(crate) fn has_crashed(&self) -> bool {

@@ -49,6 +49,15 @@ pub(crate) const RARE_STATES: [(&str, &str); 19] = [
     ("a crash between a snapshot and a conflicting log", "a snapshot installation was interrupted"),
 ];
 
+/// The same for the runs that are a recovery.
+pub(crate) const RECOVERY_STATES: [(&str, &str); 5] = [
+    ("a participant that is released", "the recovery was given up"),
+    ("a source that gives up", "the recovery has failed"),
+    ("an old node that stops", "has replaced the cluster of this node"),
+    ("a late source", "the old cluster has gone on"),
+    ("a source without its participants", "without an answer from these nodes"),
+];
+
 #[derive(Default)]
 pub(crate) struct Journal {
     pub(crate) lines: Vec<String>,
@@ -120,7 +129,7 @@ impl Subscriber for Listener {
             "message" => write!(line, " {value:?}").unwrap(),
             field => write!(line, " {field}={value:?}").unwrap(),
         });
-        for (state, words) in RARE_STATES {
+        for (state, words) in RARE_STATES.into_iter().chain(RECOVERY_STATES) {
             if line.contains(words) {
                 world.count(state);
             }

@@ -1,7 +1,7 @@
 //! Clusters with gateways in one thread, on virtual time, under faults that a seed draws.
 //!
 //! The nodes run the shipped code with the shipped timeouts. Each process has a runtime with a paused clock, and
-//! all take turns of one step. Sockets, TLS, logins, the archive and restores are not simulated.
+//! all take turns of one step. Sockets, TLS, logins, the archive and backups are not simulated.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! | `damage` | flips bits in files and wipes a replacement, beside the faults of the plan |
 //! | `false_alarms` | adds stray files and fails reads, on nodes whose data is intact |
 //! | `old_copies` | restores machines from copies, at the end of a run |
+//! | `recovery` | runs `vaylix recover` under crashes and partitions, at the end of a run or as all of it |
 //!
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly. Under `cargo test`, tokio schedules
 //! tasks at random. So no test may rely on one run to reach a state or to find a planted bug.
@@ -35,6 +36,7 @@ mod network;
 mod old_copies;
 mod plan;
 mod process;
+mod recovery;
 mod run;
 mod world;
 
@@ -45,8 +47,8 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
-use self::journal::{RARE_STATES, UNREACHABLE_LEADER};
-use self::plan::{Fault, Incident, Plan, Victim};
+use self::journal::{RARE_STATES, RECOVERY_STATES, UNREACHABLE_LEADER};
+use self::plan::{Fault, Incident, Plan, RECOVERY_SEEDS, Victim};
 use self::run::{Run, Summary};
 use self::world::seconds;
 
@@ -77,6 +79,15 @@ const KNOWN_FAULTS: [(InjectedFault, &[&str]); 20] = [
     (InjectedFault::UnreachableSuccessor, NO_PROGRESS),
     (InjectedFault::ReadErrorIsDamage, &["takes an intact file for corrupt"]),
 ];
+
+/// The same for the seeds whose runs are only a recovery.
+const KNOWN_RECOVERY_FAULTS: [(InjectedFault, &[&str]); 2] = [
+    (InjectedFault::MembersUnchecked, &["has replaced its files beside the leader"]),
+    (InjectedFault::ReservationsTrusted, &["two clusters acknowledge writes"]),
+];
+
+/// How many recoveries `cargo test` simulates, besides those at the end of other runs.
+const FIXED_RECOVERY_COUNT: u64 = 24;
 
 /// A stale read that misses a new key looks like its early end.
 const STALE_READ: &[&str] = &["back in time", "not linearizable", "watcher", " early"];
@@ -198,6 +209,20 @@ fn fixed_seeds_keep_all_promises() {
     expect_states(&states[..5], summary, FIXED_SEEDS.end..5 * FIXED_SEEDS.end, Plan::draw);
 }
 
+#[test]
+fn fixed_recoveries_keep_all_promises() {
+    let first = RECOVERY_SEEDS.start;
+    let summary = expect_no_finding(first..first + FIXED_RECOVERY_COUNT, |_| false);
+    expect_states(&["recoveries"], summary, search_from(first + FIXED_RECOVERY_COUNT), Plan::draw);
+}
+
+#[test]
+fn the_known_faults_of_a_recovery_are_found() {
+    for known in KNOWN_RECOVERY_FAULTS {
+        expect_finding(RECOVERY_SEEDS.start, known);
+    }
+}
+
 /// The others take too long without optimisation.
 #[test]
 fn the_first_known_faults_are_found() {
@@ -248,14 +273,27 @@ fn fresh_seeds_keep_all_promises() {
 }
 
 #[test]
+#[ignore = "long: tests/simulation/run --hours"]
+fn fresh_seeds_keep_all_promises_of_a_recovery() {
+    let first = RECOVERY_SEEDS.start + fresh_seed();
+    println!("seeds from {first}");
+    let time = seconds(3_600 * variable("VAYLIX_SIMULATION_HOURS"));
+    let summary = expect_no_finding(first..u64::MAX, |summary| summary.simulated >= time);
+    let seeds = search_from(RECOVERY_SEEDS.start + fresh_seed());
+    expect_states(&RECOVERY_STATES.map(|(state, _)| state), summary, seeds, Plan::draw);
+}
+
+#[test]
 #[ignore = "long: tests/simulation/run --known-faults"]
 fn fresh_seeds_find_all_known_faults() {
     let name = std::env::var("VAYLIX_SIMULATION_FAULT").unwrap_or_default();
-    let is_chosen = |(fault, _): &(InjectedFault, _)| format!("{fault:?}").starts_with(&name);
-    assert!(KNOWN_FAULTS.iter().any(is_chosen), "no known fault is called {name}");
-    for known in KNOWN_FAULTS.into_iter().filter(is_chosen) {
+    let of_recoveries = KNOWN_RECOVERY_FAULTS.map(|known| (known, RECOVERY_SEEDS.start));
+    let mut chosen: Vec<_> = KNOWN_FAULTS.map(|known| (known, 0)).into_iter().chain(of_recoveries).collect();
+    chosen.retain(|((fault, _), _)| format!("{fault:?}").starts_with(&name));
+    assert!(!chosen.is_empty(), "no known fault is called {name}");
+    for (known, lowest_seed) in chosen {
         let begun = Instant::now();
-        let runs = expect_finding(fresh_seed(), known).runs;
+        let runs = expect_finding(lowest_seed + fresh_seed(), known).runs;
         println!("{:?} is found after {runs} runs and {:.0?}", known.0, begun.elapsed());
     }
 }
@@ -271,7 +309,7 @@ fn one_seed() {
 #[test]
 #[cfg(tokio_unstable)]
 fn a_seed_repeats_exactly() {
-    for seed in FIXED_SEEDS.chain([fresh_seed()]) {
+    for seed in FIXED_SEEDS.chain([fresh_seed()]).chain(RECOVERY_SEEDS.take(8)) {
         let [first, second] = [(); 2].map(|()| Run::of(seed, None).journal);
         let difference = first.lines.iter().zip(&second.lines).find(|(first, second)| first != second);
         assert_eq!((difference, first.counts), (None, second.counts), "seed {seed}");

@@ -27,6 +27,8 @@ pub(crate) struct Nemesis {
     /// The next round of [`Fault::LostDisks`].
     next_round: Option<Incident>,
     slots: Vec<Slot>,
+    /// When all faults end.
+    calm_at: Duration,
 }
 
 /// The place of one node.
@@ -40,6 +42,8 @@ struct Slot {
     /// How long the node stays down after its next crash.
     downtime: Duration,
     restart_at: Duration,
+    /// The crash point that the last process has not reached before it restarted itself.
+    armed: Option<(CrashMode, CrashPoint)>,
 }
 
 impl Nemesis {
@@ -61,6 +65,7 @@ impl Nemesis {
             active: Vec::new(),
             next_round: None,
             slots,
+            calm_at: FAULTY_TIME,
         }
     }
 
@@ -74,7 +79,8 @@ impl Nemesis {
             {
                 self.cut_power(node, Duration::ZERO);
             }
-            if self.slots[node].driver.is_none() && self.slots[node].restart_at <= now {
+            let is_due = self.slots[node].restart_at <= now && !self.world.machine(node).has_refused_data;
+            if self.slots[node].driver.is_none() && is_due {
                 self.start(node);
             }
         }
@@ -89,7 +95,7 @@ impl Nemesis {
         for node in self.world.nodes() {
             self.world.deliver();
             let Some(driver) = &self.slots[node].driver else { continue };
-            if now >= FAULTY_TIME {
+            if now >= self.calm_at {
                 driver.process.disk.disarm();
             }
             if driver.process.is_alive() && !self.world.machine(node).conditions.is_frozen {
@@ -106,7 +112,12 @@ impl Nemesis {
         let slot = &mut self.slots[node];
         slot.is_unmounted = self.world.machine(node).conditions.is_unmounted;
         let files = if slot.is_unmounted { None } else { slot.files.as_ref() };
-        slot.driver = Some(Driver::start(&self.world, node, files, self.injected_fault));
+        let driver = Driver::start(&self.world, node, files, self.injected_fault);
+        // A crash at a step of a recovery may be due only after the server has executed itself again.
+        if let Some((mode, point)) = slot.armed.take() {
+            driver.process.disk.crash_at(mode, point);
+        }
+        slot.driver = Some(driver);
     }
 
     /// What the next start of a node finds; `None` for an empty disk.
@@ -130,14 +141,36 @@ impl Nemesis {
         slot.downtime = FAULTY_TIME;
     }
 
+    /// Moves the end of the faults, for another phase of the run. Nodes that are down stay down as long as planned.
+    pub(crate) fn allow_faults_until(&mut self, time: Duration) {
+        self.calm_at = time;
+    }
+
+    /// Starts a node that is down.
+    pub(crate) fn switch_on(&mut self, node: usize) {
+        self.world.note(format_args!("{} is switched on", name_of(node)));
+        self.slots[node].restart_at = self.world.now();
+    }
+
+    /// Restarts a node with an empty disk.
+    pub(crate) fn replace_disk(&mut self, node: usize) {
+        self.cut_power(node, Duration::ZERO);
+        self.world.note(format_args!("{} gets an empty disk", name_of(node)));
+        self.world.machine(node).has_refused_data = false;
+        self.slots[node].files = None;
+        self.switch_on(node);
+    }
+
     fn bury(&mut self, node: usize) {
         let slot = &mut self.slots[node];
         let now = self.world.now();
-        slot.restart_at =
-            if now < FAULTY_TIME { FAULTY_TIME.min(now + slot.downtime) } else { now + slot.downtime };
+        let restarts_itself = std::mem::take(&mut self.world.machine(node).restarts_itself);
+        let restart_at = if restarts_itself { now } else { now + slot.downtime };
+        slot.restart_at = if now < self.calm_at { self.calm_at.min(restart_at) } else { restart_at };
         if let Some(driver) = slot.driver.take() {
             self.world.note(format_args!("{} has crashed", name_of(node)));
             self.world.count("crashes");
+            slot.armed = driver.process.disk.disarm().filter(|_| restarts_itself);
             let files = driver.end();
             if !slot.is_unmounted {
                 slot.files = Some(files);
@@ -146,7 +179,7 @@ impl Nemesis {
     }
 
     /// Returns the first victim; `None` if the incident cannot happen now.
-    fn begin(&mut self, incident: Incident) -> Option<usize> {
+    pub(crate) fn begin(&mut self, incident: Incident) -> Option<usize> {
         let Incident { victim, fault, lasts, .. } = incident;
         let leader = *self.world.leader.lock();
         let mut victims: Vec<usize> = match victim {
@@ -201,7 +234,7 @@ impl Nemesis {
             Fault::TakesOver => self.request(node, async |node| node.request_leadership().await.is_ok()),
             Fault::Load => clients::add_load(&self.world, node, lasts),
             Fault::Snapshot => self.request(node, async |node| node.snapshot().await.is_ok()),
-            _ => self.active.push((node, fault, FAULTY_TIME.min(self.world.now() + lasts))),
+            _ => self.active.push((node, fault, self.calm_at.min(self.world.now() + lasts))),
         }
         if fault == Fault::FullDisk {
             clients::use_up_space(&self.world, node);

@@ -130,11 +130,8 @@ impl PeerTransport for Transport {
         body: Bytes,
         within: Duration,
     ) -> PeerResponseFuture<'a> {
-        Box::pin(async move {
-            let local = self.0.handler().map(LocalNode::Running);
-            let answer = timeout(within, self.exchange(local, peer, call, body)).await;
-            answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("timed out waiting for a response")))
-        })
+        let local = self.0.handler().map(LocalNode::Running);
+        Box::pin(exchange(&self.0.world, self.0.node, local, peer, call, body, within))
     }
 
     fn ask_before_start<'a>(
@@ -144,11 +141,8 @@ impl PeerTransport for Transport {
         body: Bytes,
         within: Duration,
     ) -> PeerResponseFuture<'a> {
-        Box::pin(async move {
-            let local = self.0.is_alive().then(|| LocalNode::NotStarted(own.clone()));
-            let answer = timeout(within, self.exchange(local, peer, PeerCall::Ask, body)).await;
-            answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("timed out waiting for a response")))
-        })
+        let local = self.0.is_alive().then(|| LocalNode::NotStarted(own.clone()));
+        Box::pin(exchange(&self.0.world, self.0.node, local, peer, PeerCall::Ask, body, within))
     }
 
     fn is_refused<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
@@ -169,15 +163,41 @@ impl PeerTransport for Transport {
     }
 }
 
-impl Transport {
-    async fn exchange(
-        &self,
-        local: Option<LocalNode>,
-        peer: &Peer,
-        call: PeerCall,
+/// The transport of a command on the machine of a node. The node's server need not run.
+pub(crate) struct CommandTransport {
+    pub(crate) world: Arc<World>,
+    pub(crate) host: usize,
+}
+
+impl PeerTransport for CommandTransport {
+    fn call<'a>(&'a self, _: &'a Peer, _: PeerCall, _: Bytes, _: Duration) -> PeerResponseFuture<'a> {
+        unreachable!("a command is no member")
+    }
+
+    fn ask_before_start<'a>(
+        &'a self,
+        own: &'a NodeIdentity,
+        peer: &'a Peer,
         body: Bytes,
-    ) -> Result<Bytes, Unreachable> {
-        let (world, from, to) = (&self.0.world, self.0.node, node_at(peer));
+        within: Duration,
+    ) -> PeerResponseFuture<'a> {
+        let local = Some(LocalNode::NotStarted(own.clone()));
+        Box::pin(exchange(&self.world, self.host, local, peer, PeerCall::Ask, body, within))
+    }
+}
+
+/// One call from the machine `from`. `local` is `None` if the calling process has ended.
+async fn exchange(
+    world: &Arc<World>,
+    from: usize,
+    local: Option<LocalNode>,
+    peer: &Peer,
+    call: PeerCall,
+    body: Bytes,
+    within: Duration,
+) -> Result<Bytes, Unreachable> {
+    let to = node_at(peer);
+    let exchanged = async {
         let handler = local.ok_or_else(|| Unreachable::new("the process has ended"))?;
         if world.network.link(from, to).drops_calls {
             sleep(SILENCE_MAX).await;
@@ -197,7 +217,9 @@ impl Transport {
         let (callee, body) = answer?;
         handler.verify_peer(&callee, peer.node)?;
         Ok(body)
-    }
+    };
+    let answer = timeout(within, exchanged).await;
+    answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("timed out waiting for a response")))
 }
 
 fn node_at(peer: &Peer) -> usize {
@@ -206,9 +228,8 @@ fn node_at(peer: &Peer) -> usize {
 
 /// Hands a request that has arrived to the process of its receiver.
 fn accept(world: &Arc<World>, request: Request) {
-    let process = world.process(request.to);
-    match process.and_then(|process| Some((process.handler()?, process))) {
-        Some((handler, process)) => drop(process.runtime.clone().spawn(serve(process, handler, request))),
+    match world.process(request.to) {
+        Some(process) => drop(process.runtime.clone().spawn(serve(process, request))),
         None if world.machine(request.to).has_lost_power => {}
         None => {
             let refusal = Unreachable { is_unsent: true, ..Unreachable::new("connection refused") };
@@ -217,7 +238,10 @@ fn accept(world: &Arc<World>, request: Request) {
     }
 }
 
-async fn serve(process: Arc<Process>, handler: RpcHandler, request: Request) {
+async fn serve(process: Arc<Process>, request: Request) {
+    process.is_listening.subscribe().wait_for(|is_listening| *is_listening).await.unwrap();
+    let Some(handler) = process.handler() else { return };
+
     let Request { from, to, caller, peer, call, body, answer } = request;
     let (callee, sender) = (handler.identity(), Arc::clone(&process));
     let send = move |result: Result<Bytes, Unreachable>| {

@@ -22,9 +22,20 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) shape: Shape,
     pub(crate) incidents: Vec<Incident>,
-    /// Whether nodes start on old copies of their disks, after the clients have been judged.
-    pub(crate) ends_with_old_copies: bool,
+    pub(crate) ending: Ending,
 }
+
+/// What happens after the clients have been judged.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Ending {
+    Nothing,
+    /// Nodes start on old copies of their disks.
+    OldCopies,
+    Recovery,
+}
+
+/// Runs of these seeds consist only of a recovery, so they reach its rare states much sooner.
+pub(crate) const RECOVERY_SEEDS: Range<u64> = 1 << 63..u64::MAX;
 
 /// The settings that differ between runs. All timeouts are the shipped ones.
 #[derive(Clone, Copy, Debug)]
@@ -202,7 +213,17 @@ impl Plan {
                 incidents.extend(interrupted_removal(rng.usize(..shape.nodes)));
             }
         }
-        Self { seed, shape, incidents, ends_with_old_copies }
+        if RECOVERY_SEEDS.contains(&seed) {
+            return Self { seed, shape, incidents: Vec::new(), ending: Ending::Recovery };
+        }
+
+        let otherwise = pick(rng, [Ending::Nothing, Ending::Recovery]);
+        Self {
+            seed,
+            shape,
+            incidents,
+            ending: if ends_with_old_copies { Ending::OldCopies } else { otherwise },
+        }
     }
 
     /// A run on fast machines with false alarms, and with no other faults than these.
@@ -219,7 +240,7 @@ impl Plan {
             has_bad_clocks: false,
             file_faults: FileFaults::FalseAlarms,
         };
-        Self { seed, shape, incidents: incidents.to_vec(), ends_with_old_copies: false }
+        Self { seed, shape, incidents: incidents.to_vec(), ending: Ending::Nothing }
     }
 }
 

@@ -10,15 +10,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, Runtime};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use vaylix_access::{Access, Authentication, Limits, Lockout, ServerInfo, Settings, audit};
 use vaylix_consensus::host::simulated::{self, Fault as InjectedFault};
 use vaylix_consensus::limits::STATE_CHECK_ENTRIES_DEFAULT;
+use vaylix_consensus::recover::{Event, Hooks};
 use vaylix_consensus::{
     Acknowledge, AppendQueue, BoxFuture, ClusterConfig, Config, Node, NodeIdentity, RpcHandler, Seed, Status,
 };
 use vaylix_engine::snapshot::Retention;
-use vaylix_engine::{BackupDir, DataDir, wal};
+use vaylix_engine::{BackupDir, DataDir, layout, replacement, wal};
 
 use crate::damage;
 use crate::disk::Disk;
@@ -52,6 +54,10 @@ pub(crate) struct Process {
     injected_fault: Option<InjectedFault>,
     /// The name and content of a file that this process cannot read, so that it must not start.
     pub(crate) unreadable: Option<(PathBuf, Bytes)>,
+    /// Whether an earlier process has already decided to replace the files.
+    pub(crate) began_with_commit: bool,
+    /// As in the server, calls from other nodes wait until the start has ended.
+    pub(crate) is_listening: watch::Sender<bool>,
     pub(crate) running: Mutex<Running>,
 }
 
@@ -69,6 +75,43 @@ pub(crate) struct Running {
 impl Process {
     pub(crate) fn is_alive(&self) -> bool {
         !self.disk.has_crashed()
+    }
+
+    /// The true time of the start.
+    pub(crate) fn started_at(&self) -> Duration {
+        self.started.0
+    }
+
+    /// Ends the process because a recovery has replaced its cluster. Returns false if none can have.
+    pub(crate) fn refuse_replaced_data(&self) -> bool {
+        let mut machine = self.world.machine(self.node);
+        if !machine.may_be_replaced {
+            return false;
+        }
+        machine.has_refused_data |= self.is_alive();
+        self.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
+        true
+    }
+
+    /// Restarts the process when a recovery asks for that.
+    fn recovery_hooks(self: &Arc<Self>) -> Hooks {
+        let (events, mut receiver) = mpsc::channel(16);
+        let process = Arc::clone(self);
+        tokio::spawn(async move {
+            while let Some(event) = receiver.recv().await {
+                if matches!(event, Event::Restart) && process.is_alive() {
+                    process.world.machine(process.node).restarts_itself = true;
+                    process.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
+                }
+            }
+        });
+        Hooks {
+            events,
+            origin: |_, _, request| {
+                rmp_serde::to_vec_named(&BTreeMap::from([("recovery", request)])).unwrap()
+            },
+            check_restart: Arc::new(|_| Ok(())),
+        }
     }
 
     pub(crate) fn handler(&self) -> Option<RpcHandler> {
@@ -97,6 +140,7 @@ impl Process {
         let backups = BackupDir::open_or_create(&dir.join("backups"), &data_dir)?;
         let config = Config {
             held: Some(data_dir),
+            recovery: Some(self.recovery_hooks()),
             wal: wal::Config {
                 segment_size_bytes: shape.segment_bytes,
                 tail_bytes_max: 8 << 10,
@@ -144,7 +188,9 @@ impl Process {
         };
         let access = Access::open(node.clone(), settings).await?;
         access.accept_forwarded(Arc::new(|_| unreachable!("no client uses the control plane")));
+        replacement::forget_finished(node.data_dir())?;
         self.running.lock().server = Some((node, access));
+        self.is_listening.send_replace(true);
         Ok(())
     }
 }
@@ -193,7 +239,7 @@ impl simulated::Machine for Process {
     fn exit(&self) {
         if self.world.machine(self.node).has_old_copy {
             self.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
-        } else if self.is_alive() {
+        } else if !self.refuse_replaced_data() && self.is_alive() {
             self.world.fail(format_args!("{} has refused its data", name_of(self.node)));
         }
     }
@@ -248,6 +294,8 @@ impl Driver {
             started: (world.now(), runtime.block_on(async { Instant::now() })),
             injected_fault,
             unreadable,
+            began_with_commit: has_committed(&data),
+            is_listening: watch::Sender::new(false),
             running: Mutex::default(),
         });
         let mut machine = world.machine(node);
@@ -302,6 +350,12 @@ impl Driver {
         });
         files
     }
+}
+
+/// Whether a recovery has replaced the files in this directory, or has decided to.
+pub(crate) fn has_committed(data: &Path) -> bool {
+    let contents = layout::Contents::read(data).unwrap();
+    contents.has_replaced() || contents.files == layout::Files::BeingReplaced
 }
 
 /// The system closes the connections of a process that has ended.

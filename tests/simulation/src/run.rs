@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
-use crate::clients::Clients;
+use crate::clients::{Clients, Operator};
 use crate::damage::Damage;
 use crate::false_alarms::FalseAlarms;
 use crate::journal::Journal;
 use crate::judge::Judge;
 use crate::nemesis::Nemesis;
-use crate::old_copies;
-use crate::plan::{FAULTY_TIME, Plan};
+use crate::plan::{Ending, FAULTY_TIME, Plan, RECOVERY_SEEDS};
 use crate::world::{World, seconds};
+use crate::{old_copies, recovery};
 
 /// After the faults, the cluster is whole and has answered all clients within this time.
 const RECOVERY_TIME_MAX: Duration = seconds(60);
@@ -36,39 +37,50 @@ impl Run {
     pub(crate) fn of_plan(plan: Plan, injected_fault: Option<InjectedFault>) -> Self {
         let seed = plan.seed;
         let world = World::new(plan.shape, seed);
-        let clients = Clients::start(&world);
-        let mut nemesis = Nemesis::new(&world, &plan, clients.operator.clone(), injected_fault);
-        let mut judge = Judge::new(&world);
-        let mut damage = Damage::new(&world, clients.operator.clone(), seed);
-        let mut false_alarms = FalseAlarms::new(&world, seed);
-        while !world.has_finding() {
-            damage.step(&mut nemesis);
-            false_alarms.step(&mut nemesis);
-            nemesis.step();
-            clients.take_turn();
-            world.advance();
-            judge.step(&clients);
-            if world.now() <= FAULTY_TIME {
-                continue;
-            }
-            let waiting =
-                if judge.is_whole && damage.is_over() { clients.unfinished() } else { Some("a member") };
-            match waiting {
-                None => {
-                    clients.judge();
-                    break;
-                }
-                Some(who) if world.now() > FAULTY_TIME + RECOVERY_TIME_MAX => {
-                    world.fail(format_args!("{who} still waits {RECOVERY_TIME_MAX:?} after the last fault"));
-                }
-                Some(_) => {}
-            }
+        let operator = Arc::new(Operator::default());
+        let clients = (!RECOVERY_SEEDS.contains(&seed)).then(|| Clients::start(&world, &operator));
+        let mut nemesis = Nemesis::new(&world, &plan, operator, injected_fault);
+        if let Some(clients) = &clients {
+            suffer_faults(&world, clients, &mut nemesis, seed);
         }
-        if plan.ends_with_old_copies && !world.has_finding() {
-            old_copies::restore(&world, &mut nemesis);
+        match plan.ending {
+            _ if world.has_finding() => {}
+            Ending::Nothing => {}
+            Ending::OldCopies => old_copies::restore(&world, &mut nemesis),
+            Ending::Recovery => recovery::run(&world, &mut nemesis),
         }
         let journal = std::mem::take(&mut *world.journal.lock());
         Self { plan, journal, simulated: world.now() }
+    }
+}
+
+/// Carries out the incidents of the plan, waits until the cluster is whole, and judges the clients.
+fn suffer_faults(world: &Arc<World>, clients: &Clients, nemesis: &mut Nemesis, seed: u64) {
+    let mut judge = Judge::new(world);
+    let mut damage = Damage::new(world, clients.operator.clone(), seed);
+    let mut false_alarms = FalseAlarms::new(world, seed);
+    while !world.has_finding() {
+        damage.step(nemesis);
+        false_alarms.step(nemesis);
+        nemesis.step();
+        clients.take_turn();
+        world.advance();
+        judge.step(clients);
+        if world.now() <= FAULTY_TIME {
+            continue;
+        }
+        let waiting =
+            if judge.is_whole && damage.is_over() { clients.unfinished() } else { Some("a member") };
+        match waiting {
+            None => {
+                clients.judge();
+                break;
+            }
+            Some(who) if world.now() > FAULTY_TIME + RECOVERY_TIME_MAX => {
+                world.fail(format_args!("{who} still waits {RECOVERY_TIME_MAX:?} after the last fault"));
+            }
+            Some(_) => {}
+        }
     }
 }
 

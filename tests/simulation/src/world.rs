@@ -57,6 +57,12 @@ pub(crate) struct Machine {
     pub(crate) has_old_copy: bool,
     /// Whether a file has a flipped bit, so that the node may refuse to start, or end when it reads that file.
     pub(crate) has_damage: bool,
+    /// Whether a recovery may have replaced its cluster, so that the node may exit.
+    pub(crate) may_be_replaced: bool,
+    /// Whether the node has exited for that reason, and waits for an empty disk.
+    pub(crate) has_refused_data: bool,
+    /// Whether the process has ended only to execute itself again.
+    pub(crate) restarts_itself: bool,
     /// A file that the next process cannot read.
     pub(crate) unreadable_at_start: Option<PathBuf>,
     pub(crate) conditions: Conditions,

@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use vaylix_access::{Access, Caller, ClientContext, Execution, Listener};
-use vaylix_consensus::{BoxFuture, Node};
+use vaylix_consensus::{BoxFuture, ClusterId, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
 
 pub(crate) use self::operator::Operator;
@@ -49,11 +49,11 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn start(world: &Arc<World>) -> Self {
+    pub(crate) fn start(world: &Arc<World>, operator: &Arc<Operator>) -> Self {
         let runtime = world.new_runtime();
         let entered = runtime.enter();
         let registers = Arc::new(Registers::default());
-        let operator = Arc::new(Operator::default());
+        let operator = Arc::clone(operator);
         let finite = vec![
             ("the registers", tokio::spawn(Arc::clone(&registers).run(world.clone()))),
             ("the counter", tokio::spawn(counter::run(world.clone()))),
@@ -181,6 +181,19 @@ async fn execute(
         })
     })
     .await
+}
+
+/// Sets the key at this node if it leads. Returns the cluster that has acknowledged the write.
+pub(crate) async fn write_if_leader(world: &World, node: usize, key: &str) -> Option<ClusterId> {
+    world.process(node)?.server().filter(|(server, _)| server.is_leader())?;
+    let command = set(key, "");
+    let written = on_node(world, node, move |server, access| {
+        Box::pin(async move {
+            caller(&access, Listener::DataPlane).execute(command, Execution::default()).await?;
+            Ok(server.identity().cluster)
+        })
+    });
+    written.await.ok()
 }
 
 async fn on_any_node(world: &World, command: Command) -> Result<Reply, Failure> {
