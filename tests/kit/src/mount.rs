@@ -1,9 +1,11 @@
-//! A small disk: a file system in memory.
+//! A small disk with a file system of its own.
 
 use std::io::Write;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
+
+const XFS_BYTES_MIN: u64 = 300 << 20;
 
 /// A file system of limited size; unmounted when dropped.
 #[derive(Debug)]
@@ -18,11 +20,25 @@ impl Mount {
     /// When no temporary directory can be created.
     #[must_use]
     pub fn new(mebibytes: u32) -> Option<Self> {
+        Self::with(&["-t", "tmpfs", "-o", &format!("size={mebibytes}m,mode=0700"), "vaylix-test"])
+    }
+
+    /// The smallest XFS, which needs free blocks even for an empty file. `None` as for [`Mount::new`].
+    ///
+    /// # Panics
+    /// When no temporary file can be created.
+    #[must_use]
+    pub fn of_xfs() -> Option<Self> {
+        let image = tempfile::NamedTempFile::new().expect("a file can be created");
+        image.as_file().set_len(XFS_BYTES_MIN).expect("a sparse file takes no space");
+        let path = image.path().to_str().expect("the path is text");
+        // The loop device keeps the deleted image.
+        crate::skip::can_run(&["mkfs.xfs", "-q", path]).then(|| Self::with(&["-o", "loop", path]))?
+    }
+
+    fn with(arguments: &[&str]) -> Option<Self> {
         let parent = TempDir::new().expect("a directory can be created");
-        let mounted = std::process::Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m,mode=0700"), "vaylix-test"])
-            .arg(parent.path())
-            .output();
+        let mounted = std::process::Command::new("mount").args(arguments).arg(parent.path()).output();
         let problem = match mounted {
             Ok(output) if output.status.success() => return Some(Self { parent }),
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),

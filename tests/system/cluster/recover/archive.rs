@@ -8,7 +8,8 @@ use vaylix_testkit::ctl::ctl;
 use vaylix_testkit::wait::within;
 
 use super::steps::{
-    REFUSED, assert_contains, assert_untouched, expect_one_cluster, lose_disks, recover, start, write,
+    REFUSED, assert_contains, assert_untouched, expect_one_cluster, last_change, lose_disks, recover, start,
+    write,
 };
 use crate::archive::Place;
 use crate::support::{Cluster, free_port, until};
@@ -96,4 +97,24 @@ fn the_writes_of_an_earlier_recovery_count_as_later_writes() {
     cluster.kill(2);
 
     recover(&cluster.nodes[0], "--lost n2,n3 --yes").fails(REFUSED, &["which was restored from this one"]);
+}
+
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn writes_that_were_discarded_on_purpose_are_not_offered_again() {
+    let place = Place::new();
+    let mut cluster = start(3, &place.flags());
+    let at = last_change(&cluster);
+    write(&cluster, b"mistake");
+    flush(&cluster);
+    let endpoint = free_port();
+    cluster.nodes[2].stop();
+    cluster.nodes[2].add_flags(&["--admin-bind", &endpoint.ip().to_string()]);
+    cluster.nodes[2].add_flags(&["--admin-port", &endpoint.port().to_string()]);
+    cluster.nodes[2].start();
+
+    recover(&cluster.nodes[2], &format!("--at {at} --from n3 --yes")).ok();
+    flush_at(&endpoint.to_string());
+    let status = ctl(&endpoint.to_string(), &["archive", "status"]);
+    assert!(!format!("{}{}", status.stdout, status.stderr).contains("later writes"), "{}", status.stdout);
 }

@@ -176,6 +176,7 @@ fn a_source_that_returns_late_with_replaced_files_stops_no_working_cluster() {
         assert!(error.contains("exit status: 3") && error.contains("gone on without it"), "{error}");
     };
     expect_refusal(&mut cluster.nodes[SOURCE]);
+    recover(&cluster.nodes[SOURCE], "--yes").fails(REFUSED, &["gone on without it"]);
     expect_one_cluster(&cluster, b"later");
 
     // After a reboot of all nodes, the source starts first.

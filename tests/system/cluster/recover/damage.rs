@@ -1,11 +1,17 @@
-//! A restart would discard the source's memory, which may hold the only intact copy of the data.
+//! A stopped survivor yields what its files still hold. A running one must not restart on damaged files, because its
+//! memory may hold the only intact copy of the data.
 
-use vaylix_testkit::ctl;
+use std::path::Path;
+
+use vaylix_proto::{Command, Reply};
 use vaylix_testkit::noise::noise;
+use vaylix_testkit::outcome::outcome;
+use vaylix_testkit::wire::{self, Connection};
+use vaylix_testkit::{Server, ctl};
 
 use super::steps::{
-    REFUSED, assert_contains, assert_untouched, expect_one_cluster, last_change, lose_disks, recover, start,
-    write,
+    REFUSED, assert_contains, assert_untouched, command_in, expect_one_cluster, last_change, lose_disks, now,
+    recover, start, write,
 };
 use crate::healing::flip;
 use crate::support::{Node, until};
@@ -83,4 +89,68 @@ fn no_node_is_reserved_while_one_could_not_start_again() {
     write(&cluster, b"another mistake");
     recover(&cluster.nodes[1], &format!("--at {time} --from n1 --yes")).ok();
     expect_one_cluster(&cluster, b"old");
+}
+
+/// Flips a byte that no header has.
+fn flip_near_end(file: &Path) {
+    flip(file, file.metadata().unwrap().len() - 100);
+}
+
+#[test]
+fn the_only_survivor_recovers_without_its_vote_and_its_latest_snapshot() {
+    let mut cluster = start(3, &[]);
+    for number in 0..2 {
+        cluster.set(&format!("large{number}"), &noise(20_000, number));
+        cluster.nodes[2].stop();
+        cluster.nodes[2].start();
+        write(&cluster, b"last");
+    }
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let survivor = &cluster.nodes[2];
+
+    flip_near_end(&survivor.dir().join("snapshot.bin"));
+    assert_contains(&recover(survivor, "--lost n1,n2 --dry-run").ok(), "gets the data of n3");
+    flip(&survivor.dir().join("vote.bin"), 60);
+    recover(survivor, "--lost n1,n2 --yes").fails(REFUSED, &["vote.bin", "--from n3"]);
+    assert_contains(&recover(survivor, "--lost n1,n2 --from n3 --yes").ok(), "will not stop by themselves");
+
+    cluster.nodes[2].start();
+    lose_disks(&mut cluster, &[0, 1]);
+    recover(&cluster.nodes[2], "--yes").ok();
+    expect_one_cluster(&cluster, b"last");
+    cluster.expect_everywhere("large0", &noise(20_000, 0));
+}
+
+#[test]
+fn a_survivor_promises_only_the_entries_before_its_damage() {
+    const FLAGS: [&str; 2] = ["--wal-segment-size-bytes", "65536"];
+    let mut server = Server::start(&FLAGS).unwrap();
+    for number in 0..12 {
+        wire::set(server.address(), &format!("k{number}"), &noise(20_000, number)).unwrap();
+    }
+    let time = now();
+    server.kill().unwrap();
+    let dir = server.data_dir().to_owned();
+    let run = |arguments: &str| outcome(command_in(&dir, &FLAGS, arguments));
+
+    let names = std::fs::read_dir(dir.join("wal")).unwrap().map(|entry| entry.unwrap().path());
+    let is_closed = |path: &Path| path.file_name().unwrap().to_str().unwrap().starts_with(char::is_numeric);
+    let mut closed: Vec<_> = names.filter(|path| is_closed(path)).collect();
+    closed.sort_by_key(|path| (path.as_os_str().len(), path.clone()));
+    assert!(closed.len() > 2, "{closed:?}");
+    flip_near_end(&closed[1]);
+
+    run("--yes").fails(REFUSED, &["cannot read all of its data"]);
+    assert_eq!(run(&format!("--from local --at {time} --yes")).status, REFUSED);
+    assert!(!dir.join("recovery.request").exists());
+    assert_contains(&run("--from local --yes").ok(), "Warning: local cannot read all of its data");
+
+    server.restart().unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    let mut has = |number| {
+        let value = connection.call(&Command::Get { key: format!("k{number}").into() }).unwrap().unwrap();
+        value == Reply::Value(noise(20_000, number).into())
+    };
+    let restored_count = (0..12).take_while(|number| has(*number)).count();
+    assert!((4..12).contains(&restored_count), "{restored_count}");
 }

@@ -39,7 +39,9 @@ fn false_alarms_and_unconfirmed_plans_change_nothing() {
     let at = format!("--at {}", now());
     write(&cluster, b"later");
     let node = &cluster.nodes[0];
-    assert_contains(&recover(node, "--lost n2,n3 --from n1 --yes").ok(), "nothing to recover");
+    let output = recover(node, "--lost n2,n3 --from n1 --yes").ok();
+    assert_contains(&output, "nothing to recover");
+    assert_contains(&output, "--from n1 has no effect");
     assert_contains(&recover(node, &format!("{at} --dry-run --yes")).ok(), "nothing was changed");
     recover(node, &at).fails(REFUSED, &["no terminal"]);
 
