@@ -110,7 +110,7 @@ pub fn restore(
 /// Logs what a successful restore has noticed in its source.
 pub(crate) fn warn_of_findings(rebuilt: &RestoredState) {
     if let Some(damage) = &rebuilt.unneeded_damage {
-        tracing::warn!(error = %damage, "WAL is damaged outside the restored entries; the restored data is intact");
+        tracing::warn!(error = %damage, "WAL is damaged after the restore point, or before its snapshot; the restored data is intact");
     }
     if rebuilt.has_diverged {
         tracing::warn!(

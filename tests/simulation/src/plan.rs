@@ -55,6 +55,8 @@ pub(crate) struct Shape {
     /// Whether the clocks of a minority, the nodes below `nodes / 2`, may jump.
     pub(crate) has_bad_clocks: bool,
     pub(crate) file_faults: FileFaults,
+    /// Whether the nodes keep all of their history, so that a recovery can go back in time.
+    pub(crate) keeps_history: bool,
 }
 
 /// What happens to files, beside the incidents. A run has one kind, because false alarms need intact data.
@@ -176,6 +178,7 @@ impl Plan {
                 1 => FileFaults::FalseAlarms,
                 _ => FileFaults::Damage,
             },
+            keeps_history: false,
         };
         let pause_max_ms = pick(rng, [4_000, 10_000, 25_000]);
         let mut incidents = Vec::new();
@@ -214,6 +217,7 @@ impl Plan {
             }
         }
         if RECOVERY_SEEDS.contains(&seed) {
+            let shape = Shape { keeps_history: true, ..shape };
             return Self { seed, shape, incidents: Vec::new(), ending: Ending::Recovery };
         }
 
@@ -239,6 +243,7 @@ impl Plan {
             snapshot_log_bytes: 256 << 10,
             has_bad_clocks: false,
             file_faults: FileFaults::FalseAlarms,
+            keeps_history: false,
         };
         Self { seed, shape, incidents: incidents.to_vec(), ending: Ending::Nothing }
     }

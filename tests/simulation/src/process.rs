@@ -42,6 +42,9 @@ pub(crate) const FOUNDING_FILE: &str = "new-cluster";
 /// Short, so that a follower that was away still needs a snapshot.
 const SHORT_RETENTION: Retention = Retention { age_ms: 2_000, bytes: u64::MAX };
 
+/// Longer than any run.
+const WHOLE_RETENTION: Retention = Retention { age_ms: 3_600_000, bytes: u64::MAX };
+
 const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 
 pub(crate) struct Process {
@@ -150,7 +153,9 @@ impl Process {
                 ..wal::Config::default()
             },
             snapshot_log_bytes: Some(shape.snapshot_log_bytes),
-            pitr: if shape.file_faults == FileFaults::FalseAlarms {
+            pitr: if shape.keeps_history {
+                WHOLE_RETENTION
+            } else if shape.file_faults == FileFaults::FalseAlarms {
                 SHORT_RETENTION
             } else {
                 Retention::NONE

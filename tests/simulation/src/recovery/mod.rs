@@ -57,7 +57,7 @@ pub(crate) fn run(world: &Arc<World>, nemesis: &mut Nemesis) {
         return;
     }
 
-    let goes_back = world.rng().bool();
+    let goes_back = world.shape.keeps_history && world.rng().u8(..3) > 0;
     let (intent, lost) = if goes_back { scene.make_mistake() } else { scene.lose_quorum() };
     // With a quorum of disks, the old cluster must resume by itself if the only request fails.
     let has_all_disks =

@@ -54,7 +54,8 @@ impl MachineClone {
         let mut flags = production.nodes[2].flags().to_vec();
         flags.retain(|flag| !flag.starts_with(PROGRAM));
         flags.push(format!("{PROGRAM}{}", program_with_own_hosts(programs.path()).display()));
-        flags.extend(["--bind", CLONE_HOST].map(str::to_owned));
+        let bind = flags.iter().position(|flag| flag == "--bind").unwrap();
+        flags[bind + 1] = CLONE_HOST.to_owned();
 
         let server = Server::start_in(&dir, &flags.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
         Self { server, flags, _files: [data, programs] }

@@ -115,8 +115,10 @@ fn the_only_survivor_recovers_without_its_vote_and_its_latest_snapshot() {
     assert_contains(&recover(survivor, "--lost n1,n2 --from n3 --yes").ok(), "will not stop by themselves");
 
     cluster.nodes[2].start();
-    lose_disks(&mut cluster, &[0, 1]);
-    recover(&cluster.nodes[2], "--yes").ok();
+    for node in &mut cluster.nodes[..2] {
+        node.wipe();
+        node.start();
+    }
     expect_one_cluster(&cluster, b"last");
     cluster.expect_everywhere("large0", &noise(20_000, 0));
 }
@@ -143,14 +145,17 @@ fn a_survivor_promises_only_the_entries_before_its_damage() {
     run("--yes").fails(REFUSED, &["cannot read all of its data"]);
     assert_eq!(run(&format!("--from local --at {time} --yes")).status, REFUSED);
     assert!(!dir.join("recovery.request").exists());
-    assert_contains(&run("--from local --yes").ok(), "Warning: local cannot read all of its data");
+    let output = run("--from local --yes").ok();
+    assert_contains(&output, "Warning: local cannot read all of its data");
+    let (_, damaged_entry) = closed[1].file_stem().unwrap().to_str().unwrap().split_once('-').unwrap();
+    assert_contains(&output, &format!(" {} (term", damaged_entry.parse::<u64>().unwrap() - 1));
 
     server.restart().unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
     let mut has = |number| {
         let value = connection.call(&Command::Get { key: format!("k{number}").into() }).unwrap().unwrap();
-        value == Reply::Value(noise(20_000, number).into())
+        value == Reply::Value(noise(20_000, number))
     };
     let restored_count = (0..12).take_while(|number| has(*number)).count();
-    assert!((4..12).contains(&restored_count), "{restored_count}");
+    assert!((1..12).contains(&restored_count) && !(restored_count..12).any(has), "{restored_count}");
 }

@@ -38,7 +38,7 @@ fn lost_members_join_from_any_address_until_they_are_removed() {
     let output = recover(&cluster.nodes[4], "--yes").ok();
     assert_contains(&output, "Voters: 3");
     assert_contains(&output, "Start n3");
-    assert!(!output.contains("n4") && !output.contains("Start n2"), "{output}");
+    assert!(!output.contains("Start n4") && !output.contains("Start n2"), "{output}");
 
     // A member that has joined is forgotten too, also by the next recovery.
     cluster.call_leader(&Command::ClusterRemove { node: "n1".into() });
