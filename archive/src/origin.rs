@@ -160,7 +160,7 @@ pub fn origin_of_recovery(cluster: ClusterId, restored: &offline::Restored, requ
     encode(&Origin {
         from: RestoredFrom {
             is_recovery: true,
-            goes_back: request.goes_back(),
+            goes_back: request.rejects_later_writes(),
             ..from_disk(cluster, restored)
         },
         recovery: request,

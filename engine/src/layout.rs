@@ -18,7 +18,8 @@ use crate::lock::{DirectoryLock, LockMode};
 const KEYRING_FILE: &str = "keyring.bin";
 const VOTE_FILE: &str = "vote.bin";
 const OLD_COPY_FILE: &str = "old-copy";
-const DAMAGED_DIR: &str = "damaged";
+/// The name of the folder of the files that were [set aside](crate::set_aside).
+pub const DAMAGED_DIR: &str = "damaged";
 const ADMINISTRATOR_FILE: &str = "administrator.bin";
 const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 

@@ -146,8 +146,9 @@ pub fn rebuild(
     // The time of the first change after the target.
     let mut later = None;
     let mut has_diverged = false;
+    let mut reader = readable::PieceReader::new(&log);
     'log: while next <= up_to {
-        let records = log.read(next, up_to + 1, READ_BYTES_MAX)?;
+        let records = reader.read(next, up_to + 1)?;
         if records.first().is_none_or(|first| first.id.index != next) {
             source.refuse_damage()?;
             let message = format!("entry {next} is outside retained WAL history");

@@ -164,7 +164,7 @@ pub(crate) fn move_files(disk: &Disk, source: &Path, files: &[PathBuf], target: 
 
 fn move_file(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
     // A folder whose files are all empty counts as unused.
-    if !exists(to)? || file_len(to)? == 0 {
+    if !exists(to)? || file_len(to)? == 0 && file_len(from)? > 0 {
         return disk.rename(from, to);
     }
     // A crash can leave a file under both names.

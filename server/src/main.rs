@@ -39,6 +39,7 @@ use vaylix_heap::{CachingAllocator, set_cache_limit};
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
+use crate::recover::needs;
 use crate::recover::restart::Program;
 use crate::startup::steps::{self, Ended};
 
@@ -59,9 +60,10 @@ fn main() -> ExitCode {
     let serves = parsed.options.command.is_none();
     let result = match parsed.options.command.take() {
         Some(command) => offline::run(command, &parsed),
-        None if parsed.options.print_config => {
-            offline::print(&effective_settings::as_file(&parsed.effective_settings))
-        }
+        None if parsed.options.print_config => match needs::expected_kek() {
+            Some(kek) => needs::load_as_a_start(parsed, &kek),
+            None => offline::print(&effective_settings::as_file(&parsed.effective_settings)),
+        },
         None => run(parsed),
     };
     // First, so that the error is the last line if both streams go to one file.

@@ -51,7 +51,7 @@ pub(super) async fn end_old_cluster(
 ) -> Result<(), String> {
     let deadline = Instant::now() + PARTICIPANT_WAIT_MAX;
     let mut remaining: Vec<_> = to_ask.iter().filter(|seed| seed.name != request.source.name).collect();
-    let mut superseded = vec![request.source.name.as_str()];
+    let mut given_up = vec![request.source.name.as_str()];
     progress.begin("waiting for the other nodes of the recovery");
 
     while !remaining.is_empty() {
@@ -66,11 +66,11 @@ pub(super) async fn end_old_cluster(
 
         // No participant gives up its files while a silent one may still tell that the old cluster has gone on.
         let is_overdue = Instant::now() >= deadline;
-        if is_overdue || found.iter().all(|(_, report)| report.is_some()) {
-            supersede(caller, request, &found, &mut superseded).await?;
-        }
-        remaining =
-            found.iter().map(|(seed, _)| *seed).filter(|seed| !superseded.contains(&&*seed.name)).collect();
+        remaining = if is_overdue || found.iter().all(|(_, report)| report.is_some()) {
+            supersede(caller, request, &found, &mut given_up).await?
+        } else {
+            found.iter().map(|(seed, _)| *seed).collect()
+        };
 
         if remaining.is_empty() {
             break;
@@ -89,13 +89,14 @@ pub(super) async fn end_old_cluster(
     Ok(())
 }
 
-/// Tells the participants that have answered to give up their files. Adds those that need no further call to `done`.
+/// Tells the participants that have answered to give up their files, and adds those that do to `given_up`. Returns
+/// the participants that must be called again.
 async fn supersede<'a>(
     caller: &Caller,
     request: &Request,
     found: &[(&'a Seed, Option<Report>)],
-    done: &mut Vec<&'a str>,
-) -> Result<(), String> {
+    given_up: &mut Vec<&'a str>,
+) -> Result<Vec<&'a Seed>, String> {
     let answered = found.iter().filter_map(|(seed, report)| Some((*seed, report.as_ref()?)));
     let calls = answered.map(async |(seed, report)| {
         // Any other node at this address has given up its files already, or has lost them.
@@ -105,23 +106,26 @@ async fn supersede<'a>(
         (seed, report, outcome)
     });
 
+    let mut silent: Vec<_> =
+        found.iter().filter(|(_, report)| report.is_none()).map(|(seed, _)| *seed).collect();
     let mut refusers = Vec::new();
     for (seed, report, outcome) in join_all(calls).await {
         match outcome {
-            Superseded::Done => done.push(&seed.name),
+            Superseded::Done => given_up.push(&seed.name),
             Superseded::HasGoneOn => refusers.push((seed, &report.members)),
+            Superseded::EarlierRelease => {}
             Superseded::Unknown(error) => {
-                tracing::debug!(name = seed.name, %error, "recovery: not superseded yet")
+                tracing::debug!(name = seed.name, %error, "recovery: not superseded yet");
+                silent.push(seed);
             }
         }
     }
 
     // An election between the two calls matters only if the nodes that keep their files can commit an entry.
-    if let Some((seed, _)) = refusers.iter().find(|(_, members)| may_have_quorum_without(members, done)) {
-        return Err(format!("{} has taken part in an election", seed.name));
+    match refusers.iter().find(|(_, members)| may_have_quorum_without(members, given_up)) {
+        Some((seed, _)) => Err(format!("{} has taken part in an election", seed.name)),
+        None => Ok(silent),
     }
-    done.extend(refusers.iter().map(|(seed, _)| seed.name.as_str()));
-    Ok(())
 }
 
 /// Half of the voters count as a quorum, because during a membership change the list has those of two configurations.
@@ -138,7 +142,11 @@ async fn reports<'a>(caller: &Caller, seeds: &[&'a Seed]) -> Vec<(&'a Seed, Opti
 
 fn sign_of_going_on(report: &Report, request: &Request) -> Option<String> {
     let name = &report.name;
-    let is_old = report.cluster == Some(request.old);
+    // Without the id of the old cluster, any other one at a member's address may be it.
+    let is_old = report.cluster.is_some_and(|cluster| match request.old.known() {
+        Some(old) => cluster == old,
+        None => cluster != request.new,
+    });
     let other = report.pending.as_ref().or(report.recovered_by.as_ref());
 
     if report.is_reserved_for(request) {
@@ -179,6 +187,7 @@ mod tests {
             time_ms: 0,
             operator: String::new(),
             has_diverged: false,
+            may_join: false,
         };
         let idle = || Report { cluster: Some(old), log_end: end(7), ..Report::default() };
         let sign = |report| sign_of_going_on(&report, &request);
@@ -192,6 +201,9 @@ mod tests {
 
         assert!(sign(Report { knows_leader: true, ..idle() }).unwrap().contains("has a leader"));
         assert!(sign(Report { log_end: end(8), ..idle() }).unwrap().contains("later entries"));
+        let without_vote = Request { old: ClusterId::NONE, ..request.clone() };
+        assert!(sign_of_going_on(&Report { knows_leader: true, ..idle() }, &without_vote).is_some());
+        assert_eq!(sign_of_going_on(&Report::default(), &without_vote), None);
         let rival = Request { new: other, ..request.clone() };
         assert!(sign(Report { pending: Some(rival), ..idle() }).unwrap().contains("another recovery"));
     }

@@ -76,18 +76,23 @@ impl StoppedNode {
         Ok(Self { dir, keyring, kek, report })
     }
 
-    /// Restores the state of the request in memory, unless [`open`](Self::open) has. Changes no file.
+    /// Restores the state of the request in memory, unless [`open`](Self::open) has. Changes no file. Returns whether
+    /// that state has diverged from a quorum's.
     ///
     /// # Errors
     /// The error with which the next start would give the request up.
-    pub fn try_restore(&self, request: &Request) -> Result<(), StorageError> {
-        if let Some(folder) = &request.folder {
-            let (dir, keyring) = open_folder(&self.dir, self.kek.clone(), folder)?;
-            pitr::rebuild(&dir, &keyring, &RaftContent, request.target())?;
-        } else if request.at_ms.is_some() {
-            pitr::rebuild(&self.dir, &self.keyring, &RaftContent, request.target())?;
-        }
-        Ok(())
+    pub fn try_restore(&self, request: &Request) -> Result<bool, StorageError> {
+        let rebuilt = match &request.folder {
+            Some(folder) => {
+                let (dir, keyring) = open_folder(&self.dir, self.kek.clone(), folder)?;
+                pitr::rebuild(&dir, &keyring, &RaftContent, request.target())?
+            }
+            None if request.at_ms.is_some() => {
+                pitr::rebuild(&self.dir, &self.keyring, &RaftContent, request.target())?
+            }
+            None => return Ok(self.report.has_diverged),
+        };
+        Ok(rebuilt.has_diverged)
     }
 
     /// What the node would report.

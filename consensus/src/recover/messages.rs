@@ -2,7 +2,7 @@
 
 use openraft::Membership;
 use serde::{Deserialize, Serialize};
-use vaylix_engine::layout::KeptFolder;
+use vaylix_engine::layout::{DAMAGED_DIR, KeptFolder};
 use vaylix_engine::pitr::RecoveryTarget;
 use vaylix_engine::state::StateView;
 
@@ -53,6 +53,10 @@ pub struct Request {
     /// In the state of the new cluster, whether the restore has found that the source's data differed from a quorum's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_diverged: bool,
+    /// Whether empty nodes with the names of `members` join by themselves. False if release 0.17 may have removed
+    /// some of them, or has made the request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_join: bool,
 }
 
 /// A running node whose files a request replaces.
@@ -84,6 +88,12 @@ impl Request {
     /// The [invited](Self::invited) nodes that are not among these members.
     pub fn absent_members<'a>(&'a self, members: &'a [Listed]) -> impl Iterator<Item = &'a Seed> {
         self.invited(members).iter().filter(|seed| members.iter().all(|member| member.seed.name != seed.name))
+    }
+
+    /// Like [`goes_back`](Self::goes_back), but not for all of `damaged/`, which may merely be the best that is left.
+    #[must_use]
+    pub fn rejects_later_writes(&self) -> bool {
+        self.at_ms.is_some() || self.folder.as_deref().is_some_and(|folder| folder != DAMAGED_DIR)
     }
 
     pub(crate) fn target(&self) -> RecoveryTarget {
@@ -120,6 +130,7 @@ impl Request {
             time_ms: 0,
             operator: "a check of the addresses".to_owned(),
             has_diverged: false,
+            may_join: false,
         }
     }
 
@@ -131,7 +142,9 @@ impl Request {
     /// Drops the former members that the operator has removed from the new cluster, which has this membership.
     pub(crate) fn without_removed(mut self, membership: &Membership<u64, Member>) -> Self {
         let members = || membership.nodes().map(|(_, member)| member);
-        if let Some(awaited) = Awaited::of(members()) {
+        let awaited = Awaited::of(members());
+        self.may_join = awaited.is_some_and(|awaited| awaited.may_join);
+        if let Some(awaited) = awaited {
             let is_member = |seed: &Seed| members().any(|member| member.name == seed.name);
             self.members.retain(|seed| awaited.names.contains(&seed.name) || is_member(seed));
         }

@@ -28,7 +28,7 @@ pub struct Readable {
 /// Reads the newest intact snapshot, and the log from there up to its first damage. `visit` gets those records.
 ///
 /// # Errors
-/// `ENG-002` for I/O, and errors that are not [damage](StorageError::is_damage), such as a newer format.
+/// When the headers cannot be read for another reason than [damage](StorageError::is_damage), such as I/O.
 pub fn readable(
     dir: &DataDir,
     keyring: &Keyring,
@@ -45,7 +45,7 @@ pub fn readable(
     let Sources { listing, mut log, skipped } = sources;
     found.oldest_ms = PitrSource { keyring, content, listing: &listing, log: &log }.oldest().1;
 
-    let in_log = read_log(&log, content, &mut found, visit)?;
+    let in_log = read_log(&log, content, &mut found, visit).err();
     found.damage = in_log.or(log.damage.take());
     let index = |record: Option<RecordId>| record.map_or(0, |record| record.index);
     if found.damage.is_none() && index(found.last) < index(end_of(dir, keyring, &log)?) {
@@ -85,29 +85,19 @@ fn read_last_snapshot(sources: &Sources, keyring: &Keyring, content: &impl Conte
     Ok(Readable { last: listed.last, newest_ms, head: Some(head), ..Readable::default() })
 }
 
-/// Advances `found` along the log. Returns the damage that has stopped it.
+/// Advances `found` along the log. An error ends it early.
 fn read_log(
     log: &ReadOnlyLog,
     content: &impl Content,
     found: &mut Readable,
     visit: &mut dyn FnMut(&Record),
-) -> Result<Option<StorageError>> {
-    let mut bytes_max = READ_BYTES_MAX;
+) -> Result<()> {
+    let mut reader = PieceReader::new(log);
     loop {
         let next = found.last.map_or(0, |last| last.index) + 1;
-        // One damaged record fails a whole read, so the records before it are then read singly.
-        let end = if bytes_max == 0 { next + 1 } else { u64::MAX };
-        let records = match log.read(next, end, bytes_max) {
-            Ok(records) => records,
-            Err(error) if !error.is_damage() => return Err(error),
-            Err(error) if bytes_max == 0 => return Ok(Some(error)),
-            Err(_) => {
-                bytes_max = 0;
-                continue;
-            }
-        };
+        let records = reader.read(next, u64::MAX)?;
         if records.first().is_none_or(|first| first.id.index != next) {
-            return Ok(None);
+            return Ok(());
         }
 
         for record in &records {
@@ -117,5 +107,28 @@ fn read_log(
             found.last = Some(record.id);
             visit(record);
         }
+    }
+}
+
+/// Reads a log in pieces, and fails only at a record that is itself unreadable.
+pub(super) struct PieceReader<'a> {
+    log: &'a ReadOnlyLog,
+    /// Halved after each failed read. At 0, records are read singly.
+    bytes_max: usize,
+}
+
+impl<'a> PieceReader<'a> {
+    pub(super) fn new(log: &'a ReadOnlyLog) -> Self {
+        Self { log, bytes_max: READ_BYTES_MAX }
+    }
+
+    pub(super) fn read(&mut self, from: u64, to_exclusive: u64) -> Result<Vec<Record>> {
+        while self.bytes_max > 0 {
+            match self.log.read(from, to_exclusive, self.bytes_max) {
+                Ok(records) => return Ok(records),
+                Err(_) => self.bytes_max /= 2,
+            }
+        }
+        self.log.read(from, to_exclusive.min(from + 1), 0)
     }
 }

@@ -51,6 +51,9 @@ enum Change {
     Set(u8, u8),
     Delete(u8),
     User(u8),
+    Mark,
+    /// Compares the state at the record before with a quorum's, which is equal or not.
+    Check(bool),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -110,6 +113,7 @@ fn write_history(steps: &[Step], retention: Retention) -> TestHistory {
     };
     let mut models = vec![Model::default()];
     let mut state = State::new();
+    let mut marked_digest = Vec::new();
     let open = || {
         let dir = DataDir::open_or_create(root.path()).unwrap();
         let keyring = Arc::new(Keyring::open_or_create(&dir, 1).unwrap());
@@ -136,6 +140,15 @@ fn write_history(steps: &[Step], retention: Retention) -> TestHistory {
                 model.0.remove(&key);
                 Some(Op::Del { keys: vec![&key] })
             }
+            Change::Mark => Some(Op::Mark),
+            Change::Check(is_equal) => {
+                value = if is_equal {
+                    marked_digest.clone()
+                } else {
+                    State::new().root().digest().as_bytes().to_vec()
+                };
+                Some(Op::Check { at: index - 1, digest: &value })
+            }
             Change::User(content) => {
                 value = vec![content];
                 model.1 = Some(value.clone());
@@ -151,7 +164,11 @@ fn write_history(steps: &[Step], retention: Retention) -> TestHistory {
         });
         let body = batch.as_ref().map(Batch::encode).unwrap_or_default();
         match &batch {
-            Some(batch) => drop(state.apply(at, batch)),
+            Some(batch) => {
+                if let [Outcome::Reply(Reply::Value(digest))] = &state.apply(at, batch)[..] {
+                    marked_digest = digest.to_vec();
+                }
+            }
             None => state.skip(at),
         }
         models.push(model);
@@ -446,6 +463,10 @@ fn check_each_damage(history: &TestHistory, check: impl Fn(&str, u64)) {
                 let restored = history.rebuild(RecoveryTarget::Sequence(last)).unwrap();
                 assert_eq!(model_of(&restored.root), history.models[usize::try_from(last).unwrap()]);
             }
+            if let Some(newest_ms) = found.newest_ms.filter(|_| last > 31) {
+                let restored = history.rebuild(RecoveryTarget::TimestampMs(newest_ms)).unwrap();
+                assert!(restored.last.index + 2 >= last, "{found:?}");
+            }
             match history.rebuild(RecoveryTarget::TimestampMs(u64::MAX)) {
                 Ok(newest) => assert_eq!(newest.last.index, end),
                 Err(error) => assert!(found.damage.is_some(), "{error}"),
@@ -481,6 +502,44 @@ fn damage_loses_only_the_records_from_a_damaged_one_after_the_last_snapshot() {
 fn a_damaged_snapshot_that_no_log_makes_up_for_is_a_loss() {
     let history = write_history(&steps_with_a_long_log(), Retention::NONE);
     check_each_damage(&history, |name, last| assert_eq!(last < 30, name == "snapshot.bin", "{last}"));
+}
+
+#[test]
+fn a_restore_tells_whether_the_last_comparison_with_a_quorum_has_failed() {
+    let changes = [Change::Set(1, 1), Change::Mark, Change::Check(false), Change::Mark, Change::Check(true)];
+    let history =
+        write_history(&changes.map(|change| Step { change, then: Then::Continue }), Retention::NONE);
+    let has_diverged = |index| history.rebuild(RecoveryTarget::Sequence(index)).unwrap().has_diverged;
+    assert_eq!([2, 3, 4, 5].map(has_diverged), [false, true, true, false]);
+}
+
+#[test]
+fn a_damaged_segment_header_does_not_bring_back_the_records_that_it_superseded() {
+    let root = scratch();
+    let dir = DataDir::open_or_create(root.path()).unwrap();
+    let keyring = Arc::new(Keyring::open_or_create(&dir, 1).unwrap());
+    let (wal, _) = Wal::open(&dir, Config { prezero: false, ..Config::default() }, keyring.clone()).unwrap();
+    let append_segment = |term, indexes: std::ops::Range<u64>| {
+        let record =
+            |index| Record { id: RecordId { term, leader: 7, index }, time_ms: 1, body: Vec::new().into() };
+        let (sender, receiver) = channel();
+        wal.append(indexes.map(record).collect(), Box::new(move |outcome| sender.send(outcome).unwrap()));
+        receiver.recv().unwrap().unwrap();
+    };
+    append_segment(1, 1..11);
+    wal.truncate_from(7).unwrap();
+    append_segment(2, 7..16);
+    wal.renew().unwrap();
+    append_segment(2, 16..18);
+    wal.close().unwrap();
+
+    let superseding = dir.wal().join("7-15.wal");
+    let mut content = fs::read(&superseding).unwrap();
+    content[20] ^= 1;
+    fs::write(superseding, content).unwrap();
+    let found = readable(&dir, &keyring, &Bodies, &mut |_| ()).unwrap();
+    assert_eq!(found.last.map(|last| last.index), Some(6), "{found:?}");
+    assert!(rebuild(&dir, &keyring, &Bodies, RecoveryTarget::Sequence(8)).is_err());
 }
 
 #[test]

@@ -356,14 +356,21 @@ pub(super) fn examine_after(
     damage: StorageError,
 ) -> Result<RecoveryPlan> {
     let mut segments = Vec::new();
+    let mut unreadable_starts = Vec::new();
     for path in list_directory(&dir.wal())? {
         let Some(name) = Name::of(&path) else { continue };
-        if let Some(header) = unless_damaged(read_header(&path))? {
-            segments.push(FoundSegment { path, name, header, superseded_from: u64::MAX });
+        match unless_damaged(read_header(&path))? {
+            Some(header) => segments.push(FoundSegment { path, name, header, superseded_from: u64::MAX }),
+            None => unreadable_starts.push(name.start()),
         }
     }
     if unless_damaged(sort_segments(&mut segments))?.is_none() {
         segments.clear();
+    }
+    // Only the header says whether a segment supersedes the records that overlap with it.
+    for found in &mut segments {
+        let later = unreadable_starts.iter().copied().filter(|start| *start >= found.header.start);
+        found.superseded_from = later.fold(found.superseded_from, u64::min);
     }
 
     let mut callbacks =

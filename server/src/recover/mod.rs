@@ -82,8 +82,19 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
         Decision::Recover(plan) => {
             say(&show::headline(&survey, &plan))?;
             say(&show::nodes(&survey, &intent, Some(&plan)))?;
-            if let Some(stopped) = &local.stopped {
-                stopped.try_restore(&request(&survey, &intent, &plan)?)?;
+            let has_diverged = match &local.stopped {
+                Some(stopped) => stopped.try_restore(&request(&survey, &intent, &plan)?)?,
+                None => {
+                    intent.folder.is_none()
+                        && survey.named(&plan.source.name).is_some_and(|node| node.report.has_diverged)
+                }
+            };
+            if has_diverged {
+                say(&format!(
+                    "Warning: the data of {} has diverged from that of a quorum. Consider another node with --from, or \
+                     a rebuild from the archive.",
+                    plan.source.name
+                ))?;
             }
             if plan.may_lack_writes(&survey, &intent) {
                 compare_with_archive(&parsed.options.archive.store, &intent, &plan).await?;
@@ -151,7 +162,8 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
     let cluster = plan.extent.cluster.unwrap_or(plan.old);
     if cluster == ClusterId::NONE {
         return say(
-            "Warning: the archive was not compared, because the cluster is unknown. See `vaylix archive list`.",
+            "Warning: the archive was not compared, because the cluster is unknown. See `vaylix archive list`. A later \
+             rebuild must name the new cluster with --restore-cluster.",
         );
     }
     let read = tokio::task::spawn_blocking(move || -> Result<_, ServerError> {

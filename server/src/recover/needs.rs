@@ -1,59 +1,67 @@
 //! What a server needs for another start, besides its Raft files. A recovery checks it before it stops the cluster.
+//!
+//! The program, its settings and its key files may all have been replaced since the start. So the server runs its
+//! program in a child process, which loads what a start would load.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use vaylix_access::audit::{self, VerifyError};
-use vaylix_engine::{BackupDir, DataDir, Keyring};
+use vaylix_engine::{BackupDir, DataDir, Kek};
 
+use super::local::LocalNode;
 use super::restart::Program;
+use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
-use crate::options::Options;
+use crate::options::{Options, ParsedSettings};
+use crate::{archive, startup};
+
+/// Turns `--print-config` into the child's check. Its value names the key-encryption key of the keyring. An earlier
+/// release ignores it, and only parses its settings.
+const CHECK_VARIABLE: &str = "_VAYLIX_CHECK_START_WITH_KEK";
 
 pub(crate) struct Needs {
-    /// `None` if the server does not execute itself again, because it has a [single-use file](single_use_file).
-    program: Option<Result<PathBuf, String>>,
-    /// The files of the settings that were regular files at the start.
-    files: Vec<PathBuf>,
-    kek_file: Option<PathBuf>,
+    restart: Restart,
+    /// See [`name_of`].
+    kek: String,
     backups: PathBuf,
     audit_log: PathBuf,
 }
 
-impl Needs {
-    pub(crate) fn of(options: &Options, program: &Program, backups: PathBuf, audit_log: PathBuf) -> Self {
-        let store = &options.archive.store;
-        let others = [
-            &options.tls_cert,
-            &options.tls_ca,
-            &options.tls_client_ca,
-            &store.archive_ca_cert,
-            &store.archive_credentials_file,
-        ];
-        let files = private_files(options).chain(others.into_iter().flatten());
+enum Restart {
+    /// The server executes this program, or does not know its file for this reason.
+    Itself(Result<PathBuf, String>),
+    /// The operator must supply a [single-use file](single_use_file). These other files must still be there.
+    ByOperator(Vec<PathBuf>),
+}
 
-        Self {
-            program: single_use_file(options).is_none().then(|| program.path()),
-            files: files.filter(|file| file.is_file()).cloned().collect(),
-            kek_file: options.kek_file.clone().filter(|file| file.is_file()),
-            backups,
-            audit_log,
-        }
+impl Needs {
+    pub(crate) fn of(
+        options: &Options,
+        program: &Program,
+        kek: Option<&Kek>,
+        backups: PathBuf,
+        audit_log: PathBuf,
+    ) -> Self {
+        let restart = match single_use_file(options) {
+            Some(_) => {
+                Restart::ByOperator(private_files(options).filter(|file| file.is_file()).cloned().collect())
+            }
+            None => Restart::Itself(program.path()),
+        };
+        Self { restart, kek: name_of(kek), backups, audit_log }
     }
 
     /// Repeats the checks that a start makes before it reads the Raft files. Blocks.
     pub(super) fn check(&self, dir: &DataDir) -> Result<(), String> {
-        for file in &self.files {
-            File::open(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-        }
-        if let Some(file) = &self.kek_file {
-            let kek = KekSource::current(Some(file)).read().map_err(|error| error.to_string())?;
-            Keyring::open(dir, kek)
-                .map_err(|error| format!("with {}: {}", file.display(), error.summary()))?;
-        }
-        if let Some(program) = self.program.clone() {
-            check_settings(&program?)?;
+        match &self.restart {
+            Restart::Itself(program) => self.run_child(&program.clone()?)?,
+            Restart::ByOperator(files) => {
+                for file in files {
+                    File::open(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+                }
+            }
         }
         BackupDir::check(&self.backups, dir).map_err(|error| error.to_string())?;
 
@@ -65,6 +73,50 @@ impl Needs {
             error => error.to_string(),
         })
     }
+
+    fn run_child(&self, program: &Path) -> Result<(), String> {
+        let mut command = Command::new(program);
+        command.arg("--print-config").args(std::env::args_os().skip(1)).env(CHECK_VARIABLE, &self.kek);
+        let output = command.stdin(Stdio::null()).stdout(Stdio::null()).output();
+        let output = output.map_err(|error| format!("cannot execute {}: {error}", program.display()))?;
+        if output.status.success() {
+            return Ok(());
+        }
+
+        let errors = String::from_utf8_lossy(&output.stderr);
+        Err(errors
+            .lines()
+            .next()
+            .map_or_else(|| format!("{}: {}", program.display(), output.status), str::to_owned))
+    }
+}
+
+/// The key-encryption key that this process must find, if it is the child of a check.
+pub(crate) fn expected_kek() -> Option<String> {
+    std::env::var(CHECK_VARIABLE).ok()
+}
+
+/// The child's part: loads the secrets, keys and certificates. Binds no port, and changes nothing.
+pub(crate) fn load_as_a_start(parsed: ParsedSettings, expected_kek: &str) -> Result<(), ServerError> {
+    let options = &parsed.options;
+    let kek = KekSource::current(options.kek_file.as_deref()).read()?;
+    if name_of(kek.as_ref()) != expected_kek {
+        let source = options
+            .kek_file
+            .as_ref()
+            .map_or_else(|| "its settings".to_owned(), |file| file.display().to_string());
+        return refuse(format!("the key-encryption key in {source} is no longer that of the keyring"));
+    }
+    archive::Setup::open(&options.archive)?;
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(ServerError::Runtime)?.block_on(LocalNode::new(&options.data_dir, &parsed))?;
+    startup::Config::check(parsed).map(drop)
+}
+
+/// The public id of the key, or `none`.
+fn name_of(kek: Option<&Kek>) -> String {
+    kek.map_or_else(|| "none".to_owned(), |kek| kek.id().to_string())
 }
 
 /// A file of the settings that a second start could not read, because it is a pipe or was deleted.
@@ -80,23 +132,4 @@ fn private_files(options: &Options) -> impl Iterator<Item = &PathBuf> {
         .flatten()
         .chain(&options.cluster_secret_file)
         .chain(&options.archive.store.archive_key_file)
-}
-
-/// Lets the program read the settings of this server. Both may have been replaced since the start.
-fn check_settings(program: &Path) -> Result<(), String> {
-    let mut command = Command::new(program);
-    command
-        .arg("--print-config")
-        .args(std::env::args_os().skip(1))
-        .stdin(Stdio::null())
-        .stdout(Stdio::null());
-    let output =
-        command.output().map_err(|error| format!("cannot execute {}: {error}", program.display()))?;
-    if output.status.success() {
-        return Ok(());
-    }
-
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let cause = errors.lines().next().map_or_else(|| output.status.to_string(), str::to_owned);
-    Err(format!("{} fails with its settings: {cause}", program.display()))
 }

@@ -102,12 +102,6 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan) -> Str
         if let Some(damage) = &report.damage {
             lines.push(format!("Warning: {name} cannot read all of its data: {damage}."));
         }
-        if report.has_diverged && *name == plan.source.name && intent.folder.is_none() {
-            lines.push(format!(
-                "Warning: the data of {name} has diverged from that of a quorum. Consider another node with --from, \
-                 or a rebuild from the archive."
-            ));
-        }
         if *reach == Reach::Unknown
             && !report.is_local
             && plan.participants.iter().any(|one| one.seed == *seed)

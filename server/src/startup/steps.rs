@@ -227,6 +227,7 @@ impl Bound {
             let (recovery, hooks) = restart::Events::new(Needs::of(
                 &config.options,
                 program,
+                settings.kek.as_ref(),
                 config.backup_dir(),
                 audit.path.clone(),
             ));

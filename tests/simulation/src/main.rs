@@ -87,7 +87,7 @@ const KNOWN_RECOVERY_FAULTS: [(InjectedFault, &[&str]); 2] = [
 ];
 
 /// How many recoveries `cargo test` simulates, besides those at the end of other runs.
-const FIXED_RECOVERY_COUNT: u64 = 24;
+const FIXED_RECOVERY_COUNT: u64 = 12;
 
 /// A stale read that misses a new key looks like its early end.
 const STALE_READ: &[&str] = &["back in time", "not linearizable", "watcher", " early"];

@@ -92,7 +92,8 @@ pub fn missing_members(survey: &Survey, request: &Request) -> Vec<String> {
     let leader = survey.leader(Some(request.new));
     let is_missing = |node: &Node| match node.report.cluster {
         // A node that does not reach the local server may be waiting for the original of a copy.
-        _ if matches!(node.reach, Reach::Failed(_)) => false,
+        // A participant has passed that check before, and may be restarting.
+        _ if matches!(node.reach, Reach::Failed(_)) && !request.has_participant(&node.seed.name) => false,
         None => true,
         Some(cluster) if cluster != request.new => {
             request.participants.iter().any(|participant| participant.node == node.report.node)

@@ -76,6 +76,8 @@ pub struct Plan {
     pub participants: Vec<Participant>,
     /// See [`Request::members`].
     pub members: Vec<Seed>,
+    /// See [`Request::may_join`].
+    pub may_join: bool,
     /// The members that do not answer.
     pub excluded: Vec<String>,
     /// Whether the running nodes could still elect a leader, which would make the recovery needless.
@@ -108,6 +110,7 @@ impl Plan {
             time_ms: now_ms,
             operator,
             has_diverged: false,
+            may_join: self.may_join,
         }
     }
 
@@ -213,7 +216,8 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
 
     let source = choose_source(survey, intent, cluster)?;
     let extent = source.report.extent.clone().ok_or_else(|| nothing_to_restore(survey, source))?;
-    let old = cluster.or(extent.cluster).unwrap_or(ClusterId::NONE);
+    // The current files of a node without a vote need not belong to the cluster of its folder.
+    let old = cluster.or(extent.cluster.filter(|_| !lacks_vote)).unwrap_or(ClusterId::NONE);
     let of_source = if lacks_vote { &source.report.members } else { &extent.members };
     let listed = survey.newest(cluster).map_or(of_source, |newest| &newest.report.members);
     let last_recovery = survey.last_recovery(cluster);
@@ -263,8 +267,8 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
     members.sort_by(|one, other| one.name.cmp(&other.name));
     members.dedup_by(|one, other| one.name == other.name);
 
-    // Empty nodes have the id `NONE`, and must not stop.
-    let mut replaces = Vec::from_iter(old.known());
+    // This must never have the id `NONE`, which would stop all empty nodes.
+    let mut replaces = Vec::from_iter(cluster.or(extent.cluster));
     replaces.extend(last_recovery.into_iter().flat_map(|last| &last.replaces));
     replaces.truncate(REPLACED_CLUSTERS_MAX);
 
@@ -272,8 +276,10 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
     let as_member = listed.iter().find(|member| survey.is_stopped && member.seed.name == source.seed.name);
     let source = as_member.map_or(&source.seed, |member| &member.seed).clone();
 
+    let may_join =
+        last_recovery.is_none_or(|last| last.may_join || last.absent_members(listed).next().is_none());
     let may_elect = may_elect && !survey.is_stopped;
-    Ok(Plan { old, replaces, source, extent, participants, members, excluded, may_elect })
+    Ok(Plan { old, replaces, source, extent, participants, members, may_join, excluded, may_elect })
 }
 
 fn choose_source<'a>(

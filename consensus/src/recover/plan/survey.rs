@@ -179,9 +179,7 @@ impl Survey {
             Reach::OtherServer => return Err(Refusal::Copy(local.name())),
             Reach::Failed(reason) => reason.clone(),
             // A leader sends its heartbeats to the original.
-            Reach::Unknown
-                if node.report.leads && !local.report.knows_leader && local.report.log_end.is_some() =>
-            {
+            Reach::Unknown if node.report.leads && !local.report.knows_leader => {
                 "this server gets no heartbeats from it".to_owned()
             }
             Reach::Unknown => return Ok(()),
@@ -209,7 +207,9 @@ impl Survey {
     /// The request that has created this cluster.
     #[must_use]
     pub fn last_recovery(&self, cluster: Option<ClusterId>) -> Option<&Request> {
-        self.nodes_of(cluster).find_map(|node| node.report.recovered_by.as_ref())
+        // A removed node, or one of release 0.17, still lists former members that the cluster has forgotten.
+        let requests = self.nodes_of(cluster).filter_map(|node| node.report.recovered_by.as_ref());
+        requests.min_by_key(|request| (request.members.len(), !request.may_join))
     }
 
     /// The node that has answered with this name.

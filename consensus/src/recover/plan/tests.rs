@@ -31,6 +31,7 @@ fn request() -> Request {
         time_ms: RECOVERED_MS,
         operator: String::new(),
         has_diverged: false,
+        may_join: false,
     }
 }
 
@@ -323,6 +324,15 @@ fn a_second_recovery_remembers_the_first_cluster_and_its_members() {
     let plan = plan_of("new leads, new, down", "at=600");
     assert_eq!(plan.replaces, [id(2), id(1)]);
     assert_eq!(plan.members, [1, 2, 3].map(seed));
+    assert!(!plan.may_join, "release 0.17 may have removed n3");
+    assert!(plan_of("new leads, new, new", "at=600").may_join);
+}
+
+#[test]
+fn a_member_is_forgotten_although_another_node_still_lists_it() {
+    let mut survey = survey("new, new leads, empty");
+    survey.nodes[1].report.recovered_by.as_mut().unwrap().members.pop();
+    assert_eq!(survey.last_recovery(Some(id(2))).unwrap().members, [1, 2].map(seed));
 }
 
 fn plan_of(nodes: &str, arguments: &str) -> Box<Plan> {
@@ -396,7 +406,7 @@ fn only_former_members_that_can_join_are_expected() {
                  new leads, data, data               | | n2
                  new leads, starting, starting       | | n2
                  new leads, new learner, new removed | | n2
-                 new leads, empty finds-nothing, empty | | n3
+                 new leads, empty finds-nothing, empty finds-nothing | | n2
                  new leads, down, new                | |";
     check(table, |survey, _| missing_members(survey, &request()).join(" "));
 }

@@ -61,6 +61,8 @@ fn a_node_that_could_not_restart_or_move_its_files_stops_no_cluster() {
 
     fs::write(&settings, "no-such-setting = 1").unwrap();
     expect_refusal(&["n1 cannot", "no-such-setting"]);
+    fs::write(&settings, format!("password-file = {away:?}")).unwrap();
+    expect_refusal(&["n1 cannot", away.to_str().unwrap()]);
     fs::write(&settings, "").unwrap();
 
     fs::rename(&kek, &away).unwrap();

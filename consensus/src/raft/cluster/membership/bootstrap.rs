@@ -459,7 +459,9 @@ impl Membership {
                 return Err(ClusterError::NameTaken { name, address: other.member.addr.clone() });
             }
             let Some(leader) = info.leader_entry() else { continue };
-            if !is_listed && (joins || former::may_join(&info.members, &name)) {
+            if !is_listed
+                && (joins || former::may_join(&info.members, &name) && self.is_awaited_by(leader).await)
+            {
                 return self.ask_to_join(leader).await;
             }
             if !is_listed {

@@ -6,6 +6,7 @@
 use openraft::ChangeMembers;
 
 use super::Membership;
+use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::raft::cluster::error::{ClusterError, ClusterResult};
 use crate::raft::cluster::peers::MemberEntry;
 use crate::raft::{Awaited, Member};
@@ -22,6 +23,12 @@ pub(super) fn may_join(members: &[MemberEntry], name: &str) -> bool {
 }
 
 impl Membership {
+    /// Whether this node may join according to the leader, now. A seed's answer can be older than a removal.
+    pub(super) async fn is_awaited_by(&self, leader: &MemberEntry) -> bool {
+        let info = self.peers.query(&leader.peer(), PEER_REQUEST_TIME_MAX).await;
+        info.is_ok_and(|info| may_join(&info.members, &self.local.config.name))
+    }
+
     pub(crate) async fn is_former_member(&self, name: &str) -> bool {
         self.names_without(name).await.is_some()
     }

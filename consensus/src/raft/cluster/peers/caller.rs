@@ -31,6 +31,8 @@ pub(crate) enum Superseded {
     Done,
     /// It has restarted, and has a leader or later entries.
     HasGoneOn,
+    /// It runs release 0.17, and stores the request only when it meets the new cluster.
+    EarlierRelease,
     Unknown(Unreachable),
 }
 
@@ -146,8 +148,7 @@ impl Caller {
         match self.ask(&peer, &request, REPORT_TIME_MAX).await {
             Ok(ClusterResponse::Done) => Superseded::Done,
             Ok(ClusterResponse::Report(_)) => Superseded::HasGoneOn,
-            // A node of release 0.17 stores the request when it meets the new cluster.
-            Err(error) if error.is_invalid_request() => Superseded::Done,
+            Err(error) if error.is_invalid_request() => Superseded::EarlierRelease,
             other => Superseded::Unknown(failure(other)),
         }
     }

@@ -15,8 +15,6 @@ use crate::transport::Peer;
 
 /// The words of release 0.17 for a reservation that is meant for another node.
 const OUTDATED_IN_0_17: &str = "cannot take part: the cluster has changed since the plan was made";
-/// Its words for a request while it has another one.
-const BUSY_IN_0_17: &str = "another recovery is in progress";
 
 impl Caller {
     /// What the node `from` finds at the address of `local`, the server whose directory has the
@@ -48,8 +46,6 @@ impl Caller {
         let reason = refusal.reason;
         if reason.contains(&ClusterError::HasProbe(probe).to_string()) {
             Reach::Confirmed
-        } else if reason.contains(BUSY_IN_0_17) {
-            Reach::Unknown
         } else if !reason.contains(OUTDATED_IN_0_17) {
             Reach::Failed(reason)
         } else if self.locate(local, local, probe).await.is_err_and(|error| error.is_invalid_request()) {
