@@ -152,10 +152,10 @@ fn a_survivor_promises_only_the_entries_before_its_damage() {
 
     server.restart().unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
-    let mut has = |number| {
+    let mut has = |number: u64| {
         let value = connection.call(&Command::Get { key: format!("k{number}").into() }).unwrap().unwrap();
         value == Reply::Value(noise(20_000, number))
     };
-    let restored_count = (0..12).take_while(|number| has(*number)).count();
+    let restored_count = (0..12).take_while(|number| has(*number)).count() as u64;
     assert!((1..12).contains(&restored_count) && !(restored_count..12).any(has), "{restored_count}");
 }
