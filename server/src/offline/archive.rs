@@ -22,7 +22,9 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
     let open = |store: StoreOptions, keys: Option<Vec<Kek>>| {
         let store = store.or(&server.store);
         let Some(location) = &store.archive else {
-            return refuse("specify the archive location with --archive");
+            return refuse(
+                "specify the archive location with --archive, or the settings of a server with --config",
+            );
         };
         let keys = keys.map_or_else(|| archive::keys(&store), Ok)?;
         Ok(archive::open(location, &store, keys)?.with_patience(PATIENCE))
