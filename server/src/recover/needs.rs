@@ -4,8 +4,10 @@
 //! program in a child process, which loads what a start would load.
 
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 use vaylix_access::audit::{self, VerifyError};
 use vaylix_engine::{BackupDir, DataDir, Kek};
@@ -20,6 +22,10 @@ use crate::{archive, startup};
 /// Turns `--print-config` into the child's check. Its value names the key-encryption key of the keyring. An earlier
 /// release ignores it, and only parses its settings.
 const CHECK_VARIABLE: &str = "_VAYLIX_CHECK_START_WITH_KEK";
+
+/// Well below the time for which the command waits for a report.
+const CHILD_TIME_MAX: Duration = Duration::from_secs(20);
+const CHILD_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Needs {
     restart: Restart,
@@ -77,8 +83,9 @@ impl Needs {
     fn run_child(&self, program: &Path) -> Result<(), String> {
         let mut command = Command::new(program);
         command.arg("--print-config").args(std::env::args_os().skip(1)).env(CHECK_VARIABLE, &self.kek);
-        let output = command.stdin(Stdio::null()).stdout(Stdio::null()).output();
-        let output = output.map_err(|error| format!("cannot execute {}: {error}", program.display()))?;
+        // Standard input stays, because a setting can name it as a file.
+        let output = output_within(command.stdout(Stdio::null()).stderr(Stdio::piped()), CHILD_TIME_MAX)
+            .map_err(|error| format!("cannot execute {}: {error}", program.display()))?;
         if output.status.success() {
             return Ok(());
         }
@@ -89,6 +96,24 @@ impl Needs {
             .next()
             .map_or_else(|| format!("{}: {}", program.display(), output.status), str::to_owned))
     }
+}
+
+/// Kills a child that takes too long, as when it reads from a hanging mount. Its output must fit in the pipe.
+fn output_within(command: &mut Command, time_max: Duration) -> io::Result<Output> {
+    let deadline = Instant::now() + time_max;
+    let mut child = command.spawn()?;
+    while child.try_wait()?.is_none() {
+        if Instant::now() >= deadline {
+            child.kill()?;
+            // The kill takes effect only when the hanging call returns.
+            std::thread::spawn(move || child.wait());
+            return Err(io::Error::other(format!(
+                "it has not read its settings and keys within {time_max:?}"
+            )));
+        }
+        std::thread::sleep(CHILD_POLL_INTERVAL);
+    }
+    child.wait_with_output()
 }
 
 /// The key-encryption key that this process must find, if it is the child of a check.
@@ -121,7 +146,17 @@ fn name_of(kek: Option<&Kek>) -> String {
 
 /// A file of the settings that a second start could not read, because it is a pipe or was deleted.
 pub(crate) fn single_use_file(options: &Options) -> Option<&Path> {
-    private_files(options).map(PathBuf::as_path).find(|file| !file.is_file())
+    let store = &options.archive.store;
+    let others = [
+        &options.tls_cert,
+        &options.tls_ca,
+        &options.tls_client_ca,
+        &store.archive_ca_cert,
+        &store.archive_credentials_file,
+    ];
+    // A start ignores some of these when their feature is off, so they need not exist.
+    let others = others.into_iter().flatten().filter(|file| file.exists());
+    private_files(options).chain(others).map(PathBuf::as_path).find(|file| !file.is_file())
 }
 
 /// The files that may hold secrets, which operators also pass through pipes.
@@ -132,4 +167,15 @@ fn private_files(options: &Options) -> impl Iterator<Item = &PathBuf> {
         .flatten()
         .chain(&options.cluster_secret_file)
         .chain(&options.archive.store.archive_key_file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_child_that_hangs_is_an_error() {
+        let error = output_within(Command::new("sleep").arg("3600"), Duration::ZERO).unwrap_err();
+        assert!(error.to_string().contains("has not read its settings"), "{error}");
+    }
 }

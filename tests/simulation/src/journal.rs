@@ -25,6 +25,7 @@ const TOO_STRICT_ASSERTIONS: [&str; 2] = [
 
 pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
 pub(crate) const UNREACHABLE_LEADER: &str = "an unreachable leader";
+pub(crate) const WITHOUT_PARTICIPANTS: &str = "a source without its participants";
 
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
 pub(crate) const RARE_STATES: [(&str, &str); 19] = [
@@ -55,7 +56,7 @@ pub(crate) const RECOVERY_STATES: [(&str, &str); 5] = [
     ("a source that gives up", "the recovery has failed"),
     ("an old node that stops", "has replaced the cluster of this node"),
     ("a late source", "the old cluster has gone on"),
-    ("a source without its participants", "without an answer from these nodes"),
+    (WITHOUT_PARTICIPANTS, "without an answer from these nodes"),
 ];
 
 #[derive(Default)]

@@ -179,7 +179,7 @@ impl Scene<'_> {
             last_end.chain(returns.iter().map(|(_, at)| *at)).max().unwrap_or_default() + seconds(3);
         self.run_until(Duration::MAX / 2, "nobody", |scene| {
             for (node, _) in returns.extract_if(.., |(_, at)| *at <= world.now()) {
-                scene.promises.note_false_loss();
+                scene.promises.note_false_loss(node);
                 scene.nemesis.switch_on(node);
             }
             world.now() >= calm_at.min(end)
@@ -195,7 +195,7 @@ impl Scene<'_> {
             if self.promises.has_new_cluster() && world.rng().bool() {
                 self.nemesis.replace_disk(node);
             } else {
-                self.promises.note_false_loss();
+                self.promises.note_false_loss(node);
                 self.nemesis.switch_on(node);
             }
         }

@@ -11,6 +11,7 @@ use vaylix_consensus::{ClusterId, Node};
 use vaylix_engine::state::StateView;
 
 use crate::clients;
+use crate::journal::WITHOUT_PARTICIPANTS;
 use crate::process::{Process, has_committed};
 use crate::world::{World, millis, name_of};
 
@@ -41,9 +42,10 @@ struct Facts {
     replaced: BTreeSet<usize>,
     /// For each node, the leader of its cluster that it could reach, and since when.
     reachable_leaders: BTreeMap<usize, (usize, Duration)>,
-    has_false_loss: bool,
-    /// Whether a source has waited in vain for its participants, as the reference describes.
-    has_source_given_up_waiting: bool,
+    /// The nodes that the operator has named in `--lost`, and that have run again with their data.
+    falsely_lost: BTreeSet<usize>,
+    /// The cluster in which each node has last answered.
+    served: BTreeMap<usize, ClusterId>,
     healing_since: Option<Duration>,
 }
 
@@ -85,7 +87,9 @@ impl Promises {
                 .is_some_and(|first| first < sent)
         };
         if facts.requests.iter().any(|request| request.replaces.contains(&cluster) && has_served(request)) {
-            if facts.has_false_loss || facts.has_source_given_up_waiting {
+            // The reference describes these two cases.
+            let is_lost_quorum_back = facts.falsely_lost.len() > self.world.shape.nodes / 2;
+            if is_lost_quorum_back || self.end_of_vain_wait().is_some() {
                 self.world.count("writes of a replaced cluster");
             } else {
                 self.world.fail("two clusters acknowledge writes");
@@ -110,8 +114,8 @@ impl Promises {
     }
 
     /// A node that the operator has named in `--lost` runs again with its data.
-    pub(super) fn note_false_loss(&self) {
-        self.facts.lock().has_false_loss = true;
+    pub(super) fn note_false_loss(&self, node: usize) {
+        self.facts.lock().falsely_lost.insert(node);
     }
 
     pub(super) fn begin_healing(&self) {
@@ -156,14 +160,28 @@ impl Promises {
             self.look_at_disk(facts, &process);
             if let Some((server, _)) = process.server() {
                 self.look_at_cluster(facts, &process, &server);
-            } else if self.world.now() - process.started_at() >= PARTICIPANT_WAIT_MAX
-                && facts.replaced.contains(&process.node)
-                && !self.world.machine(process.node).conditions.is_frozen
-            {
-                facts.has_source_given_up_waiting = true;
+                facts.served.insert(process.node, server.identity().cluster);
             }
         }
         self.look_at_leaders(facts);
+
+        for node in self.world.nodes().filter(|node| self.world.machine(*node).has_refused_data) {
+            let is_current = facts.served.get(&node).is_some_and(|cluster| {
+                let is_replaced = facts.requests.iter().any(|request| request.replaces.contains(cluster));
+                facts.new_clusters.contains_key(&cluster.to_bytes()) && !is_replaced
+            });
+            if facts.replaced.is_empty() || is_current {
+                self.world.fail(format_args!(
+                    "{} has stopped, although its cluster is not replaced",
+                    name_of(node)
+                ));
+            }
+        }
+    }
+
+    /// When a source has last stopped waiting for silent participants.
+    fn end_of_vain_wait(&self) -> Option<Duration> {
+        self.world.journal.lock().last_counted.get(WITHOUT_PARTICIPANTS).copied()
     }
 
     fn look_at_disk(&self, facts: &mut Facts, process: &Process) {
@@ -173,7 +191,10 @@ impl Promises {
         }
 
         let name = name_of(node);
-        let is_source = facts.requests.iter().any(|request| source_of(request) == node);
+        let root = &process.disk.root;
+        let is_moving = root.join("recovery.commit").exists();
+        let is_source = root.join(if is_moving { "recovery.staging" } else { "snapshot.bin" }).exists()
+            && facts.requests.iter().any(|request| source_of(request) == node);
         if !is_source && facts.replaced.is_empty() {
             self.world.fail(format_args!("{name} has given up its files before the new cluster exists"));
         }
@@ -198,6 +219,11 @@ impl Promises {
         };
         if facts.requests.iter().any(is_rival) {
             self.world.fail("two requests have each created a cluster");
+        }
+
+        let waited = self.end_of_vain_wait().and_then(|end| end.checked_sub(process.started_at()));
+        if waited.is_some_and(|waited| waited + self.world.shape.step < PARTICIPANT_WAIT_MAX) {
+            self.world.fail("the source has not waited for its participants");
         }
 
         let keys = self.state_of(process.node).as_ref().map(keys_of).unwrap_or_default();
