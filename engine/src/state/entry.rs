@@ -95,7 +95,7 @@ impl Entry {
         let head = Head { modified, age, version, key_len: key_len | flags };
         let key_at = optional.len() * OPTIONAL_BYTES;
         let value_at = key_at + key.len();
-        let mut entry = ThinArc::from_header_and_iter(head, Zeros(value_at + value.len()));
+        let mut entry = ThinArc::from_header_and_iter(head, std::iter::repeat_n(0, value_at + value.len()));
         entry.with_arc_mut(|entry| {
             let bytes = Arc::get_mut(entry).expect("a new entry is not shared").slice_mut();
             bytes[..key_at].copy_from_slice(optional.as_flattened());
@@ -274,29 +274,6 @@ impl AsRef<[u8]> for Value {
         self.0.value()
     }
 }
-
-/// So many zero bytes. In builds for tests, `repeat_n` would call unoptimised code of another crate for each byte.
-struct Zeros(usize);
-
-impl Iterator for Zeros {
-    type Item = u8;
-
-    #[inline]
-    fn next(&mut self) -> Option<u8> {
-        if self.0 == 0 {
-            return None;
-        }
-        self.0 -= 1;
-        Some(0)
-    }
-
-    #[inline]
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.0, Some(self.0))
-    }
-}
-
-impl ExactSizeIterator for Zeros {}
 
 #[cfg(test)]
 mod tests {
