@@ -116,8 +116,16 @@ const SCRIPTED_SEEDS: Range<u64> = 1..21;
 
 const RUNS_PER_REPORT: u64 = 500;
 
-/// Runs the seeds on all processors, until `is_enough` says so. Also returns the first run with a finding.
+/// For searches that end within a few seeds. Further threads would only finish runs that nobody needs.
+const ONE_THREAD: usize = 1;
+
+fn all_processors() -> usize {
+    std::thread::available_parallelism().unwrap().get()
+}
+
+/// Runs the seeds until `is_enough` says so. Also returns the first run with a finding.
 fn run_seeds(
+    thread_count: usize,
     seeds: Range<u64>,
     injected_fault: Option<InjectedFault>,
     is_enough: impl Fn(&Summary) -> bool + Sync,
@@ -146,7 +154,7 @@ fn run_seeds(
         }
     };
     std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+        for _ in 0..thread_count {
             scope.spawn(work);
         }
     });
@@ -154,7 +162,7 @@ fn run_seeds(
 }
 
 fn expect_no_finding(seeds: Range<u64>, is_enough: impl Fn(&Summary) -> bool + Sync) -> Summary {
-    let (summary, failed) = run_seeds(seeds, None, is_enough);
+    let (summary, failed) = run_seeds(all_processors(), seeds, None, is_enough);
     println!("{summary}");
     if let Some(run) = failed {
         panic!("{run}\nfor the whole journal: tests/simulation/run --seed SEED");
@@ -173,9 +181,9 @@ fn expect_states(states: &[&str], mut summary: Summary, mut seeds: Range<u64>, p
 }
 
 /// A bug that breaks safety can trip any check first, so the search continues until it trips an expected one.
-fn expect_finding(first_seed: u64, (fault, words): (InjectedFault, &[&str])) -> Summary {
+fn expect_finding(thread_count: usize, first_seed: u64, (fault, words): (InjectedFault, &[&str])) -> Summary {
     let (summary, failed) =
-        run_seeds(search_from(first_seed), Some(fault), |summary| summary.has_found(words));
+        run_seeds(thread_count, search_from(first_seed), Some(fault), |summary| summary.has_found(words));
     assert!(summary.has_found(words), "{fault:?} was not found in {summary}");
     if words == NO_PROGRESS {
         expect_no_progress(fault, &failed.unwrap());
@@ -219,7 +227,7 @@ fn fixed_recoveries_keep_all_promises() {
 #[test]
 fn the_known_faults_of_a_recovery_are_found() {
     for known in KNOWN_RECOVERY_FAULTS {
-        expect_finding(RECOVERY_SEEDS.start, known);
+        expect_finding(all_processors(), RECOVERY_SEEDS.start, known);
     }
 }
 
@@ -227,7 +235,7 @@ fn the_known_faults_of_a_recovery_are_found() {
 #[test]
 fn the_first_known_faults_are_found() {
     for known in &KNOWN_FAULTS[..6] {
-        expect_finding(0, *known);
+        expect_finding(ONE_THREAD, 0, *known);
     }
 }
 
@@ -293,7 +301,7 @@ fn fresh_seeds_find_all_known_faults() {
     assert!(!chosen.is_empty(), "no known fault is called {name}");
     for (known, lowest_seed) in chosen {
         let begun = Instant::now();
-        let runs = expect_finding(lowest_seed + fresh_seed(), known).runs;
+        let runs = expect_finding(all_processors(), lowest_seed + fresh_seed(), known).runs;
         println!("{:?} is found after {runs} runs and {:.0?}", known.0, begun.elapsed());
     }
 }
