@@ -29,6 +29,12 @@ impl Mount {
     /// When no temporary file can be created.
     #[must_use]
     pub fn of_xfs() -> Option<Self> {
+        let free_device = std::process::Command::new("losetup").arg("--find").output();
+        if !free_device.is_ok_and(|found| found.status.success()) {
+            crate::skip::report("there is no loop device");
+            return None;
+        }
+
         let image = tempfile::NamedTempFile::new().expect("a file can be created");
         image.as_file().set_len(XFS_BYTES_MIN).expect("a sparse file takes no space");
         let path = image.path().to_str().expect("the path is text");
