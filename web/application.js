@@ -2,7 +2,7 @@
 
 import { post } from "./api.js";
 import { h } from "./dom.js";
-import { moment, visible, zone } from "./format.js";
+import { moment, visible } from "./format.js";
 import { spanOf } from "./key-dialogs.js";
 import { asFolder, invalid } from "./key-store.js";
 import { button, copy, dialog, dialogActions, field, formDialog, textInput } from "./parts.js";
@@ -40,7 +40,7 @@ export function showUrl(name, { token, dataPlane, info, grants }) {
           grants &&
             `Permissions: ${grants.map(({ permission, pattern }) => `${permission} ${visible(pattern)}`).join(", ")}. `,
           info.expiresAtMs
-            ? `The token expires on ${moment(info.expiresAtMs)} ${zone()}.`
+            ? `The token expires on ${moment(info.expiresAtMs)}.`
             : "The token never expires.",
         ),
         field("URL", shown("application-url", url), "Pass this URL to Vaylix clients in VAYLIX_URL."),

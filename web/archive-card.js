@@ -3,7 +3,7 @@
 import { post } from "./api.js";
 import { archiveState } from "./archive.js";
 import { fill, h, setText } from "./dom.js";
-import { moment, span, visible, zone } from "./format.js";
+import { fieldTime, moment, span, visible, zoneName } from "./format.js";
 import { unescapeKeys } from "./key-bytes.js";
 import { asFolder, invalid } from "./key-store.js";
 import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toastProblem } from "./parts.js";
@@ -30,7 +30,7 @@ function restoreFolder(status, chosenMs) {
   const prunes = checkbox("Delete keys created after the selected time", true);
   const secrets = secretsChoice();
   const time = h("input", { type: "datetime-local", step: "1", id: "archive-time", required: true });
-  if (chosenMs) time.value = moment(chosenMs).replace(" ", "T");
+  if (chosenMs) time.value = fieldTime(chosenMs);
   const chosenText = time.value;
   formDialog({
     title: "Restore a folder to a point in time",
@@ -58,7 +58,7 @@ function restoreFolder(status, chosenMs) {
       },
       {
         name: "time",
-        label: "Time (in your browser's time zone)",
+        label: `Time (${zoneName()})`,
         control: time,
         hint: ranges.length > 0 && `The archive covers ${ranges.map(rangeText).join(", and ")}.`,
       },
@@ -78,7 +78,7 @@ function restoreFolder(status, chosenMs) {
     },
     done: (request) =>
       planDialog({
-        title: `Restore ${visible(request.prefix)} to ${moment(request.timeMs)} ${zone(request.timeMs)}?`,
+        title: `Restore ${visible(request.prefix)} to ${moment(request.timeMs)}?`,
         label: "Restore",
         note: "Leased keys are not affected.",
         skips: "already expired",
@@ -98,7 +98,7 @@ function windowTile(ranges) {
     "tile-window",
     "Restore window",
     length,
-    `From ${moment(from)} ${zone(from)}${gaps ? ", with gaps" : ""}`,
+    `From ${moment(from)}${gaps ? ", with gaps" : ""}`,
     gaps ? "warn" : "",
   );
 }

@@ -3,7 +3,7 @@
 import { get, post, query } from "./api.js";
 import { eventWords, hasUnknownOutcome } from "./audit-words.js";
 import { fill, h, setText } from "./dom.js";
-import { clock, moment, visible, whole, zone } from "./format.js";
+import { visible, whole, zoneName } from "./format.js";
 import {
   badge,
   busy,
@@ -19,6 +19,7 @@ import {
   pageHead,
   problem,
   table,
+  timestamp,
 } from "./parts.js";
 import { nodeLabel } from "./session.js";
 import { listen } from "./stream.js";
@@ -113,7 +114,12 @@ export function audit(root, parameters) {
     { class: "lead", id: "audit-scope" },
     "Changes are logged by the leader. Logins and reads are logged by the node that handles them.",
   );
-  const bounds = h("div", { class: "bounds" }, field("From", since), field("To", until));
+  const bounds = h(
+    "div",
+    { class: "bounds" },
+    field(`From (${zoneName()})`, since),
+    field(`To (${zoneName()})`, until),
+  );
   const gaps = h("div", {});
   const heading = h("h2", { class: "bar", id: "audit-shown" });
   const refresh = button("Refresh", () => begin(), { id: "audit-refresh" });
@@ -131,18 +137,9 @@ export function audit(root, parameters) {
     key: (event) => `${event.node} ${event.sequence}`,
     columns: [
       {
-        title: `Time (${zone()})`,
-        cell: (event) =>
-          h(
-            "time",
-            { title: moment(event.timestampMs) },
-            mode === "live"
-              ? clock(event.timestampMs)
-              : moment(event.timestampMs)
-                  .split(" ")
-                  .map((part) => [h("span", { class: "nowrap" }, part), " "]),
-          ),
-        text: (event) => `${event.timestampMs} ${mode}`,
+        title: "Time",
+        cell: (event) => timestamp(event.timestampMs),
+        text: (event) => String(event.timestampMs),
       },
       { title: "User", cell: (event) => visible(event.user || "–"), kind: "break" },
       { title: "Event", kind: "break what", cell: eventWords, text: () => "" },

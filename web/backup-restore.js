@@ -2,7 +2,7 @@
 
 import { path, post } from "./api.js";
 import { h } from "./dom.js";
-import { ago, many, moment, visible, whole, zone } from "./format.js";
+import { ago, many, moment, visible, whole } from "./format.js";
 import { button, checkbox, confirm, dialog, dialogActions, elapsed, facts, problem, toast } from "./parts.js";
 import { may } from "./session.js";
 
@@ -24,7 +24,7 @@ function ask(name, scope, plan) {
     box.id = `restore-${field}`;
     return h("p", {}, node);
   };
-  const taken = `${moment(plan.createdAtMs)} ${zone(plan.createdAtMs)}, ${ago(plan.createdAtMs)}`;
+  const taken = `${moment(plan.createdAtMs)}, ${ago(plan.createdAtMs)}`;
   const asking = confirm({
     title: `Restore ${visible(name)}`,
     text: [

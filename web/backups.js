@@ -22,6 +22,7 @@ import {
   pageHead,
   problem,
   table,
+  timestamp,
   toast,
 } from "./parts.js";
 import { may } from "./session.js";
@@ -79,7 +80,7 @@ export function backups(root) {
         title: "Created",
         cell: (row) =>
           row.createdAtMs
-            ? [moment(row.createdAtMs), " ", h("span", { class: "muted" }, `(${ago(row.createdAtMs)})`)]
+            ? [timestamp(row.createdAtMs), " ", h("span", { class: "muted" }, `(${ago(row.createdAtMs)})`)]
             : "unknown",
         text: (row) => `${row.createdAtMs} ${ago(row.createdAtMs)}`,
       },

@@ -1,7 +1,7 @@
 // A chart of the last minutes: lines over clock time, with a readout that follows pointer and arrow keys.
 
 import { announce, fill, h, setText, svg, uniqueId } from "./dom.js";
-import { clock, zone } from "./format.js";
+import { clock, moment, zone } from "./format.js";
 
 const HEIGHT = 176;
 const TOP = 16;
@@ -116,7 +116,7 @@ export function chart({ title, note, names, format }) {
       ],
     );
     for (const [at, value] of values.entries()) setText(value, text(point?.values[at]));
-    setText(when, marked ? `${clock(point.at)} ${zone()}` : `${note}, ${zone()}`);
+    setText(when, marked ? moment(point.at) : `${note}, ${zone()}`);
   }
 
   function pick(point) {
@@ -139,7 +139,7 @@ export function chart({ title, note, names, format }) {
     const point = points[Math.max(0, Math.min(points.length - 1, at + step))];
     pick(point);
     announce(
-      `${clock(point.at)}: ${names.map((name, series) => `${name} ${text(point.values[series])}`).join(", ")}`,
+      `${moment(point.at)}: ${names.map((name, series) => `${name} ${text(point.values[series])}`).join(", ")}`,
     );
   });
 

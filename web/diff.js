@@ -11,7 +11,6 @@ import {
   moment,
   prettyJson,
   printable,
-  zone,
 } from "./format.js";
 
 /** Larger differences are not searched for common lines: the cost is the product of both lengths. */
@@ -131,7 +130,7 @@ export function changeDifference({ before, after, secret, erased }) {
   const expiry =
     after &&
     before?.expiresAtMs !== after.expiresAtMs &&
-    `Expiry (${zone()}): ${before ? `${moment(before.expiresAtMs)} → ` : ""}${moment(after.expiresAtMs)}`;
+    `Expiry: ${before ? `${moment(before.expiresAtMs)} → ` : ""}${moment(after.expiresAtMs)}`;
   if (!erased && !sides.includes(undefined))
     return h("div", {}, difference(...sides), expiry && h("p", { class: "hint" }, expiry));
   return h(

@@ -81,19 +81,43 @@ export function remaining(ms) {
 
 const two = (number) => String(number).padStart(2, "0");
 
-/** A moment by the clock of the browser: 2026-01-31 23:59:59. */
+/**
+ * A moment in the browser's time zone, with the offset that applied then: 2026-01-31 23:59:59 -05:00.
+ * Users copy it to `vaylix recover --at`, which would read a time without an offset as UTC.
+ */
 export function moment(ms) {
   const value = Number(ms ?? 0);
   if (value === 0) return "never";
-  const date = new Date(value);
-  return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${clock(value)}`;
+  return `${day(value)} ${clock(value)} ${offset(value) || "UTC"}`;
 }
 
-/** The time of day of a moment. */
+/** A moment as the value of a `datetime-local` field. */
+export const fieldTime = (ms) => `${day(ms)}T${clock(ms)}`;
+
+function day(ms) {
+  const date = new Date(Number(ms));
+  return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
+}
+
+/** The time of day of a moment, for the label of an axis. */
 export function clock(ms) {
   const date = new Date(Number(ms));
   return `${two(date.getHours())}:${two(date.getMinutes())}:${two(date.getSeconds())}`;
 }
+
+/** The browser's offset from UTC at a moment, such as +05:30. Empty if it is zero. */
+function offset(ms) {
+  const minutes = -new Date(ms).getTimezoneOffset();
+  if (minutes === 0) return "";
+  const size = Math.abs(minutes);
+  return `${minutes < 0 ? "-" : "+"}${two(Math.floor(size / 60))}:${two(size % 60)}`;
+}
+
+/** The browser's time zone as its present offset: UTC+01:00. */
+export const zone = () => `UTC${offset(Date.now())}`;
+
+/** The name of the browser's time zone, which holds in summer and in winter: America/New_York. */
+export const zoneName = () => new Intl.DateTimeFormat().resolvedOptions().timeZone ?? "local time";
 
 /** What a reader of a text cannot see, or is led astray by: control characters, marks of direction, spaces of no width. */
 const UNSEEN =
@@ -235,15 +259,17 @@ const PART =
   /(\d+(?:\.\d+)?)\s*(ms|milliseconds?|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?)(?![a-z])(?:\s*(?:,|and\b))?\s*/g;
 
 /**
- * Milliseconds of a duration that was typed, like `90 s`, `15 minutes`, `2h`, `1 day 12 hours`, or until a moment by the clock of the
- * browser, like `2030-12-31 18:00`; null when it is neither. A bare number is seconds.
+ * Milliseconds of a duration that was typed, like `90 s`, `15 minutes`, `2h`, `1 day 12 hours`, or until a
+ * moment like `2030-12-31 18:00`; null when it is neither. A bare number is seconds. A moment is in the
+ * browser's time zone, unless it ends with an offset or `UTC`.
  */
 export function parseSpan(text) {
   const trimmed = text.trim().toLowerCase();
   if (/^\d+$/.test(trimmed)) return Number(trimmed) * 1000;
-  const date = /^(\d{4}-\d\d-\d\d)(?:[t ]+(\d\d:\d\d(?::\d\d)?))?$/.exec(trimmed);
+  const date = /^(\d{4}-\d\d-\d\d)(?:[t ]+(\d\d:\d\d(?::\d\d)?) *(utc|[+-]\d\d:\d\d)?)?$/.exec(trimmed);
   if (date !== null) {
-    const until = new Date(`${date[1]}T${date[2] ?? "00:00"}`).getTime();
+    const [, typedDay, typedClock = "00:00", typedZone = ""] = date;
+    const until = new Date(`${typedDay}T${typedClock}${typedZone.replace("utc", "Z")}`).getTime();
     return Number.isNaN(until) ? null : until - Date.now();
   }
   const parts = [...trimmed.matchAll(PART)];
@@ -254,15 +280,6 @@ export function parseSpan(text) {
       0,
     ),
   );
-}
-
-/** The time zone of the browser, now or at a moment: UTC+01:00. */
-export function zone(ms = Date.now()) {
-  const minutes = -new Date(Number(ms)).getTimezoneOffset();
-  const size = Math.abs(minutes);
-  return minutes === 0
-    ? "UTC"
-    : `UTC${minutes < 0 ? "-" : "+"}${two(Math.floor(size / 60))}:${two(size % 60)}`;
 }
 
 /** Whether a pattern of permissions matches the whole key: `*` is any run of characters, `?` is one. */

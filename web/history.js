@@ -3,7 +3,7 @@
 import { get, post, query } from "./api.js";
 import { changeDifference } from "./diff.js";
 import { fill, h } from "./dom.js";
-import { moment, visible, zone } from "./format.js";
+import { moment, visible, zoneName } from "./format.js";
 import { keyFields } from "./key-bytes.js";
 import { folderOf, invalid, loadPrefixes, nameIn } from "./key-store.js";
 import { menu } from "./menu.js";
@@ -41,7 +41,7 @@ export function rollBackToTime(prefix, done) {
     inputs: [
       {
         name: "time",
-        label: `Time (${zone()})`,
+        label: `Time (${zoneName()})`,
         control: h("input", {
           type: "datetime-local",
           step: "1",
@@ -200,7 +200,7 @@ export function historyView(root, scope, changed, describe = changeDifference) {
       const hasOlder = changes.some((one) => BigInt(one.revision) < BigInt(page.earliestRevision ?? 0));
       const caveat = hasOlder ? " Earlier changes may be missing or listed without their values." : "";
       const since = page.earliestTimeMs
-        ? `The history goes back to ${moment(page.earliestTimeMs)} ${zone()}.${caveat}`
+        ? `The history goes back to ${moment(page.earliestTimeMs)}.${caveat}`
         : "";
       fill(
         state,

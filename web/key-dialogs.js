@@ -17,7 +17,8 @@ import {
 } from "./key-store.js";
 import { confirm, field, focusCancel, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
 
-const EXPIRY_HINT = "For example, 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00. Leave empty for no expiry.";
+const EXPIRY_HINT =
+  "For example, 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00 (local time). Leave empty for no expiry.";
 
 /** The milliseconds of a duration in a field; empty is none. */
 export function spanOf(text) {

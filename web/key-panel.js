@@ -15,7 +15,6 @@ import {
   toHex,
   visible,
   whole,
-  zone,
 } from "./format.js";
 import { historyView } from "./history.js";
 import { icon } from "./icons.js";
@@ -148,7 +147,7 @@ export function keyPanel(root, key, place, changed) {
     entry.lease
       ? `with lease ${entry.lease}`
       : entry.expiresAtMs
-        ? `${relative(entry.expiresAtMs)} (${moment(entry.expiresAtMs)} ${zone()})`
+        ? `${relative(entry.expiresAtMs)} (${moment(entry.expiresAtMs)})`
         : "never";
 
   function after() {

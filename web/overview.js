@@ -5,7 +5,7 @@ import { chart } from "./chart.js";
 import { fill, h } from "./dom.js";
 import { followMembers, latencyPoints, requestPoints } from "./figures.js";
 import { firstSteps } from "./first-steps.js";
-import { ago, bytes, compact, many, micros, moment, relative, span, visible, whole, zone } from "./format.js";
+import { ago, bytes, compact, many, micros, relative, span, visible, whole } from "./format.js";
 import {
   FREE_PART_MIN,
   isLeaderless,
@@ -21,7 +21,19 @@ import {
   verdict,
 } from "./health.js";
 import { isStale, live, subscribe } from "./live.js";
-import { badge, card, consoleAt, empty, facts, forbidden, loading, pageHead, redraw, tile } from "./parts.js";
+import {
+  badge,
+  card,
+  consoleAt,
+  empty,
+  facts,
+  forbidden,
+  loading,
+  pageHead,
+  redraw,
+  tile,
+  timestamp,
+} from "./parts.js";
 import { nodeLabel } from "./session.js";
 
 /** Older figures of a member are not shown. */
@@ -147,7 +159,7 @@ function leaderFacts(status) {
     h(
       "li",
       {},
-      h("time", { class: "muted" }, moment(one.atMs)),
+      h("span", { class: "muted" }, timestamp(one.atMs)),
       " ",
       nodeLabel(one.leaderName || "no leader"),
     );
@@ -155,10 +167,7 @@ function leaderFacts(status) {
     ["Leader", h("span", { id: "leader" }, leader ? nodeLabel(leader.name) : "none")],
     ["Term", h("span", { id: "term" }, whole(status.term))],
     ["Quorum", `${whole(status.quorumSize)} of ${many(status.voterCount, "voter")}`],
-    [
-      `Changes (${zone()})`,
-      h("ol", { class: "changes" }, live.leaders.slice(-LEADERS_SHOWN).reverse().map(change)),
-    ],
+    ["Changes", h("ol", { class: "changes" }, live.leaders.slice(-LEADERS_SHOWN).reverse().map(change))],
   ]);
 }
 

@@ -1,7 +1,7 @@
 // The pieces that pages are put together from.
 
 import { announce, fill, h, setText, uniqueId } from "./dom.js";
-import { ago, moment, visible, zone } from "./format.js";
+import { ago, moment, visible } from "./format.js";
 import { icon } from "./icons.js";
 
 /** The address of another node's console, from what a node said; null when it is no address. */
@@ -101,7 +101,14 @@ export function brandMark(size) {
 export const mono = (text) => h("span", { class: "mono break" }, visible(text));
 
 /** How long ago a moment was, with its date as the title. */
-export const when = (ms) => h("time", { title: `${moment(ms)} ${zone()}` }, ago(ms));
+export const when = (ms) => h("time", { title: moment(ms) }, ago(ms));
+
+/** A moment for a narrow column. It wraps only after the date, so that the offset stays beside the time. */
+export function timestamp(ms) {
+  const [date, ...time] = moment(ms).split(" ");
+  const unbroken = (text) => h("span", { class: "nowrap" }, text);
+  return h("time", {}, unbroken(date), " ", unbroken(time.join(" ")));
+}
 
 /** A large number with its title, and a line below it. */
 export const tile = (id, title, value, more, kind = "") =>

@@ -1,7 +1,7 @@
 // A timeline of the archive's restorable ranges, with the last drill and the backups.
 
 import { h, setText, svg } from "./dom.js";
-import { clock, many, moment, visible, zone } from "./format.js";
+import { clock, many, moment, visible, zoneName } from "./format.js";
 import { redraw } from "./parts.js";
 
 const SECOND = 1000;
@@ -32,6 +32,8 @@ const DRILLS = {
   DRILL_OUTCOME_SKIPPED: ["Last drill skipped", "warn"],
 };
 const BAND = { y: 28, height: 28, rx: 4 };
+/** Jan 31. If a user copied 2026-01-31 to `vaylix recover --at`, it would mean midnight in UTC. */
+const dayLabel = (ms) => new Date(ms).toLocaleDateString("en", { month: "short", day: "numeric" });
 
 /** Round local times for an axis of this many pixels, with their labels. */
 function ticks(from, to, width) {
@@ -44,7 +46,7 @@ function ticks(from, to, width) {
   for (let local = Math.ceil((from + margin - offset(from)) / step) * step; ; local += step) {
     const at = local + offset(local + offset(from));
     if (at > to - margin) return found;
-    found.push([at, local % DAY === 0 ? moment(at).slice(0, 10) : clock(at).slice(0, step < MINUTE ? 8 : 5)]);
+    found.push([at, local % DAY === 0 ? dayLabel(at) : clock(at).slice(0, step < MINUTE ? 8 : 5)]);
   }
 }
 
@@ -88,7 +90,7 @@ export function timeline(choose) {
   const node = h(
     "div",
     { class: "card timeline", hidden: true },
-    h("div", { class: "card-head" }, h("h3", {}, `Timeline (${zone()})`), readout),
+    h("div", { class: "card-head" }, h("h3", {}, `Timeline (${zoneName()})`), readout),
     picture,
     legend,
   );

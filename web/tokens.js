@@ -4,7 +4,7 @@ import { everything } from "./access-parts.js";
 import { get, path, post, query, remove } from "./api.js";
 import { lifetimeInput, lifetimeOf, showUrl } from "./application.js";
 import { fill, h } from "./dom.js";
-import { moment, remaining, visible, zone } from "./format.js";
+import { moment, remaining, visible } from "./format.js";
 import {
   badge,
   button,
@@ -68,7 +68,7 @@ function expiry({ expiresAtMs, expired }) {
   if (!expiresAtMs) return h("span", { class: "muted" }, "never");
   if (expired) return badge("expired", "bad");
   const text = remaining(expiresAtMs);
-  const title = `${moment(expiresAtMs)} ${zone()}`;
+  const title = moment(expiresAtMs);
   return Number(expiresAtMs) - Date.now() < EXPIRES_SOON_MS
     ? badge(text, "warn", { title })
     : h("time", { title }, text);

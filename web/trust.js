@@ -3,7 +3,7 @@
 import { requiredInput, suggestions } from "./access-parts.js";
 import { path, post, remove } from "./api.js";
 import { fill, h } from "./dom.js";
-import { exactJson, moment, parseExact, visible, zone } from "./format.js";
+import { exactJson, moment, parseExact, visible } from "./format.js";
 import { invalid } from "./key-store.js";
 import {
   badge,
@@ -171,7 +171,7 @@ function verdict({ accepted, user, roles = [], reason, explanation }) {
 
 function claimFact([name, value]) {
   const isTime = TIME_CLAIMS.includes(name) && Number.isFinite(value) && value > 0;
-  const time = isTime && h("span", { class: "muted" }, ` (${moment(value * 1000)} ${zone(value * 1000)})`);
+  const time = isTime && h("span", { class: "muted" }, ` (${moment(value * 1000)})`);
   return [mono(name), [mono(exactJson(value)), time]];
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use tempfile::TempDir;
+use vaylix_settings::timestamp::{now_ms, parse_time};
 
 use crate::{CONFIRM, PASSWORD, SUBMIT, SingleNode, actions, until};
 
@@ -97,12 +98,9 @@ fn a_backup_shows_its_time_and_brings_users_back(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_element(&actions("whole.json"));
     node.call("DELETE", "/v1/users/ann", "");
-    let old = r#"{"version":2,"created_at_ms":1710504000000,"source_engine_version":3,"source_sequence":9,"entries":[]}"#;
-    node.call("PUT", "/v1/backups/old.json/content", old);
-    browser.reload();
-    browser.await_text("td[data-label=Created]", "2024-03-1");
-    browser.pick(&actions("old.json"), "Restore");
-    browser.await_text("#restore-taken", "2024-03-1");
+    a_shown_time_means_the_same_moment_on_the_command_line(node);
+    browser.pick(&actions("summer.json"), "Restore");
+    browser.await_text("#restore-taken", "2024-07-15 09:30:00 -02:30, ");
     browser.await_texts("#restore-deleted", &["3"]);
     browser.click("dialog .icon-button");
     browser.pick(&actions("whole.json"), "Restore");
@@ -111,4 +109,31 @@ fn a_backup_shows_its_time_and_brings_users_back(node: &SingleNode) {
     browser.type_into("dialog input[type=text]", "whole.json");
     browser.click(CONFIRM);
     until("the user is back", || node.call("GET", "/v1/users", "").to_string().contains("ann").then_some(()));
+}
+
+/// Uploads two empty backups, and leaves the browser in a time zone with half hours and daylight saving time.
+fn a_shown_time_means_the_same_moment_on_the_command_line(node: &SingleNode) {
+    let browser = &node.browser;
+    // On any day of the year, one of them has another offset than the present.
+    let backups = [
+        ("winter.json", 1_705_320_000_000_u64, "2024-01-15 08:30:00 -03:30"),
+        ("summer.json", 1_721_044_800_000_u64, "2024-07-15 09:30:00 -02:30"),
+    ];
+    for (name, created_ms, _) in backups {
+        let content = format!(
+            r#"{{"version":2,"created_at_ms":{created_ms},"source_engine_version":3,"source_sequence":9,"entries":[]}}"#
+        );
+        node.call("PUT", &format!("/v1/backups/{name}/content"), &content);
+    }
+
+    browser.chromium("Emulation.setTimezoneOverride", &json!({ "timezoneId": "America/St_Johns" }));
+    browser.reload();
+
+    for (name, created_ms, local) in backups {
+        let time = format!("tr:has({}) time", actions(name));
+        browser.await_element(&time);
+        let shown = browser.text(&time);
+        assert_eq!(parse_time(&shown, now_ms()), Ok(created_ms), "{shown}");
+        assert_eq!(shown, local);
+    }
 }

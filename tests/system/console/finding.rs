@@ -83,6 +83,7 @@ fn durations_are_understood_as_people_write_them(node: &SingleNode) {
         ("7 days", "in 6 d 23 h"),
         ("2 hours and 15 minutes", "in 2 h 14 min"),
         ("2099-12-31 18:00", "(2099-12-31 "),
+        ("2098-06-15 12:00:00 -02:30", "(2098-06-1"),
         ("1d 2h", "in 1 d 1 h"),
     ] {
         browser.pick("#key-menu", "Set expiry");

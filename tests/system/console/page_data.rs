@@ -39,7 +39,7 @@ fn the_overview_of_a_follower_shows_the_whole_cluster() {
     call(scene.cluster.admin_address(other).unwrap(), "POST", "/v1/backups", r#"{"name":"daily.json"}"#);
     browser.await_text("#tile-backup + dd", &format!("on n{}", other + 1));
     browser.await_text("main .chart .hint", "UTC");
-    browser.await_text("main .facts:has(.changes)", "Changes (UTC");
+    browser.await_element("main .facts .changes time");
     until("the term", || {
         (scene.cluster.status(scene.leader)?.get("current_term") == browser.text("#term")).then_some(())
     });
