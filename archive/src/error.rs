@@ -54,7 +54,7 @@ pub enum Error {
     #[error(
         "the object {0} has log entries that this cluster has not written: either a node with a copied data \
          directory wrote to this archive, or this cluster is running on an old copy. To recover those \
-         writes, rebuild the cluster with --restore-from. To continue without them, set --archive to a \
+         writes, run `vaylix recover --from-archive --at TIME`. To continue without them, set --archive to a \
          different path"
     )]
     Conflict(String),
@@ -65,6 +65,12 @@ pub enum Error {
          another node, or set --archive to a different path"
     )]
     Unproven(String),
+    /// An empty node has found a cluster at this location.
+    #[error(
+        "this node is empty, but {0} has the archive of a cluster: rebuild that cluster with `vaylix recover \
+         --from-archive`, or bootstrap an empty cluster alongside it with --archive-shared"
+    )]
+    Occupied(String),
     /// The operation would be unsafe.
     #[error("{0}")]
     Refused(String),
@@ -83,7 +89,9 @@ impl Error {
             Self::Damaged { .. } => Code::ChecksumValidationFailure,
             Self::UnknownKey { .. } => Code::EncryptedStorageFailure,
             Self::Unavailable(_) | Self::Broken { .. } => Code::RestorePointUnavailable,
-            Self::Conflict(_) | Self::Unproven(_) | Self::Refused(_) => Code::InvalidStorageOperation,
+            Self::Conflict(_) | Self::Unproven(_) | Self::Occupied(_) | Self::Refused(_) => {
+                Code::InvalidStorageOperation
+            }
             Self::Leadership(_) => Code::FollowerWriteRejected,
         }
     }

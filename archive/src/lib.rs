@@ -15,6 +15,7 @@
 //! | `retention` | deletes what no restorable time needs |
 //! | `lineage` | which of several clusters is meant |
 //! | `origin` | what an empty node does before it forms a cluster |
+//! | `recovery` | the archive as the source of `vaylix recover` |
 //!
 //! The archive only reads the node: it delays no write, and holds no log back. Everything here blocks, on
 //! threads of its own, except the methods of [`Archiver`].
@@ -34,6 +35,7 @@ mod memory;
 mod moment;
 mod origin;
 mod ownership;
+mod recovery;
 mod restore;
 mod retention;
 mod revisions;
@@ -51,6 +53,7 @@ pub use inspection::Inspection;
 pub use location::{Location, parse_cluster};
 pub use moment::{Clock, Moment};
 pub use origin::{LastWrite, NewCluster, RestoreRequest, origin_of_recovery, origin_on_disk};
+pub use recovery::RecoverySource;
 pub use restore::{Restored, Verification};
 pub use store::{Credentials, S3Settings};
 pub use survey::{Range, Survey};

@@ -4,6 +4,7 @@
 //! other ones. Clusters that were rebuilt from each other are a *family*. One of them is the family's present.
 
 use vaylix_consensus::ClusterId;
+use vaylix_consensus::recover::ARCHIVE_SILENCE_MS;
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::wal::Record;
 
@@ -12,7 +13,6 @@ use crate::folder::{Archive, Folder, Object, RestoredFrom};
 use crate::limits::{FOLLOWED_MAX, OUTLIVED_MS, REHEARSAL_MS_MAX};
 use crate::location::parse_cluster;
 use crate::moment::Moment;
-use crate::origin::RECENT_MS;
 use crate::restore::{Restored, is_change};
 use crate::shown_time;
 
@@ -41,7 +41,7 @@ impl Life {
         if origin.is_recovery {
             // A rehearsal on a copy looks the same as a recovery, until the original leaves its next mark. So the
             // other cluster must have fallen silent. A late upload is harmless if it has no later write.
-            let has_ended = other.last_ms.saturating_add(RECENT_MS) < self.last_ms;
+            let has_ended = other.last_ms.saturating_add(ARCHIVE_SILENCE_MS) < self.last_ms;
             let has_gone_on = other.changed_ms > self.began_ms.saturating_add(UPLOAD_DELAY_MS)
                 || other.last_ms > self.began_ms.saturating_add(OUTLIVED_MS);
             return has_ended && !has_gone_on && other.parent() != Some(self.cluster);
@@ -72,18 +72,19 @@ fn candidates(lives: &[Life]) -> Vec<&Life> {
     lives.iter().filter(|life| !is_superseded(life)).collect()
 }
 
+/// The first cluster of the family of `cluster`.
+fn ancestor(lives: &[Life], mut cluster: ClusterId) -> ClusterId {
+    for _ in lives {
+        let parent = lives.iter().find(|life| life.cluster == cluster).and_then(Life::parent);
+        cluster = parent.unwrap_or(cluster);
+    }
+    cluster
+}
+
 /// The one cluster that no other has superseded, if all are of one family.
 fn present(lives: &[Life]) -> Option<ClusterId> {
-    let ancestor = |life: &Life| {
-        let mut cluster = life.cluster;
-        for _ in lives {
-            let parent = lives.iter().find(|life| life.cluster == cluster).and_then(Life::parent);
-            cluster = parent.unwrap_or(cluster);
-        }
-        cluster
-    };
-    let family = ancestor(lives.first()?);
-    if lives.iter().any(|life| ancestor(life) != family) {
+    let family = ancestor(lives, lives.first()?.cluster);
+    if lives.iter().any(|life| ancestor(lives, life.cluster) != family) {
         return None;
     }
     match candidates(lives)[..] {
@@ -165,6 +166,13 @@ impl Archive {
             life = parent;
         }
         Ok(None)
+    }
+
+    /// The clusters of the family of `cluster`, that one included.
+    pub(crate) fn family(&self, cluster: ClusterId) -> Result<Vec<Life>> {
+        let lives = self.folders()?.iter().map(Folder::life).collect::<Result<Vec<_>>>()?;
+        let family = ancestor(&lives, cluster);
+        Ok(lives.iter().filter(|life| ancestor(&lives, life.cluster) == family).cloned().collect())
     }
 
     /// What a cluster that is rebuilt now records of the others.
@@ -253,15 +261,9 @@ impl Folder {
     /// # Errors
     /// As [`restore`](Self::restore).
     pub fn restore_along_origins(&self, at: Option<Moment>, tracker: &ProgressTracker) -> Result<Restored> {
-        let mut folder = self.clone();
-        let mut visited = vec![self.cluster];
-        while let Some(at) = at
-            && let Some(earlier) = folder.earlier_at(at)?
-            && !visited.contains(&earlier.cluster)
-        {
-            tracing::info!(cluster = %earlier.cluster, "the requested time is before a rebuild: reading the previous cluster");
-            visited.push(earlier.cluster);
-            folder = earlier;
+        let (folder, visited) = self.serving_at(at)?;
+        if folder.cluster != self.cluster {
+            tracing::info!(cluster = %folder.cluster, "the requested time is before a rebuild: reading the previous cluster");
         }
         let restored = folder.restore(at, tracker)?;
         if let Some(at) = at
@@ -274,7 +276,7 @@ impl Folder {
                 if life.began_ms <= at.ms && life.last_ms > restored.time_ms {
                     return Err(Error::Unavailable(format!(
                         "cluster {} had stopped by {}, and cluster {} had started: select one of them with \
-                         --restore-cluster or, for an export, --cluster",
+                         --cluster, or with the setting restore-cluster",
                         folder.cluster,
                         shown_time(at.ms),
                         other.cluster
@@ -283,6 +285,20 @@ impl Folder {
             }
         }
         Ok(restored)
+    }
+
+    /// The folder of the cluster that served at that moment, and the clusters from this one to that.
+    pub(crate) fn serving_at(&self, at: Option<Moment>) -> Result<(Self, Vec<ClusterId>)> {
+        let mut folder = self.clone();
+        let mut visited = vec![self.cluster];
+        while let Some(at) = at
+            && let Some(earlier) = folder.earlier_at(at)?
+            && !visited.contains(&earlier.cluster)
+        {
+            visited.push(earlier.cluster);
+            folder = earlier;
+        }
+        Ok((folder, visited))
     }
 
     /// The folder of the origin, if this cluster did not exist at that moment and the location has its origin.

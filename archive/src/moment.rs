@@ -5,6 +5,7 @@
 //! refused where they lead to different states, unless the operator names the clock.
 
 use serde::{Deserialize, Serialize};
+pub use vaylix_consensus::recover::Clock;
 
 use crate::error::Error;
 use crate::shown_time;
@@ -18,15 +19,6 @@ pub(crate) const FUTURE_MS: u64 = 60_000;
 pub(crate) fn clock_offset_ms(wall_ms: u64, log_ms: u64) -> i64 {
     let offset_ms = wall_ms.checked_signed_diff(log_ms).unwrap_or(0);
     if offset_ms.unsigned_abs() > OFFSET_IGNORED_MS { offset_ms } else { 0 }
-}
-
-/// A clock by which the archive has times.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Clock {
-    /// The wall clock of the leader.
-    Wall,
-    /// The time of the log, which lists and the status show.
-    Log,
 }
 
 /// A time to restore.
@@ -54,8 +46,8 @@ impl Moment {
         let side = if offset_ms > 0 { "ahead of" } else { "behind" };
         Error::Unavailable(format!(
             "around {} the leader's wall clock was {} s {side} the log timestamps, and the two clocks lead \
-             to different states: select the correct clock, wall or log, with --restore-clock or, for an \
-             export, --clock",
+             to different states: select the correct clock, wall or log, with --clock, or with the setting \
+             restore-clock",
             shown_time(self.ms),
             offset_ms.unsigned_abs() / 1000,
         ))
@@ -77,7 +69,7 @@ impl Setback {
     pub(crate) fn dispute(self, at: Moment) -> Error {
         Error::Unavailable(format!(
             "the leader's wall clock was set back to {}, so {} is ambiguous. Select a clock with \
-             --restore-clock or, for an export, --clock: log if the wall clock was correct before the \
+             --clock, or with the setting restore-clock: log if the wall clock was correct before the \
              change, or wall if it was correct afterwards and reached that time again",
             shown_time(self.wall_ms),
             shown_time(at.ms),

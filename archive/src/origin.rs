@@ -3,12 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
-use vaylix_consensus::recover::Request;
+use vaylix_consensus::recover::{ARCHIVE_SILENCE_MS, Request};
 use vaylix_consensus::{ClusterId, RaftContent, offline};
 use vaylix_engine::content::Content as _;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::ProgressTracker;
-use vaylix_engine::state::StateView;
+use vaylix_engine::state::{ReachedRevision, StateView};
 use vaylix_engine::wal::Record;
 use vaylix_settings::timestamp::now_ms;
 
@@ -20,9 +20,6 @@ use crate::location::{Location, parse_cluster};
 use crate::moment::Moment;
 use crate::restore::Restored;
 use crate::shown_time;
-
-/// A cluster that has archived within this time may still be running. An idle one leaves a mark each minute.
-pub(crate) const RECENT_MS: u64 = 120_000;
 
 /// What to restore.
 #[derive(Clone)]
@@ -78,12 +75,8 @@ impl NewCluster {
         let folder = archive.choose(request.cluster, "--restore-cluster")?;
         let own = self.unused.clone().map(|own| own.with_patience(Patience::Unlimited));
         own.as_ref().map_or(Ok(()), |own| require_no_successor(own, &folder))?;
-        tracing::info!(cluster = %folder.cluster, location = %archive.location, "restoring from the archive");
-        // Before the restore: what these clusters archive from now on is not in it.
-        let followed = archive.followed()?;
-        let mut restored = folder.restore_along_origins(request.at, &self.tracker)?;
-        let cluster = restored.cluster;
-        if own.is_some() && cluster != folder.cluster {
+        let Rebuild { mut restored, raised_later, origin } = folder.rebuild(request.at, &self.tracker)?;
+        if own.is_some() && restored.cluster != folder.cluster {
             require_no_repetition(&archive, &restored)?;
         }
         if restored.ends_early {
@@ -100,29 +93,54 @@ impl NewCluster {
                 left.cluster
             );
         }
-        if now_ms().saturating_sub(folder.life()?.last_ms) < RECENT_MS {
+        if now_ms().saturating_sub(folder.life()?.last_ms) < ARCHIVE_SILENCE_MS {
             tracing::warn!(
                 cluster = %folder.cluster,
                 "the original cluster wrote to the archive within the last two minutes: if it is still \
                  running, clients must use only one of the two clusters"
             );
         }
-        tracing::info!(
-            %cluster, time = shown_time(restored.time_ms), index = restored.index,
-            digest = %restored.state.digest(), keys = restored.state.len(),
-            "restored from the archive"
-        );
         tracing::warn!(
             "everything after {} is undone, including `key forget` and revocations of passwords, tokens and \
              grants; lease TTLs restart, and maintenance mode reverts to its state at that time",
             shown_time(restored.time_ms)
         );
-        let mut later = archive.revisions_of_descendants(cluster, &self.tracker)?;
-        if request.at.is_some() && cluster == folder.cluster {
-            later.extend(folder.revisions_after(restored.index, &self.tracker)?);
-        }
-        for reached in later {
+        for reached in raised_later {
             restored.state.outrun(reached, now_ms());
+        }
+        // In the state, so that every later leader knows it.
+        restored.state.set_origin(encode(&origin).into());
+        self.restored_from.get_or_init(|| origin);
+        self.tracker.begin("storing the restored state");
+        Ok(restored.state)
+    }
+}
+
+/// A state for a new cluster.
+pub(crate) struct Rebuild {
+    pub(crate) restored: Restored,
+    /// The revisions that the new cluster must exceed.
+    pub(crate) raised_later: Vec<ReachedRevision>,
+    pub(crate) origin: RestoredFrom,
+}
+
+impl Folder {
+    pub(crate) fn rebuild(&self, at: Option<Moment>, tracker: &ProgressTracker) -> Result<Rebuild> {
+        let archive = &self.archive;
+        tracing::info!(cluster = %self.cluster, location = %archive.location, "restoring from the archive");
+        // Before the restore: what these clusters archive from now on is not in it.
+        let followed = archive.followed()?;
+        let restored = self.restore_along_origins(at, tracker)?;
+        let cluster = restored.cluster;
+        tracing::info!(
+            %cluster, time = shown_time(restored.time_ms), index = restored.index,
+            digest = %restored.state.digest(), keys = restored.state.len(),
+            "restored from the archive"
+        );
+
+        let mut raised_later = archive.revisions_of_descendants(cluster, tracker)?;
+        if at.is_some() && cluster == self.cluster {
+            raised_later.extend(self.revisions_after(restored.index, tracker)?);
         }
         let origin = RestoredFrom {
             cluster: cluster.to_string(),
@@ -133,11 +151,7 @@ impl NewCluster {
             is_recovery: false,
             goes_back: false,
         };
-        // In the state, so that every later leader knows it.
-        restored.state.set_origin(encode(&origin).into());
-        self.restored_from.get_or_init(|| origin);
-        self.tracker.begin("storing the restored state");
-        Ok(restored.state)
+        Ok(Rebuild { restored, raised_later, origin })
     }
 }
 
@@ -150,21 +164,23 @@ pub fn origin_on_disk(cluster: ClusterId, restored: &offline::Restored) -> Vec<u
 /// The origin of a state that `vaylix recover` has restored from the files of `cluster`.
 #[must_use]
 pub fn origin_of_recovery(cluster: ClusterId, restored: &offline::Restored, request: &Request) -> Vec<u8> {
+    let from = RestoredFrom {
+        is_recovery: true,
+        goes_back: request.rejects_later_writes(),
+        ..from_disk(cluster, restored)
+    };
+    encode_with_request(&from, request)
+}
+
+pub(crate) fn encode_with_request(from: &RestoredFrom, recovery: &Request) -> Vec<u8> {
     #[derive(Serialize)]
     struct Origin<'a> {
         #[serde(flatten)]
-        from: RestoredFrom,
+        from: &'a RestoredFrom,
         recovery: &'a Request,
     }
 
-    encode(&Origin {
-        from: RestoredFrom {
-            is_recovery: true,
-            goes_back: request.rejects_later_writes(),
-            ..from_disk(cluster, restored)
-        },
-        recovery: request,
-    })
+    encode(&Origin { from, recovery })
 }
 
 fn from_disk(cluster: ClusterId, restored: &offline::Restored) -> RestoredFrom {
@@ -246,12 +262,11 @@ pub(crate) fn missed_writes(archive: &Archive, origin: &RestoredFrom) -> Result<
         format!(
             "the archive has later writes than the state that this cluster was restored to: the log entries \
              {} to {index}, from {} to {}. `vaylix archive export --cluster {cluster}` exports the affected \
-             keys. A rebuild with --restore-from {} --restore-cluster {cluster} --archive-shared recovers \
-             all of those writes and discards the writes since the restore",
+             keys. `vaylix recover --from-archive --cluster {cluster} --at {2}` recovers all of those \
+             writes and discards the writes since the restore",
             restored + 1,
             shown_time(origin.time_ms),
             shown_time(time_ms),
-            archive.location
         )
     }))
 }
@@ -268,7 +283,7 @@ pub(crate) fn origin_of(state: &StateView) -> Option<RestoredFrom> {
 }
 
 /// A missing directory is more likely a mistake in its name than a store that comes back.
-fn require_present(archive: &Archive) -> Result<()> {
+pub(crate) fn require_present(archive: &Archive) -> Result<()> {
     match &archive.location {
         Location::Directory(path) if !path.is_dir() => {
             Err(Error::Refused(format!("the archive directory does not exist: {}", path.display())))
@@ -335,9 +350,5 @@ fn require_unused(archive: &Archive) -> Result<()> {
     if archive.folders()?.is_empty() {
         return Ok(());
     }
-    let location = &archive.location;
-    Err(Error::Refused(format!(
-        "this node is empty, but {location} has the archive of a cluster: rebuild that cluster with \
-         --restore-from {location}, or bootstrap an empty cluster alongside it with --archive-shared"
-    )))
+    Err(Error::Occupied(archive.location.to_string()))
 }

@@ -177,7 +177,7 @@ impl Folder {
         Ok(records.iter().any(is_later).then_some(first.time_ms))
     }
 
-    fn without_base(&self) -> Error {
+    pub(crate) fn without_base(&self) -> Error {
         Error::Unavailable(format!(
             "{} has no base snapshot of cluster {}",
             self.archive.location, self.cluster

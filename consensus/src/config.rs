@@ -74,9 +74,12 @@ pub struct Origin {
     pub restores: bool,
     /// Whether the operator has chosen a time or a cluster to restore. Then no other seed restores the newest state.
     pub is_chosen: bool,
-    /// Returns the initial state, or `None` for an empty state. No cluster is formed before it returns.
-    pub state: Arc<dyn Fn() -> BoxFuture<'static, Option<StateView>> + Send + Sync>,
+    /// No cluster is formed before it returns.
+    pub state: Arc<dyn Fn() -> BoxFuture<'static, InitialState> + Send + Sync>,
 }
+
+/// The state with which a cluster begins, or `None` for an empty state. An error says why no cluster may be formed now.
+pub type InitialState = Result<Option<StateView>, String>;
 
 /// The settings of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -66,7 +66,7 @@ mod window;
 mod worker;
 
 pub use answer::{Committed, Pending};
-pub use config::{Acknowledge, ClusterConfig, Config, Origin, Seed, Timing};
+pub use config::{Acknowledge, ClusterConfig, Config, InitialState, Origin, Seed, Timing};
 pub use error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RepairError, SnapshotError, StartError,
 };

@@ -110,8 +110,8 @@ const TIPS: [(&str, &str); 12] = [
     ("--endpoints", "use --endpoint with port 9174; for an import, pass the etcd URL as an argument"),
 ];
 
-const RESTORES: &str = "`vaylixctl backup restore` restores a backup, `vaylix --restore-from` rebuilds a cluster from \
-                        its archive, and `vaylix archive export` reads one prefix";
+const RESTORES: &str = "`vaylixctl backup restore` restores a backup, `vaylix recover --from-archive` rebuilds a \
+                        cluster from its archive, and `vaylix archive export` reads one prefix";
 
 /// The options of this process. It exits after `--help`, and after wrong usage.
 pub(crate) fn parse_or_exit() -> Options {

@@ -28,7 +28,7 @@ use crate::sequence::Sequence;
 use crate::snapshot::{self, Listing};
 use crate::state::{Outcome, ReachedRevision, State, StateView};
 use crate::wal::{ReadOnlyLog, RecordId};
-pub use readable::{Readable, readable, stored_end};
+pub use readable::{Readable, first_change_after, readable, stored_end};
 pub(crate) use recovery_window::PitrSource;
 pub use recovery_window::RecoveryWindow;
 

@@ -54,6 +54,12 @@ pub fn request_file(root: &Path) -> PathBuf {
     root.join(REQUEST_FILE)
 }
 
+/// The file in which a restore tells the command how far it is. It goes with the staging directory.
+#[must_use]
+pub fn progress_file(root: &Path) -> PathBuf {
+    root.join(STAGING_DIR).join("progress")
+}
+
 /// An empty file by which a server recognizes a caller that uses its data directory.
 #[must_use]
 pub fn probe(root: &Path, number: u64) -> PathBuf {

@@ -104,7 +104,7 @@ impl ServerError {
         format!("[{}] {self}", self.code())
     }
 
-    fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         match self {
             Self::Arguments(_) | Self::ClusterSecret(_) | Self::NotRestarted(_) => Code::InvalidArguments,
             Self::TlsSettings(_) => Code::TlsConfigurationInvalid,

@@ -977,8 +977,8 @@ fn with_pointer(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let tip = match word.as_str() {
         "restore" => {
-            "`vaylix recover` goes back in time or recovers from quorum loss, the option --restore-from rebuilds a \
-             cluster from its archive, `vaylix archive export` reads one prefix, \
+            "`vaylix recover` goes back in time or recovers from quorum loss, `vaylix recover --from-archive` \
+             rebuilds a cluster from its archive, `vaylix archive export` reads one prefix, \
              and `vaylixctl backup restore` restores a backup"
         }
         "status" | "flush" | "drill" | "members" | "member" | "backup" => {

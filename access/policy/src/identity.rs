@@ -73,7 +73,7 @@ pub struct JwtProof {
 }
 
 /// The user name of all sessions on a server without authentication.
-pub const ANONYMOUS: &str = "anonymous";
+pub const ANONYMOUS: &str = vaylix_engine::state::ANONYMOUS;
 
 impl Identity {
     pub(crate) fn new(

@@ -46,7 +46,7 @@ pub const TRUST_PREFIX: &str = "access/trust/";
 /// The key of [`TokenLimit`].
 pub const TOKEN_LIMIT_KEY: &str = "access/token-limit";
 /// The key of [`Maintenance`].
-pub const MAINTENANCE_KEY: &str = "access/maintenance";
+pub const MAINTENANCE_KEY: &str = vaylix_engine::state::MAINTENANCE_RECORD;
 /// The key of [`Bootstrap`].
 pub const BOOTSTRAP_KEY: &str = "access/bootstrap";
 

@@ -126,11 +126,12 @@ async fn renew(caller: &Caller, id: u64) -> Outcome {
         let lease = reader.lease(id)?;
         Some(if is_owner_or_admin(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
     };
-    own().transpose()?;
-    // The keys of an inherited lease stay for its TTL. The refusal tells the holder that keys may be lost.
+    // The keys of an inherited lease stay for its TTL. The refusal tells the holder that keys may be lost. It precedes
+    // the check of the owner, because a recovery takes the locks that it keeps from their owners.
     if reader.is_inherited(id) {
         return Err(Refusal::LeaseNotFound.into());
     }
+    own().transpose()?;
     let is_renewed = node.renew_lease(id, None).await.map_err(read_error)?;
     // The lease may have been granted meanwhile.
     let Lease { ttl_ms, .. } = own().filter(|_| is_renewed).ok_or(Refusal::LeaseNotFound)??;

@@ -35,6 +35,12 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
+    /// Whether this content of the record of maintenance mode turns the mode on.
+    #[must_use]
+    pub fn is_enabled_by(content: &[u8]) -> bool {
+        record::decode::<record::Maintenance>(MAINTENANCE_KEY, content).is_ok_and(|mode| mode.enabled)
+    }
+
     pub(crate) fn new(gateway: Gateway) -> Self {
         // The node outlives the gateway, and must not keep the audit log open.
         let recorder = Arc::downgrade(&gateway.recorder);

@@ -23,7 +23,7 @@ fn redate(node: &Running<'_>, state: &StateView, clock_offset_ms: i64, setback: 
 fn keys_at(node: &Running<'_>, ms: u64) -> [Option<usize>; 3] {
     [None, Some(Clock::Wall), Some(Clock::Log)].map(|clock| {
         let restored = node.folder.restore(Some(Moment { ms, clock }), &ProgressTracker::default());
-        assert!(restored.as_ref().err().is_none_or(|error| error.to_string().contains("--restore-clock")));
+        assert!(restored.as_ref().err().is_none_or(|error| error.to_string().contains("restore-clock")));
         restored.ok().map(|restored| restored.state.len())
     })
 }

@@ -20,7 +20,7 @@ fn a_copy_stops_archiving_for_good() {
         let copy = start_copy(&site);
         (0..writes).for_each(|_| copy.set("foreign", "value"));
         let Err(conflict @ Error::Conflict(_)) = copy.flush() else { panic!("with {writes} writes") };
-        assert!(conflict.to_string().contains("--restore-from"), "{conflict}");
+        assert!(conflict.to_string().contains("--from-archive"), "{conflict}");
         assert_eq!(copy.archiver.status().phase, Phase::Conflict);
         node.assert_restores(None, &node.step("one"));
 

@@ -21,7 +21,7 @@ fn rebuild<'a>(site: &'a Site, name: &str, state: StateView) -> Running<'a> {
     let origin = vaylix_consensus::Origin {
         restores: true,
         is_chosen: false,
-        state: Arc::new(move || Box::pin(std::future::ready(Some(state.clone())))),
+        state: Arc::new(move || Box::pin(std::future::ready(Ok(Some(state.clone()))))),
     };
     let node = site.block_on(Node::start(Config { origin: Some(origin), ..site.config(name) })).unwrap();
     site.block_on(node.shutdown()).unwrap();

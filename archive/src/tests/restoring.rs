@@ -148,7 +148,7 @@ fn an_empty_node_begins_with_the_restored_state_and_keeps_it() {
     let origin = vaylix_consensus::Origin {
         restores: true,
         is_chosen: false,
-        state: Arc::new(move || Box::pin(std::future::ready(restored.clone()))),
+        state: Arc::new(move || Box::pin(std::future::ready(Ok(restored.clone())))),
     };
     let config = || Config { origin: Some(origin.clone()), ..site.config("b") };
     let node = site.start_with(config(), &[1], ON_REQUEST);

@@ -20,13 +20,15 @@ use vaylix_engine::wal::RecordId;
 use super::applied_state::{AppliedState, Meta};
 use super::codec::Entry;
 use super::{Image, Member, Raft, codec, snapshot_file};
-use crate::config::Origin;
+use crate::config::{InitialState, Origin};
 use crate::error::StartError;
 use crate::host;
 
-/// The state with which the new cluster begins; `None` for the empty one.
-pub(super) async fn ask(origin: Option<&Origin>) -> Option<StateView> {
-    (origin?.state)().await
+pub(super) async fn ask(origin: Option<&Origin>) -> InitialState {
+    match origin {
+        Some(origin) => (origin.state)().await,
+        None => Ok(None),
+    }
 }
 
 /// Makes `members` the voters of a new cluster. No election has begun on return.

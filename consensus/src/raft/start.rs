@@ -164,7 +164,7 @@ async fn elect_single_node(
         return Ok(());
     }
     if is_new {
-        let state = origin::ask(config.origin.as_ref()).await;
+        let state = origin::ask(config.origin.as_ref()).await.map_err(consensus)?;
         origin::form(raft, applied_state, BTreeMap::from([(node, Member::default())]), state).await?;
     } else if !is_alone {
         return Err(StartError::ClusterMember);

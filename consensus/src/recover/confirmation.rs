@@ -166,7 +166,7 @@ fn sign_of_going_on(report: &Report, request: &Request) -> Option<String> {
 mod tests {
     use super::*;
     use crate::identity::ClusterId;
-    use crate::recover::Position;
+    use crate::recover::{LockNames, Position};
 
     #[test]
     fn a_leader_later_entries_or_another_recovery_each_show_that_the_old_cluster_has_gone_on() {
@@ -188,6 +188,9 @@ mod tests {
             operator: String::new(),
             has_diverged: false,
             may_join: false,
+            archive: None,
+            keeps_held: false,
+            lost_locks: LockNames::default(),
         };
         let idle = || Report { cluster: Some(old), log_end: end(7), ..Report::default() };
         let sign = |report| sign_of_going_on(&report, &request);

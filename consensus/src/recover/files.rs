@@ -12,7 +12,7 @@ use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, snapshot, 
 use vaylix_proto::Code;
 
 use super::marker::{Action, Marker};
-use super::{Extent, Listed, Position, Report, Request};
+use super::{Extent, Held, Listed, Position, Query, Report, Request};
 use crate::identity::ClusterId;
 use crate::offline;
 use crate::raft::Member;
@@ -26,23 +26,26 @@ const READ_ATTEMPTS_MAX: usize = 3;
 
 /// A data directory without a server. None can start on it while this exists.
 pub struct StoppedNode {
-    dir: DataDir,
-    keyring: Keyring,
+    /// `None` if no server has used the directory.
+    files: Option<(DataDir, Keyring)>,
     kek: Option<Kek>,
     report: Report,
 }
 
 impl StoppedNode {
+    /// A node that has never started. A server that starts meanwhile ignores its request.
+    #[must_use]
+    pub fn without_files(name: &str) -> Self {
+        let held = Some(Held::default());
+        let report = Report { name: name.to_owned(), is_local: true, held, ..Report::default() };
+        Self { files: None, kek: None, report }
+    }
+
     /// Reads the files, and restores the newest state that they still hold. Needs the memory of that state.
     ///
     /// # Errors
     /// As [`offline::inspect`], except for damage in the vote, a snapshot or the log.
-    pub fn open(
-        root: &Path,
-        kek: Option<Kek>,
-        name: &str,
-        folder: Option<&str>,
-    ) -> Result<Self, StorageError> {
+    pub fn open(root: &Path, kek: Option<Kek>, name: &str, query: &Query) -> Result<Self, StorageError> {
         let (dir, keyring) = offline::open(root, kek.clone(), LockMode::Exclusive)?;
         let identity = unless_damaged(HardState::identity(&dir, &keyring))?.flatten();
         let (found, membership) = read_through(&dir, &keyring)?;
@@ -53,6 +56,7 @@ impl StoppedNode {
             members: listed(&membership),
             log_end: pitr::stored_end(&dir, &keyring)?.map(Position::from),
             is_local: true,
+            held: Some(Held::default()),
             ..Report::default()
         };
         inspect_directory(&mut report, &dir)?;
@@ -66,30 +70,36 @@ impl StoppedNode {
                     report.recovered_by = request.map(|request| request.without_removed(&membership));
                     report.revision = rebuilt.root.revision();
                     report.has_diverged = rebuilt.has_diverged;
+                    report.held = Some(Held::of(&rebuilt.root));
+                    report.is_unused = current.damage.is_none() && rebuilt.root.is_unused();
                 }
                 Err(error) => current = Restorable::failed(error),
             }
         }
 
-        let wanted = folder.map(|folder| read_folder(&dir, kek.clone(), folder, &report.kept));
-        wanted.unwrap_or(current).add_to(&mut report);
-        Ok(Self { dir, keyring, kek, report })
+        match &query.folder {
+            Some(folder) => read_folder(&dir, kek.clone(), folder, &report.kept).add_to(&mut report),
+            None => {
+                current.add_to(&mut report);
+                find_first_later(&mut report, &dir, &keyring, query);
+            }
+        }
+        Ok(Self { files: Some((dir, keyring)), kek, report })
     }
 
-    /// Restores the state of the request in memory, unless [`open`](Self::open) has. Changes no file. Returns whether
-    /// that state has diverged from a quorum's.
+    /// Restores the state of the request in memory, unless [`open`](Self::open) has, or it is in the archive. Changes no
+    /// file. Returns whether that state has diverged from a quorum's.
     ///
     /// # Errors
     /// The error with which the next start would give the request up.
     pub fn try_restore(&self, request: &Request) -> Result<bool, StorageError> {
+        let (Some((dir, keyring)), None) = (&self.files, &request.archive) else { return Ok(false) };
         let rebuilt = match &request.folder {
             Some(folder) => {
-                let (dir, keyring) = open_folder(&self.dir, self.kek.clone(), folder)?;
+                let (dir, keyring) = open_folder(dir, self.kek.clone(), folder)?;
                 pitr::rebuild(&dir, &keyring, &RaftContent, request.target())?
             }
-            None if request.at_ms.is_some() => {
-                pitr::rebuild(&self.dir, &self.keyring, &RaftContent, request.target())?
-            }
+            None if request.at_ms.is_some() => pitr::rebuild(dir, keyring, &RaftContent, request.target())?,
             None => return Ok(self.report.has_diverged),
         };
         Ok(rebuilt.has_diverged)
@@ -104,7 +114,7 @@ impl StoppedNode {
     /// The content of the [file](replacement::request_file) that makes the next start carry out this request.
     #[must_use]
     pub fn marker(&self, request: Request) -> Vec<u8> {
-        let action = Action::RestoreStopped { last_index: self.report.log_end.map_or(0, |end| end.index) };
+        let action = Action::of_source(&request, Some(self.report.log_end.map_or(0, |end| end.index)));
         let node = Some(self.report.node).filter(|node| *node != 0);
         Marker { request, action, node, attempts: 0 }.encode()
     }
@@ -137,10 +147,10 @@ pub(crate) fn inspect_running(
     dir: &DataDir,
     keyring: &Keyring,
     kek: Option<&Kek>,
-    folder: Option<&str>,
+    query: &Query,
 ) -> Result<(), StorageError> {
     inspect_directory(report, dir)?;
-    if let Some(folder) = folder {
+    if let Some(folder) = &query.folder {
         read_folder(dir, kek.cloned(), folder, &report.kept).add_to(report);
         return Ok(());
     }
@@ -153,7 +163,17 @@ pub(crate) fn inspect_running(
         }
         report.damage.get_or_insert_with(|| "the end of its log is not on its disk".to_owned());
     }
+    find_first_later(report, dir, keyring, query);
     Ok(())
+}
+
+/// The result only informs the operator, so damage after the wanted time must not prevent the recovery.
+fn find_first_later(report: &mut Report, dir: &DataDir, keyring: &Keyring, query: &Query) {
+    let (Some(extent), Some(at_ms)) = (&mut report.extent, query.at_ms) else { return };
+    match pitr::first_change_after(dir, keyring, &RaftContent, at_ms) {
+        Ok(found) => extent.first_later = found,
+        Err(error) => tracing::debug!(%error, "cannot count the entries that a recovery would discard"),
+    }
 }
 
 fn inspect_directory(report: &mut Report, dir: &DataDir) -> Result<(), StorageError> {

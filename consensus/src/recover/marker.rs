@@ -26,12 +26,35 @@ pub(crate) enum Action {
     /// The same for a node that was stopped, if its log still ends with this entry. An earlier release ignores the
     /// marker, and may have used the files since.
     RestoreStopped { last_index: u64 },
+    /// Become the first node of the new cluster, with a state from the archive. Release 0.17 cannot read this request,
+    /// and would restore its own files otherwise. A node that was stopped has the `last_index` of its log.
+    Rebuild { last_index: Option<u64> },
     /// Become an empty node.
     Reset,
     /// Refuse to start, because the new cluster has replaced that of this node.
     Stop,
     /// Refuse to start the new cluster, because the old one has gone on after this source replaced its files.
     StopLateSource,
+}
+
+impl Action {
+    /// The action of the source. A node that is stopped passes the last index of its log.
+    pub(crate) fn of_source(request: &Request, last_index: Option<u64>) -> Self {
+        match (&request.archive, last_index) {
+            (Some(_), _) => Self::Rebuild { last_index },
+            (None, Some(last_index)) => Self::RestoreStopped { last_index },
+            (None, None) => Self::Restore,
+        }
+    }
+
+    /// For a source that was stopped, the index at which its log must still end.
+    pub(super) fn stopped_at(self) -> Option<u64> {
+        match self {
+            Self::RestoreStopped { last_index } => Some(last_index),
+            Self::Rebuild { last_index } => last_index,
+            Self::Restore | Self::Reset | Self::Stop | Self::StopLateSource => None,
+        }
+    }
 }
 
 impl Marker {
@@ -63,7 +86,8 @@ impl Marker {
 /// When the request cannot be read.
 pub fn is_in_progress(root: &Path) -> Result<bool, StorageError> {
     let has_begun = Marker::load(root)?.is_some_and(|marker| {
-        marker.attempts > 0 || matches!(marker.action, Action::Restore | Action::Reset)
+        marker.attempts > 0
+            || matches!(marker.action, Action::Restore | Action::Rebuild { last_index: None } | Action::Reset)
     });
     Ok(has_begun || Files::read(root)? == Files::BeingReplaced)
 }

@@ -6,6 +6,7 @@ use vaylix_engine::layout::{DAMAGED_DIR, KeptFolder};
 use vaylix_engine::pitr::RecoveryTarget;
 use vaylix_engine::state::StateView;
 
+use super::{FromArchive, Held, LockNames, Wanted};
 use crate::config::Seed;
 use crate::identity::ClusterId;
 use crate::raft::{Awaited, Member};
@@ -36,7 +37,7 @@ pub struct Request {
     pub folder: Option<String>,
     /// The time to restore, in ms since 1970; `None` to restore up to `last_index`.
     pub at_ms: Option<u64>,
-    /// The last entry that the source could restore when the plan was made.
+    /// The last entry that the source or the archive could restore when the plan was made.
     pub last_index: u64,
     /// The end of the newest log of `old` when the plan was made.
     pub newest_log_end: Option<Position>,
@@ -57,6 +58,15 @@ pub struct Request {
     /// some of them, or has made the request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_join: bool,
+    /// The archive to restore from, instead of the source's files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<FromArchive>,
+    /// Whether the new cluster gets the locks and the maintenance mode that the old one has at its end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_held: bool,
+    /// In the state of the new cluster, the locks that it could not keep.
+    #[serde(default, skip_serializing_if = "LockNames::is_empty")]
+    pub lost_locks: LockNames,
 }
 
 /// A running node whose files a request replaces.
@@ -75,6 +85,11 @@ impl Request {
     #[must_use]
     pub fn goes_back(&self) -> bool {
         self.at_ms.is_some() || self.folder.is_some()
+    }
+
+    /// Whether the operator gives the old cluster up even if it has a leader and accepts writes.
+    pub(crate) fn overrides_leader(&self) -> bool {
+        self.goes_back() || self.archive.as_ref().is_some_and(|archive| archive.replaces_unused)
     }
 
     /// The nodes to which the new cluster, which has these members, may reach out. There are none if the source has
@@ -131,6 +146,9 @@ impl Request {
             operator: "a check of the addresses".to_owned(),
             has_diverged: false,
             may_join: false,
+            archive: None,
+            keeps_held: false,
+            lost_locks: LockNames::default(),
         }
     }
 
@@ -166,12 +184,15 @@ impl Request {
 /// What a [`Report`] should contain, besides what is cheap to tell.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Query {
-    /// Asks for [`Report::extent`], [`Report::kept`] and [`Report::obstacle`].
+    /// Asks for [`Report::extent`], [`Report::kept`], [`Report::obstacle`] and [`Report::held`].
     pub inspects_files: bool,
     /// The folder of old files that the extent describes; `None` for the current files.
     pub folder: Option<String>,
     /// The number of a [probe file](vaylix_engine::replacement::probe) that the caller has created.
     pub probe: Option<u64>,
+    /// Asks for [`Extent::first_later`] than this time, in ms since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<u64>,
 }
 
 /// The condition of one node.
@@ -220,9 +241,21 @@ pub struct Report {
     /// Whether its state is known to differ from that of a quorum. Release 0.17 does not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_diverged: bool,
+    /// Its locks and maintenance mode. `None` from release 0.17, which can neither keep them nor restore an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<Held>,
+    /// Whether it has a log, and its cluster has never had a key. Release 0.17 does not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unused: bool,
 }
 
 impl Report {
+    /// Whether it has a log that may hold writes of clients.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.log_end.is_some() && !self.is_unused
+    }
+
     pub(crate) fn is_reserved_for(&self, request: &Request) -> bool {
         self.pending.as_ref().is_some_and(|pending| pending.new == request.new)
     }
@@ -266,6 +299,9 @@ pub struct Extent {
     pub cluster: Option<ClusterId>,
     /// For a folder of old files, their members.
     pub members: Vec<Listed>,
+    /// The index and the time of the first change after [`Query::at_ms`], if the node has found one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_later: Option<(u64, u64)>,
 }
 
 /// A request to a node.
@@ -285,4 +321,15 @@ pub(crate) enum Call {
     },
     /// From the source, which has replaced its files, to a participant. Release 0.17 refuses it as malformed.
     Supersede(Request),
+    /// [`Begin`](Self::Begin) for the archive. Release 0.17 refuses it as malformed, and would restore its own files
+    /// otherwise.
+    Rebuild(Request),
+    /// From the command to its own server. Release 0.17 refuses it as malformed.
+    DescribeArchive(Wanted),
+    /// From the source to a participant that is reserved for this new cluster: asks for the bytes from this offset of
+    /// the image of what it [holds](StateView::held). Release 0.17 refuses it as malformed.
+    Held {
+        new: ClusterId,
+        offset: usize,
+    },
 }

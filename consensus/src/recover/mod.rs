@@ -1,12 +1,12 @@
-//! `vaylix recover` replaces a cluster with a new one, which begins with the data of one node, the *source*.
-//! [`plan`] has the decisions of the command.
+//! `vaylix recover` replaces a cluster with a new one, which begins on one node, the *source*. That restores its own
+//! files, or the [archive](ArchiveReader). [`plan`] has the decisions of the command.
 //!
 //! | Step | Who | After a crash of that process |
 //! |---|---|---|
 //! | 1. Collect a [`Report`] from each node, and send a [`Request`] to the source | the command | the other steps go on |
 //! | 2. Reserve the [participants](Request::participants), in the order of their names | the source | nothing has changed |
 //! | 3. Store the request, and restart | the source | the next start goes on |
-//! | 4. Restore into a staging directory | the source | the next start restores again, once |
+//! | 4. Restore into a staging directory, and add the [locks that are held](held) | the source | the next start restores again, once |
 //! | 5. [Replace the files](vaylix_engine::replacement) | the source | the next start resumes |
 //! | 6. [Supersede](confirmation) the participants, and then answer | the source | the next start does it again |
 //! | 7. Restart, and set the files aside | other participants | the next start resumes |
@@ -16,6 +16,8 @@
 //! - **A reserved node takes no part in Raft.** It does not lead, vote or store entries. Clients see a cluster
 //!   without a quorum.
 //! - **Of two requests, one wins.** A node has one reservation at a time, and all sources reserve in the same order.
+//!   Any node can restore the archive, so for that the empty nodes are participants too. A reserved node bootstraps no
+//!   cluster.
 //! - **A reservation needs no timeout.** The source reports its request from before the first reservation until it
 //!   gives up or restarts, and answers nobody during steps 4 to 6. A node ends its reservation when the source
 //!   answers without the request.
@@ -36,24 +38,34 @@
 //!
 //! The new cluster keeps the request in the [origin](vaylix_engine::state::StateView::origin) of its state.
 
+mod archived;
 mod confirmation;
 pub(crate) mod files;
+pub(crate) mod held;
 pub(crate) mod marker;
 pub(crate) mod messages;
 pub mod plan;
+mod stage;
 mod start;
 
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use vaylix_engine::DataDir;
+use vaylix_engine::{DataDir, StorageError};
+use vaylix_proto::Code;
 
+pub use self::archived::{
+    ARCHIVE_SILENCE_MS, ArchiveChoice, ArchiveReader, Archived, Clock, FromArchive, OriginOfRequest, Rebuilt,
+    Wanted,
+};
 pub use self::confirmation::PARTICIPANT_WAIT_MAX;
 pub use self::files::StoppedNode;
+pub use self::held::{Held, LockNames};
 pub use self::marker::{is_in_progress, refusal_of_late_source};
 pub use self::messages::{Extent, Listed, Participant, Position, Query, Reach, Report, Request};
+pub use self::stage::EncodeOrigin;
+pub use self::start::Outcome;
 pub(crate) use self::start::resume;
-pub use self::start::{EncodeOrigin, Outcome};
 pub use crate::raft::cluster::Caller;
 
 /// How a node that can take part in a recovery is connected to its server.
@@ -65,6 +77,15 @@ pub struct Hooks {
     pub origin: EncodeOrigin,
     /// Its error becomes the [obstacle](Report::obstacle) of a report that inspects the files.
     pub check_restart: RestartCheck,
+    /// With `None`, the node restores no archive.
+    pub archive: Option<Arc<dyn ArchiveReader>>,
+}
+
+impl Hooks {
+    pub(crate) fn archive(&self) -> Result<&dyn ArchiveReader, StorageError> {
+        let reader = self.archive.as_deref();
+        reader.ok_or_else(|| StorageError::new(Code::InvalidArguments, "this node cannot read an archive"))
+    }
 }
 
 /// Checks the files that a start needs besides those of Raft. An error names the cause and the remedy. Blocks.

@@ -1,37 +1,26 @@
 //! The steps of a recovery that change files. They run before the node starts.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 use vaylix_engine::error::unless_damaged;
 use vaylix_engine::layout::Files;
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::replacement::{self, Administrator};
-use vaylix_engine::state::ReachedRevision;
-use vaylix_engine::{DataDir, Kek, Keyring, StorageError, pitr};
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError};
 use vaylix_proto::Code;
 
 use super::confirmation::{check_members, end_old_cluster};
-use super::files::{open_folder, readable_cluster};
 use super::marker::{Action, Marker, late_source, reason_to_stop};
-use super::{Caller, Request};
+use super::stage::{Stage, obsolete};
+use super::{Caller, Hooks, Request, held};
 use crate::config::{ClusterConfig, Config, Seed};
 use crate::error::StartError;
 use crate::host;
-use crate::identity::{ClusterId, Identity};
-use crate::offline::{Restored, warn_of_findings};
+use crate::identity::ClusterId;
 use crate::parts::Parts;
 use crate::raft::hard_state::HardState;
-use crate::raft::offline::{RaftContent, write_restored};
 use crate::raft::{Awaited, Member};
 use crate::transport::PeerTransport;
-
-/// A restore that ends its process, as for lack of memory, must not keep the old cluster reserved for ever.
-const RESTORE_ATTEMPTS_MAX: u32 = 2;
-
-/// Encodes the origin of a state that was restored from the files of this cluster. The result must be a
-/// MessagePack map with the request under the key `recovery`.
-pub type EncodeOrigin = fn(ClusterId, &Restored, &Request) -> Vec<u8>;
 
 /// What a start has done about a request.
 #[derive(Clone, Debug)]
@@ -66,7 +55,7 @@ pub(crate) async fn resume(
                 move |dir: &DataDir| Ok(replacement::commit(dir, &folder_name, Administrator::Kept)?);
             blocking(dir, commit).await?;
         } else if let Err(error) =
-            become_source(dir, config, transport.clone(), hooks.origin, marker, folder_name).await
+            become_source(dir, config, transport.clone(), hooks, marker, folder_name).await
         {
             let cause = blocking(dir, move |dir| give_up(dir, error)).await?;
             return Ok(Some(Outcome { request, failure: Some(cause), to_ask: Vec::new() }));
@@ -128,7 +117,7 @@ async fn become_source(
     dir: &DataDir,
     config: &Config,
     transport: Arc<dyn PeerTransport>,
-    origin: EncodeOrigin,
+    hooks: &Hooks,
     marker: Marker,
     folder_name: String,
 ) -> Result<(), StartError> {
@@ -136,17 +125,26 @@ async fn become_source(
     tracing::warn!(old = %request.old, new = %request.new, "recovery: restoring the data");
     config.progress.begin("restoring the data for a recovery");
 
-    let kek = config.kek.clone();
-    let member = config.cluster.as_ref().map(|own| first_member(own, &request)).unwrap_or_default();
+    let caller = Caller::unattached(transport, &request.source.name)?;
+    let mut stage = Stage {
+        kek: config.kek.clone(),
+        hooks: hooks.clone(),
+        tracker: config.progress.clone(),
+        member: config.cluster.as_ref().map(|own| first_member(own, &request)).unwrap_or_default(),
+        held_elsewhere: None,
+    };
+    if request.keeps_held {
+        stage.held_elsewhere = held::of_participant(&caller, &request).await.map_err(obsolete)?;
+    }
     let restore = move |dir: &DataDir| {
-        let staged = stage(dir, kek, origin, marker, member);
+        let staged = stage.run(dir, marker);
         // The start loads the state again, on other threads.
         host::trim_heap();
         staged
     };
     let administrator = blocking(dir, restore).await?;
 
-    check_members(&Caller::unattached(transport, &request.source.name)?, &request).await.map_err(obsolete)?;
+    check_members(&caller, &request).await.map_err(obsolete)?;
 
     blocking(dir, move |dir| Ok(replacement::commit(dir, &folder_name, administrator)?)).await
 }
@@ -156,60 +154,6 @@ fn first_member(own: &ClusterConfig, request: &Request) -> Member {
     let names = request.members.iter().map(|seed| seed.name.clone()).collect();
     let awaited = Awaited { names, may_join: request.may_join && own.address == request.source.address };
     Member { awaited: Some(awaited), ..Member::new(&own.name, &own.address) }
-}
-
-/// Restores into the staging directory.
-fn stage(
-    dir: &DataDir,
-    kek: Option<Kek>,
-    origin: EncodeOrigin,
-    mut marker: Marker,
-    member: Member,
-) -> Result<Administrator, StartError> {
-    if marker.attempts >= RESTORE_ATTEMPTS_MAX {
-        return Err(obsolete(
-            "the server has ended twice during the restore, perhaps for lack of memory".into(),
-        ));
-    }
-    marker.attempts += 1;
-    marker.store(dir)?;
-
-    let own_keyring = Keyring::open(dir, kek.clone())?;
-    if let Action::RestoreStopped { last_index } = marker.action
-        && pitr::stored_end(dir, &own_keyring)?.map_or(0, |end| end.index) != last_index
-    {
-        return Err(obsolete("the data has changed since the request was made".into()));
-    }
-
-    let mut request = marker.request;
-    let (source, keyring) = match &request.folder {
-        Some(folder) => open_folder(dir, kek.clone(), folder)?,
-        None => (dir.clone(), own_keyring),
-    };
-    let staged = replacement::stage(dir, &source)?;
-    let mut rebuilt = pitr::rebuild(&source, &keyring, &RaftContent, request.target())?;
-
-    rebuilt.raised_later.push(ReachedRevision { revision: request.revision, time_ms: request.time_ms });
-    request.time_ms = host::wall_ms();
-    request.has_diverged = rebuilt.has_diverged;
-    let parent = readable_cluster(&source, &keyring)?.unwrap_or(request.old);
-    let restored = Restored::of(&rebuilt);
-    warn_of_findings(&rebuilt);
-    let origin = origin(parent, &restored, &request);
-    rebuilt.root.set_origin(origin.into());
-
-    let identity = Identity { cluster: request.new, ..Identity::generate_unattached()? };
-    let keyring = Keyring::open_or_create_with(&staged, kek, host::wall_ms())?;
-    write_restored(&staged, keyring, &rebuilt, identity, member)?;
-
-    let is_kept = !request.goes_back() || has_recorded_administrator_before(dir, restored.time_ms);
-    Ok(if is_kept { Administrator::Kept } else { Administrator::Forgotten })
-}
-
-/// If so, the state of that time has this node's configured password, or a newer one that the node must not replace.
-fn has_recorded_administrator_before(dir: &DataDir, time_ms: u64) -> bool {
-    let recorded = dir.administrator().metadata().and_then(|file| file.modified());
-    recorded.is_ok_and(|recorded| recorded < UNIX_EPOCH + Duration::from_millis(time_ms))
 }
 
 impl Outcome {
@@ -256,10 +200,6 @@ fn give_up(dir: &DataDir, error: StartError) -> Result<String, StartError> {
     };
     tracing::error!(cause, "the recovery has failed: starting with the data as it was");
     Ok(cause)
-}
-
-fn obsolete(reason: String) -> StartError {
-    StorageError::new(Code::InvalidStorageOperation, reason).into()
 }
 
 async fn blocking<T: Send + 'static>(

@@ -66,6 +66,41 @@ pub fn stored_end(dir: &DataDir, keyring: &Keyring) -> Result<Option<RecordId>> 
     end_of(dir, keyring, &Sources::open(dir, keyring)?.log)
 }
 
+/// The index and the time of the first change that a restore to `time_ms` leaves out. Reads one segment of the log,
+/// and the beginning of each later one.
+///
+/// # Errors
+/// For damage in those parts.
+pub fn first_change_after(
+    dir: &DataDir,
+    keyring: &Keyring,
+    content: &impl Content,
+    time_ms: u64,
+) -> Result<Option<(u64, u64)>> {
+    let Sources { listing, log, .. } = Sources::open(dir, keyring)?;
+    let source = PitrSource { keyring, content, listing: &listing, log: &log };
+
+    let mut next = 1;
+    for segment in log.segments.iter().rev() {
+        if source.first_change(segment.start)?.is_some_and(|first_ms| first_ms <= time_ms) {
+            next = segment.start;
+            break;
+        }
+    }
+
+    let mut reader = PieceReader::new(&log);
+    loop {
+        let records = reader.read(next, u64::MAX)?;
+        let Some(last) = records.last() else { return Ok(None) };
+        next = last.id.index + 1;
+        for record in records.iter().filter(|record| record.time_ms > time_ms) {
+            if content.batch(record)?.is_some() {
+                return Ok(Some((record.id.index, record.time_ms)));
+            }
+        }
+    }
+}
+
 pub(super) fn end_of(dir: &DataDir, keyring: &Keyring, log: &ReadOnlyLog) -> Result<Option<RecordId>> {
     let named = snapshot::last_named(dir, Some(keyring))?;
     Ok(named.into_iter().chain(log.last_id()).max_by_key(|last| last.index))

@@ -188,7 +188,7 @@ impl<C: Content> PitrSource<'_, C> {
 
     /// The time of the first change at or after the record `from`. Reads no further than necessary: later records may
     /// be damaged.
-    fn first_change(&self, mut from: u64) -> Result<Option<u64>> {
+    pub(super) fn first_change(&self, mut from: u64) -> Result<Option<u64>> {
         loop {
             let records = self.log.read(from, u64::MAX, 1)?;
             let Some(last) = records.last() else { return Ok(None) };

@@ -499,6 +499,17 @@ fn damage_loses_only_the_records_from_a_damaged_one_after_the_last_snapshot() {
 }
 
 #[test]
+fn the_first_change_after_a_time_is_found_in_any_segment() {
+    let history = write_history(&steps_with_a_long_log(), Retention { age_ms: 1 << 40, bytes: 1 << 40 });
+    let (dir, keyring) = history.open();
+    for index in 0..=history.models.len() as u64 {
+        let expected = history.changes.iter().find(|change| time_ms(**change) > time_ms(index));
+        let found = first_change_after(&dir, &keyring, &Bodies, time_ms(index)).unwrap();
+        assert_eq!(found, expected.map(|change| (*change, time_ms(*change))), "{index}");
+    }
+}
+
+#[test]
 fn a_damaged_snapshot_that_no_log_makes_up_for_is_a_loss() {
     let history = write_history(&steps_with_a_long_log(), Retention::NONE);
     check_each_damage(&history, |name, last| assert_eq!(last < 30, name == "snapshot.bin", "{last}"));

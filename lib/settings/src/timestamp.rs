@@ -66,6 +66,35 @@ pub fn parse_time(text: &str, now_ms: u64) -> Result<u64, &'static str> {
     )
 }
 
+/// Whether this is a calendar time that is taken for UTC only because it names no zone.
+#[must_use]
+pub fn lacks_zone(text: &str) -> bool {
+    let text = clean(text);
+    let time = text.split_once(['T', 't', ' ']).map_or("", |(_, time)| time);
+    parse_rfc3339(text).is_some() && !text.ends_with("UTC") && !time.contains(['Z', 'z', '+', '-'])
+}
+
+/// A duration in its two largest units, such as `5 hours 2 minutes`.
+#[must_use]
+pub fn shown_duration(ms: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [(86_400, "day"), (3600, "hour"), (60, "minute"), (1, "second")];
+
+    let mut rest = ms / MS_PER_SECOND;
+    let Some(largest) = UNITS.iter().position(|(size, _)| rest >= *size) else {
+        return "less than a second".to_owned();
+    };
+    let mut parts = Vec::new();
+    for (size, unit) in UNITS[largest..].iter().take(2) {
+        match rest / size {
+            0 => {}
+            1 => parts.push(format!("1 {unit}")),
+            count => parts.push(format!("{count} {unit}s")),
+        }
+        rest %= size;
+    }
+    parts.join(" ")
+}
+
 /// Completes the short forms for the parser of RFC 3339. None for times before 1970, too.
 fn parse_rfc3339(text: &str) -> Option<u64> {
     // With the name of the zone, an offset would be a contradiction, and fails below.
@@ -131,6 +160,30 @@ mod tests {
             "60 min ago",
         ] {
             assert_eq!(parse_time(text, AT + 3_600_000), Ok(AT), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_calendar_time_can_lack_a_zone() {
+        for text in ["2023-11-14", "2023-11-14 22:13", " 2023-11-14T22:13:00.5 "] {
+            assert!(lacks_zone(text), "{text}");
+        }
+        for text in ["2023-11-14T22:13Z", "2023-11-14 22:13 UTC", "2023-11-14 22:13:00 -05:00", "1h", "60000"]
+        {
+            assert!(!lacks_zone(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_duration_has_its_two_largest_units() {
+        for (ms, text) in [
+            (999, "less than a second"),
+            (1000, "1 second"),
+            (125_000, "2 minutes 5 seconds"),
+            (18_003_000, "5 hours"),
+            (90_060_000, "1 day 1 hour"),
+        ] {
+            assert_eq!(shown_duration(ms), text);
         }
     }
 

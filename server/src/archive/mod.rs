@@ -4,8 +4,9 @@ pub(crate) mod child;
 pub(crate) mod drill;
 pub(crate) mod options;
 mod prefix;
+pub(crate) mod reader;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -18,6 +19,7 @@ use vaylix_engine::Kek;
 use vaylix_engine::progress::ProgressTracker;
 
 use self::options::{ArchiveOptions, CredentialSource, StoreOptions};
+use self::reader::Reader;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
 use crate::options::{Options, SECONDS_PER_DAY};
@@ -131,8 +133,14 @@ impl Setup {
         })
     }
 
-    /// What the node asks before it forms a cluster. After a [refusal](Self::refusal) it gets no answer.
-    pub(crate) fn origin(&self, tracker: &ProgressTracker) -> Option<Origin> {
+    /// What `vaylix recover` reads the archive with.
+    pub(crate) fn reader(&self) -> Reader {
+        Reader::new(self.store.clone(), self.keys.clone())
+    }
+
+    /// What the node asks before it forms a cluster. After a [refusal](Self::refusal) it gets no answer. A node that
+    /// `answers_recover` keeps running beside the archive of another cluster, so that the command can rebuild that.
+    pub(crate) fn origin(&self, tracker: &ProgressTracker, answers_recover: bool) -> Option<Origin> {
         let new = NewCluster {
             restore: self.restore.clone(),
             unused: self.archive.clone().filter(|_| !self.is_shared),
@@ -146,14 +154,20 @@ impl Setup {
         let restores = new.restore.is_some();
         let is_chosen =
             new.restore.as_ref().is_some_and(|restore| restore.at.is_some() || restore.cluster.is_some());
+        let warning = Arc::new(Once::new());
         let state = Arc::new(move || -> BoxFuture<'static, _> {
             let (new, refusals) = (new.clone(), refusals.clone());
+            let warning = warning.clone();
             Box::pin(async move {
                 let (done, state) = oneshot::channel();
                 // No thread of the runtime: a stop would wait for that. Then the receiver is gone.
                 let thread = std::thread::Builder::new().spawn(move || drop(done.send(new.state())));
                 let refusal = match (thread, state.await) {
-                    (_, Ok(Ok(state))) => return state,
+                    (_, Ok(Ok(state))) => return Ok(state),
+                    (_, Ok(Err(occupied @ Error::Occupied(_)))) if answers_recover => {
+                        warning.call_once(|| tracing::warn!("{occupied}"));
+                        return Err(occupied.to_string());
+                    }
                     (_, Ok(Err(refusal))) => refusal,
                     (Err(error), _) => Error::Store(format!("cannot start a thread: {error}")),
                     (Ok(_), Err(_)) => Error::Store("the restore panicked".to_owned()),

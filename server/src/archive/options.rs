@@ -204,12 +204,21 @@ pub(crate) enum ClockName {
     Log,
 }
 
+impl From<ClockName> for Clock {
+    fn from(name: ClockName) -> Self {
+        match name {
+            ClockName::Wall => Self::Wall,
+            ClockName::Log => Self::Log,
+        }
+    }
+}
+
 /// Tools that read an archive.
 #[derive(Subcommand)]
 #[command(after_help = "\
     These commands require the archive key and the object store credentials. To read both from a server's \
-    settings, run `vaylix --config FILE archive COMMAND`. To rebuild a cluster from an archive, start its \
-    nodes with --restore-from.")]
+    settings, run `vaylix --config FILE archive COMMAND`. To rebuild a cluster from an archive, run \
+    `vaylix recover --from-archive`.")]
 pub(crate) enum ArchiveCommand {
     /// List the clusters in an archive, with their origins, restorable time ranges, gaps and restore drills.
     #[command(after_help = "\
@@ -302,9 +311,5 @@ pub(crate) fn moment(
              archive list`, select the `log` clock"
         ));
     }
-    let clock = clock.map(|clock| match clock {
-        ClockName::Wall => Clock::Wall,
-        ClockName::Log => Clock::Log,
-    });
-    Ok(Some(Moment { ms, clock }))
+    Ok(Some(Moment { ms, clock: clock.map(Clock::from) }))
 }

@@ -79,13 +79,7 @@ pub(super) async fn only(local: &LocalNode, seeds: &[Seed]) -> Survey {
 }
 
 fn empty_survey(local: &LocalNode) -> Survey {
-    Survey {
-        own: local.own.clone(),
-        is_stopped: local.stopped.is_some(),
-        nodes: Vec::new(),
-        silent: Vec::new(),
-        local_addresses: Vec::new(),
-    }
+    Survey { is_stopped: local.stopped.is_some(), ..Survey::new(local.own.clone(), local.seeds.clone()) }
 }
 
 async fn ask_each(caller: &Caller, seeds: &[Seed], query: &Query, survey: &mut Survey) {

@@ -1,10 +1,12 @@
 //! Follows a request until the new cluster has its voters.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vaylix_consensus::recover::Request;
+use vaylix_engine::replacement;
 
 use super::local::LocalNode;
 use super::{POLL_INTERVAL, RESTORE_TIME_MAX, collect, say};
@@ -15,6 +17,9 @@ use vaylix_consensus::recover::plan::{Node, Progress, progress};
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often the command says what it is waiting for.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often the command shows how far the restore of an archive is.
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the command is waiting for, and for how long it does that.
 struct Wait {
@@ -36,8 +41,18 @@ pub(super) async fn run(
     let mut waiting_since = Instant::now();
     let mut last_time_max = Duration::ZERO;
     let mut notice_due = Instant::now() + NOTICE_INTERVAL;
+    let mut step = String::new();
     loop {
-        let survey = collect::only(local, &seeds).await;
+        let step_before = step.clone();
+        // A call to the source waits for the end of its restore, or for a timeout.
+        let survey = tokio::select! {
+            survey = collect::only(local, &seeds) => survey,
+            Err(error) = show_steps(local, source, &mut step) => return Err(error),
+        };
+        if step != step_before {
+            waiting_since = Instant::now();
+            notice_due = Instant::now() + NOTICE_INTERVAL;
+        }
         // Any member can become the leader.
         for member in survey.nodes_of(Some(request.new)).flat_map(|node| &node.report.members) {
             if !seeds.contains(&member.seed) {
@@ -92,6 +107,21 @@ pub(super) async fn run(
             say(&format!("Waiting: {}.", wait.reason))?;
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints the progress of a restore from the archive, whenever it differs from `last`. Only the source has it.
+async fn show_steps(local: &LocalNode, source: &str, last: &mut String) -> Result<Infallible, ServerError> {
+    loop {
+        // The file exists only during the restore, and is incomplete while the server writes it.
+        if let Ok(text) = std::fs::read_to_string(replacement::progress_file(&local.dir))
+            && let Some(step) = text.strip_suffix('\n')
+            && step != last
+        {
+            say(&format!("{source} is {step}."))?;
+            step.clone_into(last);
+        }
+        sleep(STEP_INTERVAL).await;
     }
 }
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use nix::unistd::geteuid;
 use tokio::time::{Instant, sleep};
-use vaylix_consensus::recover::{self, Caller, Request, StoppedNode};
+use vaylix_consensus::recover::{
+    self, ArchiveReader as _, Archived, Caller, Query, Request, StoppedNode, Wanted,
+};
 use vaylix_consensus::{NoPeers, PeerTransport, Seed};
 use vaylix_dataplane::peers::Transport;
 use vaylix_engine::layout::Files;
@@ -22,6 +24,8 @@ use vaylix_proto::frame::Compression;
 use vaylix_tls::CertReloader;
 
 use super::POLL_INTERVAL;
+use crate::archive::options::StoreOptions;
+use crate::archive::reader::Reader;
 use crate::cluster::Cluster;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
@@ -39,6 +43,7 @@ pub(super) struct LocalNode {
     pub(super) own: Seed,
     pub(super) seeds: Vec<Seed>,
     pub(super) caller: Caller,
+    store: StoreOptions,
     /// Set by [`read_if_stopped`](Self::read_if_stopped).
     pub(super) stopped: Option<StoppedNode>,
 }
@@ -74,7 +79,14 @@ impl LocalNode {
         }
 
         let caller = Caller::unattached(transport, "vaylix recover").map_err(ServerError::Randomness)?;
-        Ok(Self { dir: dir.to_owned(), own, seeds, caller, stopped: None })
+        Ok(Self {
+            dir: dir.to_owned(),
+            own,
+            seeds,
+            caller,
+            store: options.archive.store.clone(),
+            stopped: None,
+        })
     }
 
     pub(super) fn is_standalone(&self) -> bool {
@@ -106,7 +118,8 @@ impl LocalNode {
     pub(super) async fn read_if_stopped(
         &mut self,
         options: &Options,
-        folder: Option<&str>,
+        query: &Query,
+        may_be_empty: bool,
     ) -> Result<(), ServerError> {
         if self.is_running().await? {
             if self.is_standalone() {
@@ -119,9 +132,14 @@ impl LocalNode {
         }
         match Files::read(&self.dir)? {
             Files::Present | Files::OldCopy => {}
+            Files::None if may_be_empty => {
+                self.stopped = Some(StoppedNode::without_files(&self.own.name));
+                return Ok(());
+            }
             Files::None => {
                 return refuse(
-                    "this node is stopped and has no data. Start it, or run the command on another node",
+                    "this node is stopped and has no data. Start it, run the command on another node, or add \
+                     --from-archive",
                 );
             }
             Files::BeingSetAside | Files::BeingReplaced => {
@@ -135,7 +153,7 @@ impl LocalNode {
         }
 
         let kek = KekSource::current(options.kek_file.as_deref()).read()?;
-        let stopped = StoppedNode::open(&self.dir, kek, &self.own.name, folder)?;
+        let stopped = StoppedNode::open(&self.dir, kek, &self.own.name, query)?;
         if self.is_standalone() && stopped.report().members.len() > 1 {
             return refuse(
                 "the data directory belongs to a cluster node. Give the command the server's cluster settings. \
@@ -146,6 +164,18 @@ impl LocalNode {
         Ok(())
     }
 
+    /// Asks the server, which will also restore the archive. If it is stopped, reads the archive with its settings.
+    pub(super) async fn describe_archive(&self, wanted: Wanted) -> Result<Archived, ServerError> {
+        if self.stopped.is_none() {
+            let described = self.caller.describe_archive(&self.own.address, wanted).await;
+            return described.or_else(|error| refuse(format!("nothing was changed: {}", error.reason)));
+        }
+
+        let reader = Reader::new(self.store.clone(), Vec::new());
+        let described = tokio::task::spawn_blocking(move || reader.describe(&wanted)).await;
+        Ok(described.map_err(|error| ServerError::Runtime(error.into()))??)
+    }
+
     /// Leaves the request for the next start. Returns its file.
     pub(super) fn store(&self, stopped: &StoppedNode, request: Request) -> Result<PathBuf, ServerError> {
         let path = replacement::request_file(&self.dir);
@@ -154,7 +184,11 @@ impl LocalNode {
             draft.file().write_all(&stopped.marker(request))?;
             if geteuid().is_root() {
                 // The directory itself can belong to root, as a Kubernetes volume does.
-                let of_server = self.dir.join("keyring.bin").metadata()?;
+                let of_server =
+                    self.dir.join("keyring.bin").metadata().or_else(|error| match error.kind() {
+                        ErrorKind::NotFound => self.dir.metadata(),
+                        _ => Err(error),
+                    })?;
                 fchown(&*draft.file(), Some(of_server.uid()), Some(of_server.gid()))?;
             }
             draft.publish(&path, Existing::Replace, DirectorySync::Required)

@@ -7,6 +7,7 @@ mod collect;
 mod environment;
 mod follow;
 mod local;
+mod loss;
 pub(crate) mod needs;
 mod options;
 pub(crate) mod restart;
@@ -17,13 +18,14 @@ use std::time::Duration;
 
 use nix::unistd::{User, gethostname, getuid};
 use tokio::time::{Instant, sleep};
-use vaylix_archive::{Patience, shown_time};
+use vaylix_archive::shown_time;
 use vaylix_consensus::ClusterId;
 use vaylix_consensus::recover::{self, Query, Request};
 use vaylix_settings::timestamp::now_ms;
 
 use self::local::LocalNode;
 pub(crate) use self::options::Recover;
+use crate::archive::reader::PLAN_PATIENCE;
 use crate::archive::{self, options::StoreOptions};
 use crate::error::{ServerError, refuse};
 use crate::offline::print;
@@ -37,8 +39,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long it waits for a node that loads or receives the data. The node goes on without the command.
 const RESTORE_TIME_MAX: Duration = Duration::from_secs(1800);
-/// The object store may be a victim of the same disaster.
-const ARCHIVE_PATIENCE: Patience = Patience::Limited(Duration::from_secs(15));
 
 pub(crate) fn run(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), ServerError> {
     environment::adopt(arguments, parsed)?;
@@ -59,7 +59,10 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
     }
 
     let intent = arguments.intent();
-    local.read_if_stopped(&parsed.options, intent.folder.as_deref()).await?;
+    if arguments.time_lacks_zone() {
+        say("Warning: the time of --at has no zone, so it is read as UTC.")?;
+    }
+    local.read_if_stopped(&parsed.options, &query(&intent), intent.archive.is_some()).await?;
     let (survey, decision) = decide(&local, &intent).await?;
     for node in &survey.nodes {
         if let Some((_, cause)) = &node.report.failure {
@@ -79,6 +82,7 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
             warn_of_unused_source(&intent, Some(&request))?;
             finish(&local, arguments, &survey, &request).await
         }
+        Decision::ReadArchive(_) => unreachable!("`decide` has read the archive"),
         Decision::Recover(plan) => {
             say(&show::headline(&survey, &plan))?;
             say(&show::nodes(&survey, &intent, Some(&plan)))?;
@@ -86,20 +90,21 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
                 Some(stopped) => stopped.try_restore(&request(&survey, &intent, &plan)?)?,
                 None => {
                     intent.folder.is_none()
+                        && intent.archive.is_none()
                         && survey.named(&plan.source.name).is_some_and(|node| node.report.has_diverged)
                 }
             };
             if has_diverged {
                 say(&format!(
                     "Warning: the data of {} has diverged from that of a quorum. Consider another node with --from, or \
-                     a rebuild from the archive.",
+                     --from-archive.",
                     plan.source.name
                 ))?;
             }
             if plan.may_lack_writes(&survey, &intent) {
                 compare_with_archive(&parsed.options.archive.store, &intent, &plan).await?;
             }
-            say(&show::consequences(&survey, &intent, &plan))?;
+            say(&show::consequences(&survey, &intent, &plan, now_ms()))?;
 
             if confirm(arguments)? { carry_out(&local, &intent, &plan).await } else { Ok(()) }
         }
@@ -117,17 +122,22 @@ fn warn_of_unused_source(intent: &Intent, done: Option<&Request>) -> Result<(), 
     }
 }
 
-async fn survey(local: &LocalNode, intent: &Intent) -> Result<Survey, ServerError> {
-    collect::all(local, Query { inspects_files: true, folder: intent.folder.clone(), probe: None }).await
+fn query(intent: &Intent) -> Query {
+    let at_ms = intent.at_ms.filter(|_| intent.archive.is_none());
+    Query { inspects_files: true, folder: intent.folder.clone(), probe: None, at_ms }
 }
 
-/// Surveys the nodes until no start or election is in progress.
+/// Surveys the nodes until no start or election is in progress, and the archive if the decision needs it.
 async fn decide(local: &LocalNode, intent: &Intent) -> Result<(Survey, Decision), ServerError> {
     let begun = Instant::now();
     let mut has_waited = false;
     loop {
-        let survey = survey(local, intent).await?;
-        let decision = plan::decide(&survey, intent, now_ms());
+        let mut survey = collect::all(local, query(intent)).await?;
+        let mut decision = plan::decide(&survey, intent, now_ms());
+        if let Ok(Decision::ReadArchive(wanted)) = decision {
+            survey.archived = Some(local.describe_archive(wanted).await?);
+            decision = plan::decide(&survey, intent, now_ms());
+        }
         let time_max = match &decision {
             Err(Refusal::LocalSilent(silent))
                 if silent.silence == Silence::Listens && recover::is_in_progress(&local.dir)? =>
@@ -163,22 +173,25 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
     if cluster == ClusterId::NONE {
         return say(
             "Warning: the archive was not compared, because the cluster is unknown. See `vaylix archive list`. A later \
-             rebuild must name the new cluster with --restore-cluster.",
+             --from-archive must name the new cluster with --cluster.",
         );
     }
     let read = tokio::task::spawn_blocking(move || -> Result<_, ServerError> {
-        let archive =
-            archive::open(&location, &store, archive::keys(&store)?)?.with_patience(ARCHIVE_PATIENCE);
+        let archive = archive::open(&location, &store, archive::keys(&store)?)?.with_patience(PLAN_PATIENCE);
         Ok((archive.last_write(cluster)?, archive.last_write_of_descendants(cluster)?))
     });
 
     let source = &plan.source.name;
+    let mut option = String::new();
     let problem = match read.await.map_err(|error| ServerError::Runtime(error.into()))? {
-        Ok((_, Some((successor, last)))) if Some(last.time_ms) > plan.extent.newest_ms => format!(
-            "the archive has later writes than {source} in cluster {successor}, which was restored from this \
-             one, up to {}",
-            shown_time(last.time_ms)
-        ),
+        Ok((_, Some((successor, last)))) if Some(last.time_ms) > plan.extent.newest_ms => {
+            option = format!(" --cluster {successor}");
+            format!(
+                "the archive has later writes than {source} in cluster {successor}, which was restored from this \
+                 one, up to {}",
+                shown_time(last.time_ms)
+            )
+        }
         // The log of a deposed leader can be longer, and still lack committed entries.
         Ok((Some(last), _)) if last.index > plan.extent.last.index || last.term > plan.extent.last.term => {
             format!(
@@ -196,8 +209,7 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
         return say(&format!("Warning: {problem}."));
     }
     refuse(format!(
-        "{problem}. To keep those writes, rebuild the cluster from the archive (docs/recovery.md). To recover \
-         without them, add --from {source}"
+        "{problem}. To keep those writes, add --from-archive{option}. To recover without them, add --from {source}"
     ))
 }
 
@@ -233,7 +245,7 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
             say(&format!("{} has just requested the same recovery.", other.operator))?;
             return complete(local, &other, &missing_members(&survey, &other)).await;
         }
-        Decision::Recover(_) => {
+        Decision::Recover(_) | Decision::ReadArchive(_) => {
             return refuse(
                 "nothing was changed, because the nodes no longer match the plan. Run the command again",
             );
@@ -249,7 +261,9 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
         let undo = format!("{}:replaced/{}", request.source.name, request.old.short());
         let file = local.store(stopped, request)?;
         say(&format!("The server recovers at its next start. To cancel that, delete {}.", file.display()))?;
-        say(&format!("Its old files will be in {undo}, which --from can restore."))?;
+        if stopped.report().log_end.is_some() {
+            say(&format!("Its old files will be in {undo}, which --from can restore."))?;
+        }
         return say(if local.is_standalone() {
             "Start the server, check its log for the result, and restart your applications."
         } else {
@@ -263,7 +277,10 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
             return refuse(format!("nothing was changed: {}. Run the command again", error.reason));
         }
         // The restart can close the connection before the response. The source's next report tells the outcome.
-        Ok(()) | Err(_) => say(&format!("Asked {source} to restart and restore its data."))?,
+        Ok(()) | Err(_) => {
+            let what = if request.archive.is_some() { "the archive" } else { "its data" };
+            say(&format!("Asked {source} to restart and restore {what}."))?;
+        }
     }
     complete(local, &request, &missing_members(&survey, &request)).await
 }

@@ -2,10 +2,13 @@
 
 use std::path::PathBuf;
 
-use vaylix_archive::{parse_cluster, shown_time};
+use vaylix_archive::{Location, parse_cluster, shown_time};
+use vaylix_consensus::ClusterId;
+use vaylix_consensus::recover::ArchiveChoice;
 use vaylix_settings::{clean, timestamp};
 
-use crate::value_parser::{path, time};
+use crate::archive::options::ClockName;
+use crate::value_parser::{path, time, word};
 use vaylix_consensus::recover::plan::Intent;
 
 #[derive(clap::Args)]
@@ -19,7 +22,9 @@ use vaylix_consensus::recover::plan::Intent;
       # Go back to a point in time\n  \
       vaylix recover --at 2026-01-31T08:00:00Z\n  \
       # Undo that recovery\n  \
-      vaylix recover --from db-3:replaced/cec2919e")]
+      vaylix recover --from db-3:replaced/cec2919e\n  \
+      # Rebuild the cluster after all nodes were lost\n  \
+      vaylix recover --from-archive")]
 pub(crate) struct Recover {
     /// Members that do not answer, separated by commas. Make sure that they stay stopped.
     #[arg(long, value_name = "NAMES")]
@@ -27,15 +32,29 @@ pub(crate) struct Recover {
 
     /// Restore the state at this time, such as 2026-01-31T08:00:00Z, and discard all later writes.
     #[arg(long, value_name = "TIME", value_parser = absolute_time)]
-    at: Option<u64>,
+    at: Option<Time>,
 
     /// Restore the data of this node, even if another node or the archive has later writes. Append
     /// :replaced/ID or :damaged to restore the old files in that folder.
     #[arg(long, value_name = "NODE", value_parser = source)]
     from: Option<Source>,
 
+    /// Restore the server's archive, or the one at this location, instead of the data of a node.
+    #[arg(long, value_name = "LOCATION", conflicts_with = "from", value_parser = Location::parse)]
+    from_archive: Option<Option<Location>>,
+
+    /// Id of the archived cluster to restore [default: that of the nodes, or else the cluster that superseded all
+    /// others in the archive].
+    #[arg(long, value_name = "ID", requires = "from_archive", value_parser = parse_cluster)]
+    cluster: Option<ClusterId>,
+
+    /// Clock that --at refers to in the archive. Required only if the leader's wall clock and the log timestamps
+    /// disagreed at that time.
+    #[arg(long, requires_all = ["from_archive", "at"], value_parser = word::<ClockName>())]
+    clock: Option<ClockName>,
+
     /// Delete the old files of earlier recoveries on all members.
-    #[arg(long, conflicts_with_all = ["lost", "at", "from"])]
+    #[arg(long, conflicts_with_all = ["lost", "at", "from", "from_archive"])]
     pub(super) clean: bool,
 
     /// Show the plan, and change nothing.
@@ -55,6 +74,12 @@ pub(crate) struct Recover {
     pub(super) data_dir: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Time {
+    ms: u64,
+    lacks_zone: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Source {
     node: String,
@@ -62,9 +87,18 @@ struct Source {
 }
 
 impl Recover {
+    pub(super) fn time_lacks_zone(&self) -> bool {
+        self.at.is_some_and(|at| at.lacks_zone)
+    }
+
     pub(super) fn intent(&self) -> Intent {
         Intent {
-            at_ms: self.at,
+            at_ms: self.at.map(|at| at.ms),
+            archive: self.from_archive.as_ref().map(|location| ArchiveChoice {
+                location: location.as_ref().map(Location::to_string),
+                cluster: self.cluster,
+                clock: self.clock.map(Into::into),
+            }),
             from: self.from.as_ref().map(|source| source.node.clone()),
             folder: self.from.as_ref().and_then(|source| source.folder.clone()),
             lost: self
@@ -78,11 +112,11 @@ impl Recover {
 }
 
 /// A relative time would mean another time in each run, so a repeated command would restore again.
-fn absolute_time(text: &str) -> Result<u64, String> {
+fn absolute_time(text: &str) -> Result<Time, String> {
     let ms = time(text)
         .map_err(|_| "expected a time such as 2026-01-31T08:00:00Z (UTC, unless it has an offset)")?;
     if text.parse() == Ok(ms) || timestamp::parse_time(text, 0) == Ok(ms) {
-        return Ok(ms);
+        return Ok(Time { ms, lacks_zone: timestamp::lacks_zone(text) });
     }
     Err(format!("give an absolute time, so that the command can be repeated: --at {}", shown_time(ms)))
 }
@@ -112,7 +146,7 @@ mod tests {
     #[test]
     fn only_absolute_times_are_accepted() {
         for text in ["1970-01-01T00:01:00Z", "1970-01-01 01:01+01", "60000"] {
-            assert_eq!(absolute_time(text), Ok(60_000), "{text}");
+            assert_eq!(absolute_time(text), Ok(Time { ms: 60_000, lacks_zone: false }), "{text}");
         }
         for text in ["15m", "1h ago", "0s"] {
             assert!(absolute_time(text).unwrap_err().contains("--at 20"), "{text}");

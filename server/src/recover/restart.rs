@@ -18,6 +18,7 @@ use vaylix_consensus::recover::{Event, Hooks, Outcome, Request};
 use vaylix_engine::{DataDir, replacement};
 
 use super::needs::Needs;
+use crate::archive::reader::Reader;
 use crate::error::ServerError;
 use crate::logging;
 
@@ -76,10 +77,12 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    pub(crate) fn new(needs: Needs) -> (Self, Hooks) {
+    pub(crate) fn new(needs: Needs, archive: Reader) -> (Self, Hooks) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let check_restart = Arc::new(move |dir: &DataDir| needs.check(dir));
-        (Self { receiver }, Hooks { events, origin: origin_of_recovery, check_restart })
+        let hooks =
+            Hooks { events, origin: origin_of_recovery, check_restart, archive: Some(Arc::new(archive)) };
+        (Self { receiver }, hooks)
     }
 
     /// Audits the events of the running node, and returns when it needs a restart.
@@ -105,6 +108,8 @@ async fn audit(access: &Access, event_type: &str, request: &Request, cause: Opti
     let old = request.old.to_string();
     let new = request.new.to_string();
     let at = request.at_ms.map(shown_time);
+    let archived =
+        request.archive.as_ref().map(|archive| format!("{}/{}", archive.location, archive.cluster));
 
     let mut details: Vec<(&str, &str)> = vec![
         ("old_cluster", &old),
@@ -113,7 +118,7 @@ async fn audit(access: &Access, event_type: &str, request: &Request, cause: Opti
         ("operator", &request.operator),
     ];
     details.extend(at.as_deref().map(|at| ("at", at)));
-    details.extend(request.folder.as_deref().map(|folder| ("from", folder)));
+    details.extend(request.folder.as_deref().or(archived.as_deref()).map(|from| ("from", from)));
     details.extend(cause.map(|cause| ("cause", cause)));
     details.sort_unstable();
     access.maintenance.record_event(event_type, &details).await;

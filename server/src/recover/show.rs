@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use vaylix_archive::shown_time;
 use vaylix_consensus::recover::{Extent, Reach, Request};
 
+use super::loss;
 use vaylix_consensus::recover::plan::{Intent, Node, Plan, Silence, Survey};
 
 /// The nodes, and what the plan does with each of them.
@@ -51,10 +52,15 @@ fn state(survey: &Survey, node: &Node) -> &'static str {
 }
 
 fn action(survey: &Survey, plan: &Plan, node: &Node) -> &'static str {
+    let has_log = node.report.log_end.is_some();
     if node.seed.name == plan.source.name {
-        "recover from this node"
+        match plan.archive {
+            Some(_) if has_log => "set its data aside, restore the archive",
+            Some(_) => "restore the archive",
+            None => "recover from this node",
+        }
     } else if plan.participants.iter().any(|participant| participant.seed == node.seed) {
-        "set its data aside, add"
+        if node.report.cluster.is_some() { "set its data aside, add" } else { "add" }
     } else if node.report.cluster.is_some() {
         "stop, keeping its data"
     } else if !plan.members.contains(&node.seed) {
@@ -81,6 +87,9 @@ pub(super) fn table(rows: Vec<Vec<String>>) -> String {
 }
 
 pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
+    if plan.archive.is_some() && survey.nodes.iter().all(|node| !node.report.has_data()) {
+        return "No node that answers has data.".to_owned();
+    }
     if !plan.knows_old_cluster() {
         return "No readable vote names the cluster of this data.".to_owned();
     }
@@ -94,7 +103,7 @@ pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
 }
 
 /// What the operator must know before confirming the plan.
-pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan) -> String {
+pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan, now_ms: u64) -> String {
     let mut lines = Vec::new();
     let reaches_time = plan.reaches_time(intent);
     for Node { seed, report, reach } in &survey.nodes {
@@ -130,12 +139,15 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan) -> Str
         }
     }
 
-    let restored_ms = if reaches_time { intent.at_ms } else { plan.extent.newest_ms };
-    let time = restored_ms.map(|ms| format!(" as of {}", shown_time(ms))).unwrap_or_default();
-    let folder = intent.folder.as_ref().map(|folder| format!(":{folder}")).unwrap_or_default();
-    lines.push(format!("The new cluster gets the data of {}{folder}{time}.", plan.source.name));
-    lines.push("Later writes and revocations are lost. Clients lose their locks.".to_owned());
-    if !plan.knows_old_cluster() {
+    lines.extend(loss::describe(survey, intent, plan, now_ms));
+    if let Some(archive) = &plan.archive {
+        if !plan.replaces.contains(&archive.cluster) {
+            lines.push(format!(
+                "Warning: nodes of cluster {} do not stop by themselves. Clients must not use both clusters.",
+                archive.cluster.short()
+            ));
+        }
+    } else if !plan.knows_old_cluster() {
         lines.push(
             "Warning: old nodes that return will not stop by themselves. Empty their data directories."
                 .to_owned(),
@@ -197,6 +209,13 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
              `vaylix recover --from NODE:replaced/{}`.",
             stored.source.name,
             stored.old.short()
+        ));
+    }
+    if stored.lost_locks.count > 0 {
+        lines.push(format!(
+            "Warning: these locks were not kept, because the restored data has their keys without a lease, or has no \
+             leases yet: {}.",
+            loss::names(&stored.lost_locks)
         ));
     }
     if let Some(folder) = newest_old_files(survey, stored) {

@@ -176,7 +176,7 @@ impl Bound {
         let tls = certificates.as_ref().map(|(_, reloader)| reloader.current());
         let mut settings = config.node(kek, cluster_config.clone());
         let progress = settings.progress.clone();
-        settings.origin = archive.origin(&progress);
+        settings.origin = archive.origin(&progress, cluster_config.is_some());
         let mut all_settings = std::mem::take(&mut config.all_settings);
         if let Some(adapted) = all_settings.iter_mut().find(|setting| setting.name == "max-connections") {
             adapted.value = config.options.max_connections.to_string();
@@ -222,15 +222,17 @@ impl Bound {
             }
             None => Arc::new(NoPeers),
         };
+        let reader = self.archive.reader();
         let start = async {
             let (dir, audit) = open_for_start(config).await?;
-            let (recovery, hooks) = restart::Events::new(Needs::of(
+            let needs = Needs::of(
                 &config.options,
                 program,
                 settings.kek.as_ref(),
                 config.backup_dir(),
                 audit.path.clone(),
-            ));
+            );
+            let (recovery, hooks) = restart::Events::new(needs, reader);
             settings.recovery = Some(hooks);
             settings.held = Some(dir);
             let node = Node::start_clustered(settings, transport).await.map_err(ServerError::Start)?;

@@ -110,7 +110,7 @@ fn the_short_help_of_the_server_fits_one_screen_and_is_true() {
     for command in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
         assert!(["", "help"].contains(&command) || words(&short).contains(&command.to_owned()), "{command}");
     }
-    assert!(output(&binary::SERVER, &["archive", "restore"]).0.contains("--restore-from"));
+    assert!(output(&binary::SERVER, &["archive", "restore"]).0.contains("recover --from-archive"));
     assert!(output(&binary::SERVER, &["init", "-h"]).0.contains("Usage: vaylix init"));
 }
 
@@ -126,7 +126,7 @@ fn vaylixctl_lists_global_options_once_and_points_from_other_programs() {
         ("snapshot save x.db", "vaylixctl backup save"),
         ("kv get a", "vaylixctl key get"),
         ("--cacert ca.pem status", "--tls-ca-cert"),
-        ("archive restore", "vaylix --restore-from"),
+        ("archive restore", "vaylix recover --from-archive"),
     ] {
         let (said, has_succeeded) = output(&binary::CTL, &theirs.split(' ').collect::<Vec<_>>());
         assert!(!has_succeeded && said.contains(ours), "{said}");

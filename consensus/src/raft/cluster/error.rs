@@ -138,8 +138,8 @@ pub(crate) enum ClusterError {
     NotFirstSeed,
     #[error(
         "all nodes in --cluster-peers are empty, and none has a bootstrap file. Mount their volumes and \
-         restart them, run `vaylix recover` on a node that has data, or rebuild with --restore-from. To bootstrap a \
-         new, empty cluster, create the file {0}"
+         restart them, run `vaylix recover` on a node that has data, or run `vaylix recover --from-archive`. To \
+         bootstrap a new, empty cluster, create the file {0}"
     )]
     NoFoundingFile(String),
     #[error(
@@ -162,7 +162,7 @@ pub(crate) enum ClusterError {
     OnlyOtherChooses(String),
     #[error(
         "--restore-from has no effect, because {0} has data, and its cluster has no leader: after quorum \
-         loss, run `vaylix recover` on that node, or move its data directory aside"
+         loss, run `vaylix recover`, with --from-archive if the archive has later writes"
     )]
     NotRestored(String),
     #[error(

@@ -40,7 +40,10 @@ pub fn progress<'a>(survey: &'a Survey, request: &Request, expected: &'a [String
     let mut nodes = Vec::new();
     let mut awaited = None;
     for name in expected {
-        let may_join = |node: &&Node| node.report.cluster.is_none() || node.report.cluster == new;
+        // An empty participant restarts, and then has another id.
+        let may_join = |node: &&Node| {
+            node.report.cluster == new || node.report.cluster.is_none() && node.report.pending.is_none()
+        };
         match survey.named(name).filter(may_join) {
             Some(node) if !is_voter(leader, node) => nodes.push(node),
             Some(node) if node.report.is_ready => {}

@@ -1,6 +1,7 @@
 //! Every decision of the command, as functions of what the nodes have reported. They do no I/O.
 
 mod finish;
+mod rebuild;
 mod refusal;
 mod survey;
 #[cfg(test)]
@@ -9,10 +10,11 @@ mod tests;
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use crate::recover::{Extent, Listed, Participant, Request};
+use crate::recover::{ArchiveChoice, Extent, FromArchive, Listed, LockNames, Participant, Request, Wanted};
 use crate::{ClusterId, Seed};
 
 pub use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress};
+pub use self::rebuild::running_elsewhere;
 pub use self::refusal::Refusal;
 pub use self::survey::{Node, Silence, Silent, Survey};
 
@@ -33,6 +35,8 @@ pub struct Intent {
     pub folder: Option<String>,
     /// The members that stay stopped.
     pub lost: Vec<String>,
+    /// The archive to restore. Never together with `from`.
+    pub archive: Option<ArchiveChoice>,
 }
 
 impl Intent {
@@ -46,7 +50,11 @@ impl Intent {
     #[must_use]
     pub fn repeats(&self, request: &Request) -> bool {
         let is_same_source = self.from.as_ref().is_none_or(|from| *from == request.source.name);
-        is_same_source && self.at_ms == request.at_ms && self.folder == request.folder
+        let is_same_archive = match (&self.archive, &request.archive) {
+            (Some(choice), Some(pinned)) => pinned.matches(choice),
+            (choice, pinned) => choice.is_none() && pinned.is_none(),
+        };
+        is_same_source && is_same_archive && self.at_ms == request.at_ms && self.folder == request.folder
     }
 }
 
@@ -57,6 +65,8 @@ pub enum Decision {
     Healthy,
     /// This request is in progress, or has created the cluster. At most its joins are left to do.
     Finish(Box<Request>),
+    /// The decision needs [`Survey::archived`].
+    ReadArchive(Wanted),
     /// The cluster is replaced, if the operator confirms this plan.
     Recover(Box<Plan>),
 }
@@ -70,8 +80,12 @@ pub struct Plan {
     pub replaces: Vec<ClusterId>,
     /// See [`Request::source`].
     pub source: Seed,
-    /// What the source can restore.
+    /// What the source can restore, from its files or from the archive.
     pub extent: Extent,
+    /// See [`Request::archive`].
+    pub archive: Option<FromArchive>,
+    /// See [`Request::keeps_held`].
+    pub keeps_held: bool,
     /// See [`Request::participants`].
     pub participants: Vec<Participant>,
     /// See [`Request::members`].
@@ -111,6 +125,9 @@ impl Plan {
             operator,
             has_diverged: false,
             may_join: self.may_join,
+            archive: self.archive.clone(),
+            keeps_held: self.keeps_held,
+            lost_locks: LockNames::default(),
         }
     }
 
@@ -130,17 +147,20 @@ impl Plan {
     #[must_use]
     pub fn may_lack_writes(&self, survey: &Survey, intent: &Intent) -> bool {
         let is_current = intent.folder.is_none() && survey.leader(Some(self.old)).is_some();
-        !is_current && !self.reaches_time(intent)
+        self.archive.is_none() && !is_current && !self.reaches_time(intent)
     }
 
     /// Whether an operator who has confirmed this plan has confirmed `other` too.
     #[must_use]
     pub fn covers(&self, other: &Self, intent: &Intent) -> bool {
         let ids = |plan: &Self| plan.participants.iter().map(|one| one.node).collect::<Vec<_>>();
-        // The log of a working cluster keeps growing.
-        let is_same_state = intent.at_ms.is_some() || self.extent.last == other.extent.last;
+        // The log of a working cluster keeps growing, and so does its archive.
+        let is_same_state =
+            intent.at_ms.is_some() || self.archive.is_some() || self.extent.last == other.extent.last;
 
         is_same_state
+            && self.archive == other.archive
+            && self.keeps_held == other.keeps_held
             && self.old == other.old
             && self.source == other.source
             && self.members == other.members
@@ -180,11 +200,15 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
         if survey.is_stopped {
             return Err(Refusal::StoppedBesideLeader(leader.seed.name.clone()));
         }
+        let restores = intent.goes_back() || intent.archive.is_some();
         match last_recovery {
-            Some(last) if !intent.goes_back() || intent.repeats(last) => {
+            Some(last) if !restores || intent.repeats(last) => {
                 return Ok(Decision::Finish(Box::new(last.clone())));
             }
-            None if !intent.goes_back() => return Ok(Decision::Healthy),
+            None if !restores => return Ok(Decision::Healthy),
+            _ if !intent.goes_back() && leader.report.has_data() => {
+                return Err(Refusal::ArchiveBesideLeader(leader.name()));
+            }
             _ => {}
         }
     } else if let Some(node) = survey.nodes_of(cluster).find(|node| node.report.knows_leader) {
@@ -195,34 +219,66 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
         if intent.goes_back() && intent.repeats(last) {
             return Err(Refusal::AlreadyDone(last.time_ms));
         }
-        if intent.folder.is_none() && intent.at_ms.is_some_and(|at_ms| at_ms < last.time_ms) {
+        let uses_current_files = intent.folder.is_none() && intent.archive.is_none();
+        if uses_current_files && intent.at_ms.is_some_and(|at_ms| at_ms < last.time_ms) {
             return Err(Refusal::BeforeRecovery { began_ms: last.time_ms, folders: survey.folders() });
         }
     }
 
-    plan(survey, intent, cluster).map(|plan| Decision::Recover(Box::new(plan)))
-}
-
-fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<Plan, Refusal> {
     if let Some(node) = survey.nodes_of(cluster).find(|node| node.report.is_earlier_release) {
         return Err(Refusal::EarlierRelease(node.seed.name.clone()));
     }
 
-    let local = survey.local()?;
-    let lacks_vote = survey.is_stopped && local.report.cluster.is_none() && local.report.log_end.is_some();
+    let data = match (&intent.archive, &survey.archived) {
+        (None, _) => data_of_node(survey, intent, cluster)?,
+        (Some(choice), None) => {
+            return rebuild::wanted(survey, intent, choice, cluster).map(Decision::ReadArchive);
+        }
+        (Some(choice), Some(archived)) => rebuild::data(survey, intent, choice, archived, cluster, now_ms)?,
+    };
+    plan(survey, intent, cluster, data).map(|plan| Decision::Recover(Box::new(plan)))
+}
+
+/// The data with which the new cluster begins.
+struct Data<'a> {
+    source: &'a Node,
+    extent: Extent,
+    archive: Option<FromArchive>,
+    /// The cluster that the data comes from, if that is replaced even though no node belongs to it.
+    replaced: Option<ClusterId>,
+    /// The members, in case that no node knows any.
+    members: Vec<Listed>,
+}
+
+fn data_of_node<'a>(
+    survey: &'a Survey,
+    intent: &Intent,
+    cluster: Option<ClusterId>,
+) -> Result<Data<'a>, Refusal> {
+    let lacks_vote = survey.lacks_vote();
     if lacks_vote && intent.from.is_none() {
-        return Err(Refusal::UnknownCluster(local.name()));
+        return Err(Refusal::UnknownCluster(survey.local()?.name()));
     }
 
     let source = choose_source(survey, intent, cluster)?;
     let extent = source.report.extent.clone().ok_or_else(|| nothing_to_restore(survey, source))?;
+    let members = if lacks_vote { source.report.members.clone() } else { extent.members.clone() };
+    Ok(Data { source, replaced: extent.cluster, extent, archive: None, members })
+}
+
+fn plan(
+    survey: &Survey,
+    intent: &Intent,
+    cluster: Option<ClusterId>,
+    data: Data<'_>,
+) -> Result<Plan, Refusal> {
+    let Data { source, extent, archive, replaced, members: fallback } = data;
     // The current files of a node without a vote need not belong to the cluster of its folder.
-    let old = cluster.or(extent.cluster.filter(|_| !lacks_vote)).unwrap_or(ClusterId::NONE);
-    let of_source = if lacks_vote { &source.report.members } else { &extent.members };
-    let listed = survey.newest(cluster).map_or(of_source, |newest| &newest.report.members);
+    let old = cluster.or(replaced.filter(|_| !survey.lacks_vote())).unwrap_or(ClusterId::NONE);
+    let listed = survey.newest(cluster).map_or(&fallback, |newest| &newest.report.members);
     let last_recovery = survey.last_recovery(cluster);
 
-    let may_elect = !intent.goes_back() && has_quorum_with_data(survey, listed);
+    let may_elect = !intent.goes_back() && archive.is_none() && has_quorum_with_data(survey, listed);
     if may_elect && intent.from.is_none() {
         return Err(if survey.is_stopped { Refusal::StartSuffices } else { Refusal::QuorumHasData });
     }
@@ -239,7 +295,9 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
 
     let mut participants = Vec::new();
     for node in &present {
-        let gives_up_files = !survey.is_stopped && node.report.cluster == Some(old);
+        // An empty node could restore the archive for another operator, or bootstrap a cluster.
+        let is_rival = archive.is_some() && node.report.cluster.is_none() && !node.report.is_earlier_release;
+        let gives_up_files = !survey.is_stopped && (node.report.cluster == Some(old) || is_rival);
         if node.seed != source.seed && !gives_up_files {
             continue;
         }
@@ -250,7 +308,7 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
             return Err(Refusal::NoSpace {
                 name: node.name(),
                 bytes: node.report.missing_space,
-                source_name: source.name(),
+                source_name: archive.is_none().then(|| source.name()),
             });
         }
         if !survey.is_stopped {
@@ -268,9 +326,15 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
     members.dedup_by(|one, other| one.name == other.name);
 
     // This must never have the id `NONE`, which would stop all empty nodes.
-    let mut replaces = Vec::from_iter(cluster.or(extent.cluster));
+    let mut replaces = Vec::from_iter(cluster.or(replaced));
     replaces.extend(last_recovery.into_iter().flat_map(|last| &last.replaces));
     replaces.truncate(REPLACED_CLUSTERS_MAX);
+
+    let tells_locks = |node: &&Node| {
+        let takes_part = node.seed == source.seed || participants.iter().any(|one| one.seed == node.seed);
+        takes_part && node.report.has_data() && node.report.held.is_some()
+    };
+    let keeps_held = intent.goes_back() && source.report.held.is_some() && present.iter().any(tells_locks);
 
     // A stopped copy can have settings with an address of its own.
     let as_member = listed.iter().find(|member| survey.is_stopped && member.seed.name == source.seed.name);
@@ -279,7 +343,19 @@ fn plan(survey: &Survey, intent: &Intent, cluster: Option<ClusterId>) -> Result<
     let may_join =
         last_recovery.is_none_or(|last| last.may_join || last.absent_members(listed).next().is_none());
     let may_elect = may_elect && !survey.is_stopped;
-    Ok(Plan { old, replaces, source, extent, participants, members, may_join, excluded, may_elect })
+    Ok(Plan {
+        old,
+        replaces,
+        source,
+        extent,
+        archive,
+        keeps_held,
+        participants,
+        members,
+        may_join,
+        excluded,
+        may_elect,
+    })
 }
 
 fn choose_source<'a>(
@@ -341,7 +417,15 @@ fn best_source<'a>(
     // Among equals, the name decides, so that two operators choose the same node.
     let best = complete.into_iter().max_by_key(|(node, extent)| {
         let is_required = survey.is_stopped && node.report.is_local;
-        (is_required, !node.report.has_diverged, node.report.leads, extent.last, Reverse(node.name()))
+        let keeps_held = intent.goes_back() && node.report.held.is_some();
+        (
+            is_required,
+            !node.report.has_diverged,
+            keeps_held,
+            node.report.leads,
+            extent.last,
+            Reverse(node.name()),
+        )
     });
     best.map(|(node, _)| node).ok_or(Refusal::NotRetained(oldest_ms))
 }

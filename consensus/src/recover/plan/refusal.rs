@@ -1,8 +1,8 @@
 //! Why the command changes nothing. Each message names the next step.
 
-use crate::recover::Request;
+use crate::recover::{Clock, Request};
 use crate::{ClusterId, Seed};
-use vaylix_settings::timestamp::shown_time;
+use vaylix_settings::timestamp::{shown_duration, shown_time};
 
 use super::{Silence, Silent, Survey};
 
@@ -87,11 +87,13 @@ pub enum Refusal {
     )]
     Obstacle { name: String, obstacle: String },
     #[error(
-        "{name} has no room for the restored data and its next snapshot. Free about {} MiB. If the restored \
-         state is smaller than the present one, try --from {source_name}",
-        .bytes.div_ceil(1 << 20)
+        "{name} has no room for the restored data and its next snapshot. Free about {} MiB{}",
+        .bytes.div_ceil(1 << 20),
+        .source_name.as_ref().map_or_else(String::new, |source| {
+            format!(". If the restored state is smaller than the present one, try --from {source}")
+        })
     )]
-    NoSpace { name: String, bytes: u64, source_name: String },
+    NoSpace { name: String, bytes: u64, source_name: Option<String> },
 
     // False alarms.
     #[error(
@@ -113,7 +115,7 @@ pub enum Refusal {
     // The data.
     #[error(
         "no node that answers has data. Run the command on a node that has, which need not be in \
-         --cluster-peers, or rebuild the cluster from its archive (docs/recovery.md){}",
+         --cluster-peers, or add --from-archive to rebuild the cluster from its archive{}",
         offer(.0)
     )]
     NoData(Vec<String>),
@@ -122,8 +124,8 @@ pub enum Refusal {
     #[error("{name} has no such data. Choose another node with --from{}", offer(.folders))]
     SourceIsEmpty { name: String, folders: Vec<String> },
     #[error(
-        "{name} cannot read all of its data: {damage}. Rebuild the cluster from its archive, or add --from NODE \
-         to recover what that node can read"
+        "{name} cannot read all of its data: {damage}. Add --from-archive to rebuild the cluster from its \
+         archive, or --from NODE to recover what that node can read"
     )]
     Damaged { name: String, damage: String },
     #[error(
@@ -135,11 +137,34 @@ pub enum Refusal {
     #[error("{} is in the future: it is now {}. Check the time zone", shown_time(*.at_ms), shown_time(*.now_ms))]
     FutureTime { at_ms: u64, now_ms: u64 },
     #[error(
-        "that time is not retained: the earliest is {}. Choose a later time, or rebuild the cluster from its \
-         archive (docs/recovery.md)",
+        "that time is not retained: the earliest is {}. Choose a later time, or add --from-archive",
         .0.map_or_else(|| "unknown".to_owned(), shown_time)
     )]
     NotRetained(Option<u64>),
+
+    // The archive.
+    #[error(
+        "{0} runs release 0.17, which cannot restore an archive with this command. Upgrade and restart it"
+    )]
+    CannotRebuild(String),
+    #[error(
+        "the cluster has the leader {0}, so the archive would discard its writes. To go back in time, add --at TIME. \
+         `vaylix archive list` shows the times that can be restored"
+    )]
+    ArchiveBesideLeader(String),
+    #[error(
+        "{name} has entries that the archive lacks. To keep them, run the command without --from-archive. To discard \
+         them, add --at {}",
+        shown_time(*.archived_ms)
+    )]
+    AheadOfArchive { name: String, archived_ms: u64 },
+    #[error(
+        "cluster {} wrote to the archive at {}, and no leader of it answers, so it may be running elsewhere. If it has \
+         stopped, run this command again in {}. To rehearse, start the nodes without the setting `archive`, and pass \
+         the location to --from-archive",
+        .cluster.short(), shown_time(*.uploaded_ms), shown_duration(.wait_ms.next_multiple_of(1000))
+    )]
+    StillArchives { cluster: ClusterId, uploaded_ms: u64, wait_ms: u64 },
 
     // Earlier requests.
     #[error(
@@ -155,7 +180,7 @@ pub enum Refusal {
     )]
     AlreadyDone(u64),
     #[error(
-        "that time is before the recovery at {}. Only the old files and the archive have earlier times{}",
+        "that time is before the recovery at {}. Only the old files and --from-archive have earlier times{}",
         shown_time(*.began_ms), offer(.folders)
     )]
     BeforeRecovery { began_ms: u64, folders: Vec<String> },
@@ -198,7 +223,17 @@ fn offer(folders: &[String]) -> String {
 
 /// The arguments that repeat a request.
 fn arguments(request: &Request) -> String {
-    let mut arguments = format!("--from {}", request.source.name);
+    let mut arguments = match &request.archive {
+        Some(archive) => {
+            let clock = match archive.clock {
+                Some(Clock::Wall) => " --clock wall",
+                Some(Clock::Log) => " --clock log",
+                None => "",
+            };
+            format!("--from-archive {} --cluster {}{clock}", archive.location, archive.cluster)
+        }
+        None => format!("--from {}", request.source.name),
+    };
     if let Some(folder) = &request.folder {
         arguments += &format!(":{folder}");
     }

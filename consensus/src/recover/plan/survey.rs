@@ -1,6 +1,6 @@
 //! What all nodes have reported, and whether that describes one deployment.
 
-use crate::recover::{Participant, Reach, Report, Request};
+use crate::recover::{Archived, Participant, Reach, Report, Request};
 use crate::{ClusterId, Seed};
 
 use super::Refusal;
@@ -18,6 +18,10 @@ pub struct Survey {
     pub silent: Vec<Silent>,
     /// The addresses at which the local server has answered.
     pub local_addresses: Vec<String>,
+    /// The `cluster-peers` of the local node.
+    pub seeds: Vec<Seed>,
+    /// What the local node has found in the archive, once a [decision](super::Decision::ReadArchive) has asked for it.
+    pub archived: Option<Archived>,
 }
 
 /// A node that has answered.
@@ -87,6 +91,26 @@ impl Node {
 }
 
 impl Survey {
+    /// The survey of a running node with these settings, before any node has answered.
+    #[must_use]
+    pub fn new(own: Seed, seeds: Vec<Seed>) -> Self {
+        Self {
+            own,
+            is_stopped: false,
+            nodes: Vec::new(),
+            silent: Vec::new(),
+            local_addresses: Vec::new(),
+            seeds,
+            archived: None,
+        }
+    }
+
+    /// Whether the local node is stopped, and has a log but no readable vote.
+    pub(super) fn lacks_vote(&self) -> bool {
+        let has_only_log = |node: &Node| node.report.cluster.is_none() && node.report.log_end.is_some();
+        self.is_stopped && self.local().is_ok_and(has_only_log)
+    }
+
     /// Checks that the command may act on these nodes. Returns their current cluster; `None` if all are empty.
     pub(super) fn check(&self) -> Result<Option<ClusterId>, Refusal> {
         let local = self.local()?;

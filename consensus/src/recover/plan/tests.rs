@@ -1,4 +1,6 @@
-use crate::recover::{Position, Reach, Report};
+mod rebuild;
+
+use crate::recover::{Held, Position, Reach, Report};
 
 use super::*;
 
@@ -32,6 +34,9 @@ fn request() -> Request {
         operator: String::new(),
         has_diverged: false,
         may_join: false,
+        archive: None,
+        keeps_held: false,
+        lost_locks: LockNames::default(),
     }
 }
 
@@ -49,15 +54,15 @@ fn survey(text: &str) -> Survey {
         };
         listed.map(member).collect()
     };
-    let local_addresses = vec![seed(1).address];
-    let mut survey =
-        Survey { own: seed(1), is_stopped: false, nodes: vec![], silent: vec![], local_addresses };
+    let seeds = members(false).into_iter().map(|member| member.seed).collect();
+    let mut survey = Survey { local_addresses: vec![seed(1).address], ..Survey::new(seed(1), seeds) };
 
     'rows: for (number, row) in rows.iter().copied() {
         let mut seed = seed(number);
         let last = Position { term: 1, leader: 1, index: 10 };
         let mut extent = Extent { last, oldest_ms: Some(100), newest_ms: Some(900), ..Extent::default() };
         let mut report = Report { node: number, is_local: number == 1, is_ready: true, ..Report::default() };
+        report.held = Some(Held::default());
         let mut cluster = 1;
         let mut reach = Reach::Confirmed;
         for word in row.split(' ') {
@@ -97,7 +102,8 @@ fn survey(text: &str) -> Survey {
                 "elsewhere" => survey.local_addresses = vec!["copy:9173".into()],
                 "finds-original" => reach = Reach::OtherServer,
                 "finds-nothing" => reach = Reach::Failed(String::new()),
-                "0.17" => reach = Reach::Unknown,
+                "0.17" => (reach, report.held) = (Reach::Unknown, None),
+                "unused" => report.is_unused = true,
                 "diverged" => report.has_diverged = true,
                 "voteless" => report.node = 0,
                 "called" => seed.name = format!("n{value}"),
@@ -125,6 +131,10 @@ fn intent(text: &str) -> Intent {
             ("at", at) => intent.at_ms = Some(at.parse().unwrap()),
             ("from", name) => intent.from = Some(name.into()),
             ("folder", folder) => intent.folder = Some(folder.into()),
+            ("archive", cluster) => {
+                intent.archive =
+                    Some(ArchiveChoice { cluster: cluster.parse().ok().map(id), ..ArchiveChoice::default() });
+            }
             ("lost", names) => intent.lost = names.split(',').map(str::to_owned).collect(),
             _ => panic!("{word}"),
         }
@@ -152,15 +162,19 @@ fn check(table: &str, result: impl Fn(&Survey, &str) -> String) {
 }
 
 /// A plan is shown as its source and its participants.
-fn check_decisions(table: &str) {
-    check(table, |survey, arguments| match decide(survey, &intent(arguments), NOW_MS) {
+fn shown(decision: Result<Decision, Refusal>) -> String {
+    match decision {
         Ok(Decision::Recover(plan)) => {
             let names: Vec<_> = plan.participants.iter().map(|one| one.seed.name.as_str()).collect();
             format!("{} [{}]", plan.source.name, names.join(" "))
         }
         Ok(other) => variant(&other),
         Err(refusal) => variant(&refusal),
-    });
+    }
+}
+
+fn check_decisions(table: &str) {
+    check(table, |survey, arguments| shown(decide(survey, &intent(arguments), NOW_MS)));
 }
 
 #[test]
@@ -244,7 +258,7 @@ fn only_nodes_that_reach_the_local_server_are_changed() {
          data, leads, data finds-nothing                | at=200        | Unreached
          data, data finds-nothing, empty, empty, empty  |               | Unreached
          data, leads 0.17, data 0.17                    | at=200        | Unreached
-         follows, leads 0.17, data 0.17                 | at=200        | n2 [n1 n2 n3]
+         follows 0.17, leads 0.17, data 0.17            | at=200        | n2 [n1 n2 n3]
          data, empty finds-nothing, empty               |               | n1 [n1]
          data, leads finds-nothing, data finds-nothing  |               | Healthy",
     );
@@ -294,6 +308,22 @@ fn a_time_comes_from_a_node_that_has_all_writes_up_to_it() {
          data, leads, data                             | at=99          | NotRetained
          data, leads, data                             | at=1001        | FutureTime",
     );
+}
+
+#[test]
+fn locks_are_kept_if_the_source_and_a_node_with_data_can_do_that() {
+    let table = "follows, leads, follows                | at=200              | n2 true
+                 follows, leads 0.17, follows 0.17      | at=200              | n1 true
+                 follows, leads 0.17, follows 0.17      | at=200 from=n2      | n2 false
+                 follows 0.17, leads 0.17, follows 0.17 | at=200              | n2 false
+                 follows, leads, follows                | from=n1 folder=x    | n1 true
+                 empty folder, data 0.17, empty         | from=n1 folder=x    | n1 false
+                 stopped                                | at=200              | n1 true
+                 data, empty, empty                     |                     | n1 false";
+    check(table, |survey, arguments| match decide(survey, &intent(arguments), NOW_MS) {
+        Ok(Decision::Recover(plan)) => format!("{} {}", plan.source.name, plan.keeps_held),
+        other => format!("{other:?}"),
+    });
 }
 
 #[test]
@@ -386,6 +416,7 @@ fn a_request_is_followed_until_the_expected_nodes_vote() {
                  new, pending, empty               | n2 n3 | NoLeader
                  new leads, pending, empty         | n2 n3 | add n3
                  new leads, pending, new learner   | n2 n3 | add n3
+                 new leads, new, empty pending     | n2 n3 | Awaiting
                  new leads, pending, new           | n2 n3 | Awaiting
                  new leads, down, new              | n2 n3 | Awaiting
                  new leads, new unready, new       | n2 n3 | Awaiting

@@ -17,7 +17,7 @@ fn span(key: &str, end: &str) -> Span {
     Span { key: key.to_owned().into(), end: end.to_owned().into() }
 }
 
-fn put(key: &str, value: &str, lease: u64) -> Step {
+pub(super) fn put(key: &str, value: &str, lease: u64) -> Step {
     let value = Some(value.to_owned().into());
     Step::Put(Put { key: key.into(), value, lease: Some(lease), returns_previous: false })
 }
@@ -33,7 +33,7 @@ fn recording() -> Fixture {
     fixture
 }
 
-fn change(fixture: &mut Fixture, user: &str, change: Change) -> Result<Answer, Refusal> {
+pub(super) fn change(fixture: &mut Fixture, user: &str, change: Change) -> Result<Answer, Refusal> {
     let write = Cow::Owned(Write { user: user.into(), change });
     match fixture.apply(vec![Op::Etcd(write)]).remove(0) {
         Outcome::Etcd(result) => *result,
@@ -41,7 +41,7 @@ fn change(fixture: &mut Fixture, user: &str, change: Change) -> Result<Answer, R
     }
 }
 
-fn steps(fixture: &mut Fixture, success: Vec<Step>) -> Result<Answer, Refusal> {
+pub(super) fn steps(fixture: &mut Fixture, success: Vec<Step>) -> Result<Answer, Refusal> {
     change(fixture, "ann", Change::Txn(Txn { success, ..Txn::default() }))
 }
 

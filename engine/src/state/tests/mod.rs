@@ -5,6 +5,7 @@ mod budget;
 mod digest;
 mod etcd;
 mod folders;
+mod held;
 mod image;
 mod key_history;
 mod leases;

@@ -83,6 +83,11 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
     if let Some(file) = arguments.archive_key_file.as_deref().filter(|file| file.is_file()) {
         KekSource::of_archive(Some(file)).read()?;
     }
+    if let Some(file) = arguments.archive_ca_cert.as_deref().filter(|file| file.is_file()) {
+        let pem = std::fs::read(file).map_err(failed(file))?;
+        vaylix_settings::pem::certificates(&pem)
+            .or_else(|error| refuse(format!("--archive-ca-cert {}: {error}", file.display())))?;
+    }
     let mut founders = founders(&arguments.hosts)?;
     let has_data = with_data::has_data(&dir, &node.settings)?;
     with_data::keep_names(&mut founders, &node.settings, has_data)?;
@@ -210,7 +215,8 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
     for name in REBUILD_SETTINGS {
         if node.settings.remove(name).is_some() {
             tracing::warn!(
-                "the invitation leaves out {name}: for a rebuild, add it on each node after `vaylix join`"
+                "the invitation leaves out {name}: add it on each node after `vaylix join`, or rebuild with \
+                 `vaylix recover --from-archive`"
             );
         }
     }

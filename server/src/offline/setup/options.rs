@@ -62,6 +62,10 @@ pub(crate) struct Init {
     #[arg(long, value_name = "URL", requires = "archive", value_parser = text)]
     pub(crate) archive_endpoint: Option<String>,
 
+    /// PEM file with the CA certificates used to verify the object store [default: the system CAs].
+    #[arg(long, value_name = "FILE", requires = "archive", value_parser = path())]
+    pub(crate) archive_ca_cert: Option<PathBuf>,
+
     /// Region of the bucket [default: us-east-1].
     #[arg(long, value_name = "REGION", requires = "archive", value_parser = text)]
     pub(crate) archive_region: Option<String>,

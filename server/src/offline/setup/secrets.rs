@@ -20,6 +20,7 @@ pub(super) fn add(
     for (setting, path) in [
         ("archive-key-file", &arguments.archive_key_file),
         ("archive-credentials-file", &arguments.archive_credentials_file),
+        ("archive-ca-cert", &arguments.archive_ca_cert),
     ] {
         if let Some(path) = path {
             if vaylix_settings::may_be_secret(path) {

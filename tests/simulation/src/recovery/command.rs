@@ -69,9 +69,8 @@ impl Command {
     async fn survey(&self, world: &World, caller: &Caller) -> Survey {
         let seed = |node: usize| Seed { name: name_of(node), address: node.to_string() };
         let own = seed(self.host);
-        let local_addresses = vec![own.address.clone()];
         let mut survey =
-            Survey { own, is_stopped: false, nodes: Vec::new(), silent: Vec::new(), local_addresses };
+            Survey { local_addresses: vec![own.address.clone()], ..Survey::new(own, Vec::new()) };
 
         let mut calls = JoinSet::new();
         for node in world.nodes() {

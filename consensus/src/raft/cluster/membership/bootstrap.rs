@@ -322,6 +322,9 @@ impl Membership {
 
     /// One round of the discovery. Fails with the reason why this node has no cluster yet.
     async fn discover(&self) -> ClusterResult {
+        if self.local.state.is_reserved() {
+            return Err(ClusterError::RecoveryInProgress);
+        }
         // Read first, so that the seeds report the calls of the whole delay.
         let has_listened = self.delay.has_passed();
         let has_founding_file = self.look_for_founding_file().await?;
@@ -423,7 +426,20 @@ impl Membership {
         if members.len() != others.len() + 1 {
             return Err(ClusterError::SameId);
         }
-        let state = origin::ask(self.origin.as_ref()).await;
+        let state = match origin::ask(self.origin.as_ref()).await {
+            Ok(state) => state,
+            Err(reason) => {
+                sleep(FORM_RETRY_INTERVAL).await;
+                return Err(ClusterError::failed(reason));
+            }
+        };
+        // The answer can take as long as a restore, and a recovery may have begun or even ended meanwhile.
+        if self.local.state.is_reserved() {
+            return Err(ClusterError::RecoveryInProgress);
+        }
+        if self.local.is_initialized() {
+            return Ok(());
+        }
         let log_store = self.local.log_store.clone();
         let adopted = host::blocking(move || {
             let id = ClusterId::generate().map_err(ClusterError::failed)?;

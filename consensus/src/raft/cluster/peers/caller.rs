@@ -12,11 +12,14 @@ use crate::raft::Member;
 use crate::raft::cluster::error::RpcError;
 use crate::readiness::{Obstacle, STATE_DIVERGED};
 use crate::recover::messages::Call;
-use crate::recover::{Listed, Query, Report, Request};
+use crate::recover::{Archived, Listed, Query, Report, Request, Wanted};
 use crate::transport::{NodeIdentity, Peer, PeerTransport, Unreachable};
 
 /// How long a node may take to report what it has in memory.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(6);
+
+/// How long a node may take to describe an archive. It needs many requests to a store that may be slow.
+const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// Calls nodes for a command, or for a node that has not started. It is authorized by the cluster secret alone.
 #[derive(Clone)]
@@ -100,7 +103,46 @@ impl Caller {
     /// # Errors
     /// With a code, the source has refused. Without one, the outcome is unknown.
     pub fn begin(&self, request: &Request) -> BoxFuture<'_, Result<(), Unreachable>> {
-        self.delegate(&request.source, ClusterRequest::Recover(Box::new(Call::Begin(request.clone()))))
+        let call = if request.archive.is_some() { Call::Rebuild } else { Call::Begin };
+        self.delegate(&request.source, ClusterRequest::Recover(Box::new(call(request.clone()))))
+    }
+
+    /// What the node at this address could restore from an archive.
+    ///
+    /// # Errors
+    /// As [`report`](Self::report).
+    pub fn describe_archive(
+        &self,
+        address: &str,
+        wanted: Wanted,
+    ) -> BoxFuture<'_, Result<Archived, Unreachable>> {
+        let peer = Peer { node: None, address: address.to_owned() };
+        let request = ClusterRequest::Recover(Box::new(Call::DescribeArchive(wanted)));
+        Box::pin(async move {
+            match self.ask(&peer, &request, ARCHIVE_TIME_MAX).await {
+                Ok(ClusterResponse::Archived(archived)) => Ok(*archived),
+                other => Err(failure(other)),
+            }
+        })
+    }
+
+    /// The image of what a participant holds; `None` if it runs release 0.17.
+    pub(crate) async fn held(
+        &self,
+        address: &str,
+        request: &Request,
+    ) -> Result<Option<Vec<u8>>, Unreachable> {
+        let peer = Peer { node: None, address: address.to_owned() };
+        let mut image = Vec::new();
+        loop {
+            let call = Call::Held { new: request.new, offset: image.len() };
+            match self.ask(&peer, &ClusterRequest::Recover(Box::new(call)), PEER_REQUEST_TIME_MAX).await {
+                Ok(ClusterResponse::Part(part)) if part.is_empty() => return Ok(Some(image)),
+                Ok(ClusterResponse::Part(part)) => image.extend_from_slice(&part),
+                Err(error) if error.is_invalid_request() => return Ok(None),
+                other => return Err(failure(other)),
+            }
+        }
     }
 
     /// Makes a node delete one folder of replaced files.

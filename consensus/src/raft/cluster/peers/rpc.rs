@@ -13,8 +13,8 @@ use vaylix_proto::ErrorReply;
 use crate::identity::NodeId;
 use crate::raft::Member;
 use crate::raft::applied_state::Meta;
-use crate::recover::Report;
 use crate::recover::messages::Call;
+use crate::recover::{Archived, Report};
 use crate::status::{Fill, LeaderReport, MemberReport};
 use crate::transport::{Peer, refused};
 
@@ -79,6 +79,10 @@ pub(crate) enum ClusterResponse {
     },
     /// To [`ClusterRequest::Recover`].
     Report(Box<Report>),
+    /// To [`Call::DescribeArchive`].
+    Archived(Box<Archived>),
+    /// To [`Call::Held`].
+    Part(Bytes),
     /// The request was carried out.
     Done,
     /// The request was rejected, for this reason. Another node may accept it.

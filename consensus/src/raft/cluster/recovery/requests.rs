@@ -6,18 +6,20 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
+use vaylix_engine::sequence::Sequence;
 use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement};
 
 use super::Recovery;
 use crate::config::{Config, Seed};
 use crate::host;
+use crate::identity::ClusterId;
 use crate::parts::Parts;
 use crate::raft::cluster::error::{ClusterError, ClusterResult};
 use crate::raft::cluster::peers::ClusterResponse;
 use crate::raft::codec;
 use crate::recover::marker::{Action, Marker};
 use crate::recover::messages::Call;
-use crate::recover::{Event, Hooks, Outcome, Position, Query, Report, Request, files};
+use crate::recover::{Event, Held, Hooks, Outcome, Position, Query, Report, Request, Wanted, files, held};
 
 /// How long a report waits for a quorum to confirm the leadership.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
@@ -99,7 +101,11 @@ impl Recovery {
                 self.reserve(&request).await?;
                 Query::default()
             }
-            Call::Begin(request) => return self.begin(request).await.map(|()| ClusterResponse::Done),
+            Call::Begin(request) | Call::Rebuild(request) => {
+                return self.begin(request).await.map(|()| ClusterResponse::Done);
+            }
+            Call::DescribeArchive(wanted) => return self.describe_archive(wanted).await,
+            Call::Held { new, offset } => return self.held(new, offset).await,
             Call::Clean(folder) => return self.clean(folder).await.map(|()| ClusterResponse::Done),
         };
         Ok(ClusterResponse::Report(Box::new(self.report(query).await?)))
@@ -126,10 +132,17 @@ impl Recovery {
         let kek = self.participation.kek.clone();
         let check_restart = self.participation.hooks.as_ref().map(|hooks| hooks.check_restart.clone());
         let complete = move |dir: &DataDir| {
-            report.revision = reader.root().revision();
+            let state = reader.root();
+            report.revision = state.revision();
             report.is_local = query.probe.is_some_and(|probe| replacement::probe(dir.root(), probe).exists());
             if query.inspects_files {
-                files::inspect_running(&mut report, dir, &keyring, kek.as_ref(), query.folder.as_deref())?;
+                let is_all_applied =
+                    state.applied().map(Sequence::get) >= report.log_end.map(|end| end.index);
+                report.is_unused = state.is_unused() && (report.leads || is_all_applied);
+                report.held = Some(Held::of(&state));
+                drop(state);
+
+                files::inspect_running(&mut report, dir, &keyring, kek.as_ref(), &query)?;
                 if let Some(check) = check_restart
                     && let Err(reason) = check(dir)
                 {
@@ -139,6 +152,23 @@ impl Recovery {
             Ok(report)
         };
         self.on_disk(complete).await
+    }
+
+    async fn describe_archive(&self, wanted: Wanted) -> ClusterResult<ClusterResponse> {
+        let hooks = self.participation.hooks.clone().ok_or(ClusterError::CannotRestart)?;
+        let _permit = self.participation.inspections.acquire().await.map_err(ClusterError::failed)?;
+        let described = self.on_disk(move |_| hooks.archive()?.describe(&wanted)).await?;
+        Ok(ClusterResponse::Archived(Box::new(described)))
+    }
+
+    async fn held(&self, new: ClusterId, offset: usize) -> ClusterResult<ClusterResponse> {
+        if self.participation.reservation().is_none_or(|request| request.new != new) {
+            return Err(ClusterError::failed("it has stopped or restarted during the recovery"));
+        }
+        let reader = self.local.applied_state.reader().clone();
+        let wal = self.local.log_store.wal().clone();
+        let part = self.on_disk(move |_| held::image_part(reader.root(), &wal, offset)).await?;
+        Ok(ClusterResponse::Part(part.into()))
     }
 
     async fn begin(&self, mut request: Request) -> ClusterResult {
@@ -153,7 +183,7 @@ impl Recovery {
         let begun = async {
             self.reserve_all(&mut request).await?;
             self.check_startable().await?;
-            self.restart_for(&request, Action::Restore).await
+            self.restart_for(&request, Action::of_source(&request, None)).await
         };
         let Err(error) = begun.await else { return Ok(()) };
 
@@ -244,7 +274,7 @@ impl Recovery {
                 return Err(ClusterError::RecoveryInProgress);
             }
             let has_gone_on = self.local.leader().is_some() || self.log_end() != planned.log_end;
-            if has_gone_on && !request.goes_back() {
+            if has_gone_on && !request.overrides_leader() {
                 return Err(ClusterError::PlanOutdated);
             }
             requests.reserved_for = Some(request.clone());

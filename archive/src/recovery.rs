@@ -1,0 +1,185 @@
+//! The archive as the source of `vaylix recover`: what the plan shows, and the restore that it has pinned.
+
+use vaylix_consensus::ClusterId;
+use vaylix_consensus::recover::{Archived, FromArchive, Position, Rebuilt, Request, Wanted};
+use vaylix_engine::progress::ProgressTracker;
+
+use crate::error::{Error, Result};
+use crate::folder::{Archive, Folder, RestoredFrom};
+use crate::lineage::Life;
+use crate::moment::{Clock, Moment};
+use crate::origin::{Rebuild, encode_with_request, require_present};
+use crate::shown_time;
+use crate::survey::{Range, Survey};
+
+/// How many unusable objects a plan names.
+const PROBLEMS_MAX: usize = 3;
+
+/// The archives of a recovery. Their patience must be limited, because the old cluster waits for the restore.
+pub struct RecoverySource {
+    /// The archive to restore.
+    pub archive: Archive,
+    /// The one to which the new cluster will write.
+    pub own: Option<Archive>,
+}
+
+impl RecoverySource {
+    /// What a restore would get. Reads no base.
+    ///
+    /// # Errors
+    /// If the cluster is ambiguous, the time cannot be restored, or the archive cannot be read.
+    pub fn describe(&self, wanted: &Wanted) -> Result<Archived> {
+        let archive = &self.archive;
+        require_present(archive)?;
+        let folder = self.choose(wanted)?;
+        let at = wanted.at_ms.map(|ms| Moment { ms, clock: wanted.choice.clock });
+
+        let (serving, _) = folder.serving_at(at)?;
+        let Survey { restorable, problems, .. } = serving.survey()?;
+        let first_problem = || problems.first().cloned().unwrap_or_else(|| serving.without_base());
+        let newest_ms = restorable.last().ok_or_else(first_problem)?.to_ms;
+        let end = folder.end()?.ok_or_else(first_problem)?;
+        // The ranges have the time of the log.
+        if let Some(at) = at.filter(|at| at.clock != Some(Clock::Wall) && at.ms < newest_ms) {
+            require_restorable(&restorable, at.ms)?;
+        }
+
+        let mut warnings: Vec<_> = problems.iter().take(PROBLEMS_MAX).map(Error::to_string).collect();
+        if at.is_none()
+            && wanted.choice.cluster.is_none()
+            && let Some(left) = archive.left_behind(&folder)?
+        {
+            warnings.push(format!(
+                "this cluster was itself restored to {}, and lacks the later writes of its origin. To restore \
+                 those, add --cluster {}",
+                shown_time(left.time_ms),
+                left.cluster
+            ));
+        }
+
+        let life = folder.life()?;
+        let mut family = archive.family(folder.cluster)?;
+        let is_own = match &self.own {
+            Some(own) if own.location == archive.location => true,
+            Some(own) => {
+                let in_own = family_in_other(own, &life, &mut warnings);
+                let has_family = !in_own.is_empty();
+                family.extend(in_own);
+                has_family
+            }
+            None => false,
+        };
+
+        Ok(Archived {
+            location: archive.location.to_string(),
+            cluster: folder.cluster,
+            end,
+            uploaded_ms: life.last_ms,
+            newest_ms,
+            end_of_surveyed: self.end_of(wanted.surveyed)?,
+            uploads: family.iter().map(|life| (life.cluster, life.last_ms)).collect(),
+            is_own,
+            warnings,
+        })
+    }
+
+    /// The cluster of the surviving nodes needs no option, unless another one has continued it.
+    fn choose(&self, wanted: &Wanted) -> Result<Folder> {
+        let archive = &self.archive;
+        let surveyed = wanted.surveyed.filter(|_| wanted.choice.cluster.is_none());
+        let Some(folder) = surveyed.map(|cluster| archive.folder(cluster)) else {
+            return archive.choose(wanted.choice.cluster, "--cluster");
+        };
+        if folder.bases()?.is_empty() {
+            return archive.choose(None, "--cluster");
+        }
+
+        if wanted.at_ms.is_none()
+            && let Some((successor, last)) = archive.last_write_of_descendants(folder.cluster)?
+            && last.time_ms > folder.life()?.changed_ms
+        {
+            return Err(Error::Unavailable(format!(
+                "the nodes belong to cluster {}, but cluster {successor} was restored from it, and has writes up \
+                 to {}: choose one of them with --cluster",
+                folder.cluster,
+                shown_time(last.time_ms)
+            )));
+        }
+        Ok(folder)
+    }
+
+    fn end_of(&self, cluster: Option<ClusterId>) -> Result<Option<Position>> {
+        cluster.map_or(Ok(None), |cluster| self.archive.folder(cluster).end())
+    }
+
+    /// The state that the request has pinned.
+    ///
+    /// # Errors
+    /// As [`Folder::restore`], and if the archive contradicts the plan.
+    pub fn restore(
+        &self,
+        request: &Request,
+        from: &FromArchive,
+        tracker: &ProgressTracker,
+    ) -> Result<Rebuilt> {
+        require_present(&self.archive)?;
+        let folder = self.archive.folder(from.cluster);
+        let at = request.at_ms.map(|ms| Moment { ms, clock: from.clock });
+        let Rebuild { restored, raised_later, origin } = folder.rebuild(at, tracker)?;
+
+        if at.is_none() && restored.index < request.last_index {
+            return Err(Error::Unavailable(format!(
+                "the archive ends with entry {}, but had entry {} when the plan was made",
+                restored.index, request.last_index
+            )));
+        }
+        if let Some(silent_since_ms) = from.silent_since_ms
+            && folder.life()?.last_ms > silent_since_ms
+        {
+            return Err(Error::Refused(format!(
+                "cluster {} has written to the archive since the plan was made, so it may still be running",
+                from.cluster
+            )));
+        }
+
+        // Unless the old cluster was seen to be silent, the new one may be a rehearsal on a copy of it.
+        let origin = RestoredFrom { is_recovery: from.silent_since_ms.is_none(), ..origin };
+        let origin = Box::new(move |request: &Request| encode_with_request(&origin, request));
+        Ok(Rebuilt { state: restored.state, raised_later, origin })
+    }
+}
+
+impl Folder {
+    /// The last entry that a readable object has.
+    fn end(&self) -> Result<Option<Position>> {
+        let bases = self.bases()?;
+        let Some(newest) = bases.last() else { return Ok(None) };
+        let in_log = self.last_head(newest.number)?;
+        let heads = self.heads(&bases)?.into_iter().flatten().chain(in_log);
+        Ok(heads.map(|head| head.last).max_by_key(|last| last.index).map(Position::from))
+    }
+}
+
+fn require_restorable(ranges: &[Range], time_ms: u64) -> Result<()> {
+    if ranges.iter().any(|range| (range.from_ms..=range.to_ms).contains(&time_ms)) {
+        return Ok(());
+    }
+    let shown = |range: &Range| format!("{} to {}", shown_time(range.from_ms), shown_time(range.to_ms));
+    let ranges: Vec<_> = ranges.iter().map(shown).collect();
+    Err(Error::Unavailable(format!("the archive can restore {}", ranges.join(", and "))))
+}
+
+/// What the server's own archive has of the restored family. One of the two locations may be a copy of the other.
+/// The own one may be a victim of the disaster, so its errors only become warnings.
+fn family_in_other(own: &Archive, restored: &Life, warnings: &mut Vec<String>) -> Vec<Life> {
+    let location = &own.location;
+    let family = require_present(own).and_then(|()| own.family(restored.cluster)).unwrap_or_else(|error| {
+        warnings.push(format!("the new cluster will archive to {location}, which cannot be read: {error}"));
+        Vec::new()
+    });
+
+    if let Some(later) = family.iter().find(|life| life.changed_ms > restored.last_ms) {
+        warnings.push(format!("{location} has later writes, in cluster {}", later.cluster));
+    }
+    family
+}

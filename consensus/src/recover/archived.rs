@@ -1,0 +1,126 @@
+//! The archive as the source of a recovery. The server reads it, because the command may lack the credentials and the
+//! memory. This crate knows nothing of its objects.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use vaylix_engine::StorageError;
+use vaylix_engine::progress::ProgressTracker;
+use vaylix_engine::state::{ReachedRevision, StateView};
+
+use super::{Position, Request};
+use crate::identity::ClusterId;
+
+/// A cluster that has archived within this time may still be running. An idle one leaves a mark each minute.
+pub const ARCHIVE_SILENCE_MS: u64 = 120_000;
+
+/// Reads archives with the settings of the server. Both methods block, and give up on a store that stays down.
+pub trait ArchiveReader: Send + Sync {
+    /// What a restore would get.
+    ///
+    /// # Errors
+    /// Why nothing can be restored, with the remedy.
+    fn describe(&self, wanted: &Wanted) -> Result<Archived, StorageError>;
+
+    /// Restores the state of a request in memory. `root` is the data directory.
+    ///
+    /// # Errors
+    /// The same, and if the archive no longer matches the plan.
+    fn restore(
+        &self,
+        request: &Request,
+        from: &FromArchive,
+        root: &Path,
+        tracker: &ProgressTracker,
+    ) -> Result<Rebuilt, StorageError>;
+}
+
+/// A clock by which the archive has times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Clock {
+    /// The wall clock of the leader.
+    Wall,
+    /// The time of the log, which lists and the status show.
+    Log,
+}
+
+/// The options of the operator that select a part of an archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveChoice {
+    /// `None` for the archive of the server.
+    pub location: Option<String>,
+    /// `None` for the cluster of the nodes, or else the one that has superseded all others.
+    pub cluster: Option<ClusterId>,
+    /// `None` if both clocks must lead to the same state.
+    pub clock: Option<Clock>,
+}
+
+/// What the command asks about.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wanted {
+    /// The choice of the operator.
+    pub choice: ArchiveChoice,
+    /// The time to restore, in ms since 1970.
+    pub at_ms: Option<u64>,
+    /// The cluster of the nodes that have data.
+    pub surveyed: Option<ClusterId>,
+}
+
+/// What an archive can restore. Times are in ms since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archived {
+    /// Where the archive is.
+    pub location: String,
+    /// The chosen cluster.
+    pub cluster: ClusterId,
+    /// Its last entry.
+    pub end: Position,
+    /// When it last uploaded anything.
+    pub uploaded_ms: u64,
+    /// The latest time that can be restored, of the cluster that served at the wanted time.
+    pub newest_ms: u64,
+    /// The last entry of the [surveyed](Wanted::surveyed) cluster; `None` if the archive has nothing of it.
+    pub end_of_surveyed: Option<Position>,
+    /// The last upload of each cluster that is related to the chosen one by restores, that one included.
+    pub uploads: Vec<(ClusterId, u64)>,
+    /// Whether the server archives beside the chosen cluster, so that a new cluster could supersede it.
+    pub is_own: bool,
+    /// What the operator should know before a restore.
+    pub warnings: Vec<String>,
+}
+
+/// The part of a [`Request`] that pins the archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FromArchive {
+    /// See [`Archived::location`].
+    pub location: String,
+    /// See [`Archived::cluster`].
+    pub cluster: ClusterId,
+    /// See [`ArchiveChoice::clock`].
+    pub clock: Option<Clock>,
+    /// The last upload of that cluster, if the plan relies on its having stopped. A later one ends the recovery.
+    pub silent_since_ms: Option<u64>,
+    /// Whether the nodes have a working cluster that has never had a key.
+    pub replaces_unused: bool,
+}
+
+impl FromArchive {
+    pub(super) fn matches(&self, choice: &ArchiveChoice) -> bool {
+        choice.location.as_ref().is_none_or(|location| *location == self.location)
+            && choice.cluster.is_none_or(|cluster| cluster == self.cluster)
+            && choice.clock == self.clock
+    }
+}
+
+/// Encodes the origin of a restored state, with the request in its final form.
+pub type OriginOfRequest = Box<dyn FnOnce(&Request) -> Vec<u8>>;
+
+/// A state from the archive.
+pub struct Rebuilt {
+    /// The state.
+    pub state: StateView,
+    /// The revisions that the archive has after it.
+    pub raised_later: Vec<ReachedRevision>,
+    /// See [`EncodeOrigin`](super::EncodeOrigin).
+    pub origin: OriginOfRequest,
+}

@@ -1,0 +1,157 @@
+//! Finds the [locks and the maintenance mode](StateView::held) that a recovery keeps when it goes back in time.
+//!
+//! They come from the end of the longest log, after all nodes are reserved. The applied state is not enough: a lost
+//! leader may have granted a lock in an entry that the survivors have only stored.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+use vaylix_engine::content::Content as _;
+use vaylix_engine::pitr::{self, RecoveryTarget};
+use vaylix_engine::sequence::Sequence;
+use vaylix_engine::state::{MAINTENANCE_RECORD, State, StateView};
+use vaylix_engine::wal::Wal;
+use vaylix_engine::{DataDir, Keyring, StorageError};
+use vaylix_proto::Code;
+use vaylix_settings::escape;
+
+use super::{Caller, Request};
+use crate::limits::LOG_READ_BYTES_MAX;
+use crate::raft::offline::RaftContent;
+
+/// How many locks a message names, and how much of each name.
+const NAMES_MAX: usize = 5;
+const NAME_BYTES_MAX: usize = 80;
+
+/// The most bytes of an image in one response.
+const PART_BYTES_MAX: usize = 4 << 20;
+
+/// Some locks, as an operator sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockNames {
+    /// The number of the locks.
+    pub count: usize,
+    /// The names of the first few, escaped and shortened.
+    pub first: Vec<String>,
+}
+
+impl LockNames {
+    pub(super) fn of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Self {
+        let mut names = Self::default();
+        for key in keys {
+            names.count += 1;
+            if names.first.len() < NAMES_MAX {
+                names.first.push(match key.split_at_checked(NAME_BYTES_MAX) {
+                    Some((start, [_, ..])) => format!("{}...", escape(start)),
+                    _ => escape(key),
+                });
+            }
+        }
+        names.first.sort();
+        names
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+}
+
+/// What a node would keep.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    /// The locks that have a holder.
+    pub locks: LockNames,
+    /// The record of maintenance mode; empty without one.
+    #[serde(with = "serde_bytes")]
+    pub maintenance: Vec<u8>,
+}
+
+impl Held {
+    pub(crate) fn of(state: &StateView) -> Self {
+        let holders = state.leased_keys().filter(|entry| !state.is_waiter(entry));
+        Self {
+            locks: LockNames::of(holders.map(vaylix_engine::state::Entry::key_bytes)),
+            maintenance: state
+                .system_get(MAINTENANCE_RECORD)
+                .map(|record| record.to_vec())
+                .unwrap_or_default(),
+        }
+    }
+}
+
+/// The part at `offset` of the image of what a reserved node holds; empty after its end. Blocks.
+pub(crate) fn image_part(applied: StateView, wal: &Wal, offset: usize) -> Result<Vec<u8>, StorageError> {
+    let mut image = Vec::new();
+    let encoded = apply_rest(applied, wal)?.held().encode(&mut image);
+    encoded.map_err(|error| StorageError::new(Code::InvalidStorageOperation, error.to_string()))?;
+
+    let rest = image.get(offset..).unwrap_or_default();
+    Ok(rest[..rest.len().min(PART_BYTES_MAX)].to_vec())
+}
+
+fn apply_rest(applied: StateView, wal: &Wal) -> Result<StateView, StorageError> {
+    let read_after = |last: Option<Sequence>| {
+        let next = last.map_or(Sequence::FIRST, Sequence::next).get();
+        let records = wal.read(next, u64::MAX, LOG_READ_BYTES_MAX);
+        records.map(|records| {
+            Some(records).filter(|all| all.first().is_some_and(|first| first.id.index == next))
+        })
+    };
+    // A second state needs an index of all keys.
+    if read_after(applied.applied())?.is_none() {
+        return Ok(applied);
+    }
+
+    let mut state = State::from_root(applied);
+    while let Some(records) = read_after(state.applied())? {
+        for record in &records {
+            let at = Sequence::new(record.id.index).expect("records are numbered from 1");
+            match RaftContent.batch(record)? {
+                Some(batch) => drop(state.apply(at, &batch)),
+                None => state.skip(at),
+            }
+        }
+    }
+    Ok(state.root())
+}
+
+/// Asks the participant with the longest log. `None` if that of the source is longer than those of all nodes that can
+/// answer.
+///
+/// # Errors
+/// Why a participant has not answered.
+pub(super) async fn of_participant(caller: &Caller, request: &Request) -> Result<Option<StateView>, String> {
+    let (source, mut others): (Vec<_>, Vec<_>) =
+        request.participants.iter().partition(|one| one.seed == request.source);
+    let own_end = source.first().and_then(|source| source.log_end);
+    // With an equal log, a running node saves the source a second pass over its files.
+    others.retain(|other| other.log_end.is_some() && other.log_end >= own_end);
+    others.sort_by_key(|other| Reverse(other.log_end));
+
+    for other in others {
+        let failed = |reason| format!("cannot read the locks of {}: {reason}", other.seed.name);
+        let image = caller.held(&other.seed.address, request).await.map_err(|error| failed(error.reason))?;
+        if let Some(image) = image {
+            return StateView::decode(&image[..]).map(Some).map_err(|error| failed(error.to_string()));
+        }
+    }
+    Ok(None)
+}
+
+/// What is held in the newest state that these files can restore. Blocks, and needs the memory of that state.
+pub(super) fn of_files(dir: &DataDir, keyring: &Keyring) -> Result<Option<StateView>, StorageError> {
+    let up_to = |index| {
+        pitr::rebuild(dir, keyring, &RaftContent, RecoveryTarget::Sequence(index))
+            .map(|found| found.root.held())
+    };
+    let Some(end) = pitr::stored_end(dir, keyring)? else { return Ok(None) };
+
+    match up_to(end.index) {
+        Ok(held) => Ok(Some(held)),
+        Err(error) => {
+            tracing::warn!(cause = error.summary(), "recovery: keeping the locks of the last readable entry");
+            let readable = pitr::readable(dir, keyring, &RaftContent, &mut |_| {})?;
+            readable.last.map(|last| up_to(last.index)).transpose()
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The decisions about the archive as the source. The local node restores it.
+
+use crate::recover::{ARCHIVE_SILENCE_MS, ArchiveChoice, Archived, Extent, FromArchive, Listed, Wanted};
+use crate::{ClusterId, Seed};
+
+use super::{Data, Intent, Refusal, Survey};
+
+/// The id of a seed that does not answer. A stopped node without a vote has the id 0.
+const UNKNOWN_ID: u64 = u64::MAX;
+
+/// What the local node must find out.
+pub(super) fn wanted(
+    survey: &Survey,
+    intent: &Intent,
+    choice: &ArchiveChoice,
+    cluster: Option<ClusterId>,
+) -> Result<Wanted, Refusal> {
+    let local = survey.local()?;
+    if local.report.held.is_none() {
+        return Err(Refusal::CannotRebuild(local.name()));
+    }
+
+    let surveyed = cluster.filter(|_| survey.nodes_of(cluster).any(|node| node.report.has_data()));
+    Ok(Wanted { choice: choice.clone(), at_ms: intent.at_ms, surveyed })
+}
+
+pub(super) fn data<'a>(
+    survey: &'a Survey,
+    intent: &Intent,
+    choice: &ArchiveChoice,
+    archived: &Archived,
+    cluster: Option<ClusterId>,
+    now_ms: u64,
+) -> Result<Data<'a>, Refusal> {
+    let source = survey.local()?;
+    let leader = survey.leader(cluster);
+    let replaces_unused = leader.is_some_and(|leader| !leader.report.has_data());
+
+    if intent.at_ms.is_none() && !replaces_unused {
+        let survivors =
+            survey.nodes.iter().filter(|node| node.report.cluster.is_none_or(|own| Some(own) == cluster));
+        for node in survivors.filter(|node| node.report.has_data()) {
+            // A log without a vote cannot be compared.
+            if node.report.log_end > node.report.cluster.and(archived.end_of_surveyed) {
+                return Err(Refusal::AheadOfArchive { name: node.name(), archived_ms: archived.newest_ms });
+            }
+        }
+    }
+
+    // A rehearsal that archives elsewhere, or not at all, cannot harm a cluster that still runs.
+    let takes_its_place = archived.is_own || cluster == Some(archived.cluster);
+    if takes_its_place && let Some((running, uploaded_ms)) = running_elsewhere(survey, cluster, now_ms) {
+        let wait_ms = uploaded_ms.saturating_add(ARCHIVE_SILENCE_MS) - now_ms;
+        return Err(Refusal::StillArchives { cluster: running, uploaded_ms, wait_ms });
+    }
+
+    let has_stopped = takes_its_place && (leader.is_none() || replaces_unused);
+    let archive = FromArchive {
+        location: archived.location.clone(),
+        cluster: archived.cluster,
+        clock: choice.clock,
+        silent_since_ms: has_stopped.then_some(archived.uploaded_ms),
+        replaces_unused,
+    };
+    let extent = Extent { last: archived.end, newest_ms: Some(archived.newest_ms), ..Extent::default() };
+    let members = if survey.lacks_vote() { source.report.members.clone() } else { seeds_as_members(survey) };
+    // Nodes of the archived cluster that return must not stop: this may be a rehearsal with their addresses.
+    Ok(Data { source, extent, archive: Some(archive), replaced: None, members })
+}
+
+/// A cluster of the [archive](Survey::archived) that may be running without these nodes, which belong to `cluster`, and
+/// the time of its last upload.
+#[must_use]
+pub fn running_elsewhere(
+    survey: &Survey,
+    cluster: Option<ClusterId>,
+    now_ms: u64,
+) -> Option<(ClusterId, u64)> {
+    let replaced = survey.last_recovery(cluster).map_or(&[][..], |last| &last.replaces);
+    let is_known = |other: ClusterId| survey.leader(Some(other)).is_some() || replaced.contains(&other);
+
+    let uploads = survey.archived.iter().flat_map(|archived| &archived.uploads).copied();
+    let recent = uploads.filter(|(_, uploaded_ms)| uploaded_ms.saturating_add(ARCHIVE_SILENCE_MS) > now_ms);
+    recent.filter(|(other, _)| !is_known(*other)).max_by_key(|(_, uploaded_ms)| *uploaded_ms)
+}
+
+fn seeds_as_members(survey: &Survey) -> Vec<Listed> {
+    let others = survey.seeds.iter().filter(|seed| seed.name != survey.own.name);
+    let as_member = |seed: &Seed| Listed {
+        seed: seed.clone(),
+        node: survey.named(&seed.name).map_or(UNKNOWN_ID, |node| node.report.node),
+        is_voter: true,
+    };
+    others.chain([&survey.own]).map(as_member).collect()
+}

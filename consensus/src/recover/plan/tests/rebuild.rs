@@ -1,0 +1,157 @@
+//! The archive as the source.
+
+use crate::recover::{ARCHIVE_SILENCE_MS, Archived};
+
+use super::*;
+
+/// Long enough after the last upload.
+const LATER_MS: u64 = NOW_MS + ARCHIVE_SILENCE_MS;
+
+/// Describes the archive of cluster 1. By default it ends with entry 10 of term 1, has been silent for long enough,
+/// and is that of the local server.
+fn archived(words: &str, wanted: &Wanted) -> Archived {
+    let mut end = Position { term: 1, leader: 1, index: 10 };
+    let mut uploads = vec![(id(1), NOW_MS)];
+    let mut is_own = true;
+    for word in words.split_whitespace() {
+        match word.split_once('=').unwrap_or((word, "")) {
+            ("index", index) => end.index = index.parse().unwrap(),
+            ("term", term) => end.term = term.parse().unwrap(),
+            ("uploads", cluster) => uploads.push((id(cluster.parse().unwrap()), NOW_MS + 1)),
+            ("foreign", _) => is_own = false,
+            _ => panic!("{word}"),
+        }
+    }
+    Archived {
+        location: "s3://bucket".into(),
+        cluster: id(1),
+        end,
+        uploaded_ms: NOW_MS,
+        newest_ms: 900,
+        end_of_surveyed: Some(end).filter(|_| wanted.surveyed == Some(id(1))),
+        uploads,
+        is_own,
+        warnings: Vec::new(),
+    }
+}
+
+/// `input` has the arguments and, after a semicolon, the archive.
+fn decision(survey: &Survey, input: &str) -> Result<Decision, Refusal> {
+    let (arguments, archive) = input.split_once(';').unwrap_or((input, ""));
+    let intent = intent(&format!("archive= {arguments}"));
+    match decide(survey, &intent, LATER_MS)? {
+        Decision::ReadArchive(wanted) => decide(
+            &Survey { archived: Some(archived(archive, &wanted)), ..survey.clone() },
+            &intent,
+            LATER_MS,
+        ),
+        other => Ok(other),
+    }
+}
+
+fn plan_of(nodes: &str, input: &str) -> Box<Plan> {
+    match decision(&survey(nodes), input) {
+        Ok(Decision::Recover(plan)) => plan,
+        other => panic!("{nodes}: {other:?}"),
+    }
+}
+
+fn check_decisions(table: &str) {
+    check(table, |survey, input| shown(decision(survey, input)));
+}
+
+#[test]
+fn the_local_node_restores_and_every_running_member_is_reserved() {
+    check_decisions(
+        "empty, empty, empty                |              | n1 [n1 n2 n3]
+         empty, empty, empty                | at=200       | n1 [n1 n2 n3]
+         empty, empty 0.17, empty 0.16      |              | n1 [n1 n2]
+         empty, empty, empty, empty removed |              | n1 [n1 n2 n3]
+         empty, empty, down                 |              | Silent
+         empty, empty, down                 | lost=n3      | n1 [n1 n2]
+         empty, empty, rejects              | lost=n3      | Rejected
+         empty 0.17, empty, empty           |              | CannotRebuild
+         empty, empty full, empty           |              | Obstacle
+         empty stopped                      |              | n1 []
+         stopped, empty, empty              |              | n1 []",
+    );
+
+    let plan = plan_of("empty, empty, down", "lost=n3");
+    assert_eq!(plan.members, [1, 2, 3].map(seed));
+    assert!(plan.may_join && plan.replaces.is_empty() && !plan.keeps_held);
+}
+
+#[test]
+fn later_writes_of_a_survivor_are_discarded_only_with_a_time() {
+    check_decisions(
+        "empty, empty, data                  |                 | n1 [n1 n2 n3]
+         empty, empty, data                  | ; index=11      | n1 [n1 n2 n3]
+         empty, empty, data index=11         |                 | AheadOfArchive
+         empty, empty, data index=11         | at=900          | n1 [n1 n2 n3]
+         empty, empty, data index=99         | ; term=2        | n1 [n1 n2 n3]
+         empty, empty, data term=2 index=9   |                 | AheadOfArchive
+         empty, empty, damaged index=11      |                 | AheadOfArchive
+         empty, empty, stranger              |                 | AheadOfArchive
+         stopped voteless, empty, empty      |                 | AheadOfArchive
+         stopped voteless, empty, empty      | at=900          | n1 []
+         follows, leads, follows             |                 | ArchiveBesideLeader
+         follows, leads, follows             | ; index=11      | ArchiveBesideLeader
+         new leads, new, new                 |                 | ArchiveBesideLeader
+         follows, leads, follows             | at=50           | n1 [n1 n2 n3]
+         new leads, new, new                 | at=50           | n1 [n1 n2 n3]
+         stranger, stranger leads unused     |                 | n1 [n1 n2]
+         stranger unused, empty, empty       |                 | n1 [n1 n2 n3]",
+    );
+
+    assert_eq!(plan_of("empty, empty, data", "").replaces, [id(1)]);
+    assert!(plan_of("follows, leads, follows", "at=50").keeps_held);
+}
+
+#[test]
+fn a_cluster_that_may_still_run_keeps_its_archive() {
+    check_decisions(
+        "empty, empty, empty               | ; uploads=1              | StillArchives
+         empty, empty, down                | lost=n3 ; uploads=1      | StillArchives
+         empty, empty, empty               | at=200 ; uploads=1       | StillArchives
+         empty, empty, empty               | archive=1 ; uploads=4    | StillArchives
+         empty, empty, data                | ; uploads=1 foreign      | StillArchives
+         stranger leads unused             | ; uploads=1              | StillArchives
+         empty, empty, empty               | ; uploads=1 foreign      | n1 [n1 n2 n3]
+         stranger leads unused             | ; uploads=1 foreign      | n1 [n1]
+         follows, leads, follows           | at=50 ; uploads=1        | n1 [n1 n2 n3]
+         follows, leads, follows           | at=50 ; uploads=4        | StillArchives
+         new leads, new, new               | at=50 ; uploads=1        | n1 [n1 n2 n3]
+         remote, leads, follows            | at=50                    | Copy
+         empty, empty finds-original       |                          | Copy
+         empty, empty finds-nothing        |                          | Unreached",
+    );
+
+    let silent_since_ms = |nodes, input| plan_of(nodes, input).archive.unwrap().silent_since_ms;
+    assert_eq!(silent_since_ms("empty", ""), Some(NOW_MS));
+    assert_eq!(silent_since_ms("empty", "; foreign"), None);
+    assert_eq!(silent_since_ms("leads", "at=50"), None);
+}
+
+#[test]
+fn a_repeated_rebuild_restores_nothing_and_needs_no_archive() {
+    let table = "pending, pending, pending | archive=        | Finish
+                 pending, pending, pending |                 | OtherRequest
+                 pending, pending, pending | archive=4       | OtherRequest
+                 new leads, new, new       | archive=        | Finish
+                 new leads, new, new       | archive=1       | Finish
+                 new leads, new, new       |                 | Finish
+                 new leads, new, new       | archive=4       | ArchiveBesideLeader
+                 new leads, new, new       | archive= at=200 | ReadArchive
+                 new, empty, empty         | archive=        | ReadArchive";
+    let archive = plan_of("empty", "").archive;
+    check(table, |survey, arguments| {
+        let mut survey = survey.clone();
+        for Node { report, .. } in &mut survey.nodes {
+            for request in report.pending.iter_mut().chain(&mut report.recovered_by) {
+                request.at_ms = None;
+                request.archive.clone_from(&archive);
+            }
+        }
+        shown(decide(&survey, &intent(arguments), LATER_MS))
+    });
+}

@@ -1,0 +1,141 @@
+//! The source restores the state of the new cluster into its staging directory. All of it blocks.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use vaylix_engine::pitr::{self, RestoredState};
+use vaylix_engine::progress::ProgressTracker;
+use vaylix_engine::replacement::{self, Administrator};
+use vaylix_engine::sequence::Sequence;
+use vaylix_engine::state::{ReachedRevision, StateView};
+use vaylix_engine::wal::RecordId;
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError};
+use vaylix_proto::Code;
+
+use super::files::{open_folder, readable_cluster};
+use super::marker::Marker;
+use super::{Hooks, LockNames, OriginOfRequest, Rebuilt, Request, held};
+use crate::error::StartError;
+use crate::host;
+use crate::identity::{ClusterId, Identity};
+use crate::offline::{Restored, warn_of_findings};
+use crate::raft::Member;
+use crate::raft::offline::{RaftContent, write_restored};
+
+/// A restore that ends its process, as for lack of memory, must not keep the old cluster reserved for ever.
+const RESTORE_ATTEMPTS_MAX: u32 = 2;
+
+/// Encodes the origin of a state that was restored from the files of this cluster. The result must be a
+/// MessagePack map with the request under the key `recovery`.
+pub type EncodeOrigin = fn(ClusterId, &Restored, &Request) -> Vec<u8>;
+
+/// What the restore needs besides the request.
+pub(super) struct Stage {
+    pub(super) kek: Option<Kek>,
+    pub(super) hooks: Hooks,
+    pub(super) tracker: ProgressTracker,
+    /// The source as the new membership names it.
+    pub(super) member: Member,
+    /// What another node holds, if its log is at least as long as that of the source.
+    pub(super) held_elsewhere: Option<StateView>,
+}
+
+impl Stage {
+    pub(super) fn run(mut self, dir: &DataDir, mut marker: Marker) -> Result<Administrator, StartError> {
+        if marker.attempts >= RESTORE_ATTEMPTS_MAX {
+            return Err(obsolete(
+                "the server has ended twice during the restore, perhaps for lack of memory",
+            ));
+        }
+        marker.attempts += 1;
+        marker.store(dir)?;
+
+        // A server that has never started has no keyring. The replacement needs one to tell old files from new ones.
+        let own_keyring = Keyring::open_or_create_with(dir, self.kek.clone(), host::wall_ms())?;
+        if let Some(last_index) = marker.action.stopped_at()
+            && pitr::stored_end(dir, &own_keyring)?.map_or(0, |end| end.index) != last_index
+        {
+            return Err(obsolete("the data has changed since the request was made"));
+        }
+
+        let mut request = marker.request;
+        // First, so that two whole states are never in memory together.
+        let held = match self.held_elsewhere.take() {
+            None if request.keeps_held => held::of_files(dir, &own_keyring)?,
+            found => found,
+        };
+        let (source, keyring) = match &request.folder {
+            Some(folder) => open_folder(dir, self.kek.clone(), folder)?,
+            None => (dir.clone(), own_keyring),
+        };
+        let staged = replacement::stage(dir, &source)?;
+        let (mut rebuilt, origin) = self.restore(&request, &source, &keyring)?;
+        let restored_ms = rebuilt.root.time_ms();
+
+        rebuilt.raised_later.push(ReachedRevision { revision: request.revision, time_ms: request.time_ms });
+        if let Some(held) = held {
+            rebuilt.raised_later.push(ReachedRevision { revision: held.revision(), time_ms: held.time_ms() });
+            request.lost_locks = LockNames::of(rebuilt.root.keep_held(&held).iter().map(|key| &**key));
+            if request.lost_locks.count > 0 {
+                let LockNames { count, first } = &request.lost_locks;
+                tracing::warn!(
+                    count,
+                    first = first.join(" "),
+                    "recovery: the restored state cannot keep these locks"
+                );
+            }
+        }
+        request.time_ms = host::wall_ms();
+        request.has_diverged = rebuilt.has_diverged;
+        rebuilt.root.set_origin(origin(&request).into());
+
+        let identity = Identity { cluster: request.new, ..Identity::generate_unattached()? };
+        let keyring = Keyring::open_or_create_with(&staged, self.kek, host::wall_ms())?;
+        write_restored(&staged, keyring, &rebuilt, identity, self.member)?;
+
+        let is_newest_state = !request.goes_back() && request.archive.is_none();
+        let is_kept = is_newest_state || has_recorded_administrator_before(dir, restored_ms);
+        Ok(if is_kept { Administrator::Kept } else { Administrator::Forgotten })
+    }
+
+    fn restore(
+        &self,
+        request: &Request,
+        source: &DataDir,
+        keyring: &Keyring,
+    ) -> Result<(RestoredState, OriginOfRequest), StorageError> {
+        if let Some(from) = &request.archive {
+            let Rebuilt { state, raised_later, origin } =
+                self.hooks.archive()?.restore(request, from, source.root(), &self.tracker)?;
+            // The term 0 precedes all leaders, as in a cluster that `restore-from` has formed.
+            let last = RecordId { term: 0, leader: 0, index: state.applied().map_or(0, Sequence::get) };
+            let rebuilt = RestoredState {
+                root: state,
+                last,
+                base: None,
+                replayed: 0,
+                raised_later,
+                has_diverged: false,
+                unneeded_damage: None,
+            };
+            return Ok((rebuilt, origin));
+        }
+
+        let rebuilt = pitr::rebuild(source, keyring, &RaftContent, request.target())?;
+        warn_of_findings(&rebuilt);
+        let parent = readable_cluster(source, keyring)?.unwrap_or(request.old);
+        let restored = Restored::of(&rebuilt);
+        let encode = self.hooks.origin;
+        Ok((rebuilt, Box::new(move |request| encode(parent, &restored, request))))
+    }
+}
+
+/// If so, the state of that time has this node's configured password, or a newer one that the node must not replace.
+fn has_recorded_administrator_before(dir: &DataDir, time_ms: u64) -> bool {
+    let recorded = dir.administrator().metadata().and_then(|file| file.modified());
+    recorded.is_ok_and(|recorded| recorded < UNIX_EPOCH + Duration::from_millis(time_ms))
+}
+
+/// The error with which a start gives a request up.
+pub(super) fn obsolete(reason: impl Into<String>) -> StartError {
+    StorageError::new(Code::InvalidStorageOperation, reason.into()).into()
+}

@@ -1,0 +1,121 @@
+//! What a state takes along when it goes back in time: the locks that are held, and maintenance mode.
+//!
+//! A holder learns of the change only when it fails to renew its lease. Until its TTL has passed it may still be
+//! working, so nobody else may get its lock. Any key with a lease can serve as a lock, so all of them count.
+
+use std::num::NonZeroU64;
+
+use super::entry::{Attributes, Entry};
+use super::index::Changes;
+use super::key_history::Source;
+use super::leases::Lease;
+use super::view::StateView;
+use crate::feature_level::FeatureLevel;
+use crate::key::Key;
+
+/// The system record of maintenance mode. The access rules define its content.
+pub const MAINTENANCE_RECORD: &str = "access/maintenance";
+
+/// The user of clients that do not log in. No access rule ends its leases.
+pub const ANONYMOUS: &str = "anonymous";
+
+/// What the history of a managed prefix says about a lock that was kept.
+const HISTORY_MESSAGE: &str = "held during a recovery";
+
+impl StateView {
+    /// The keys that have a lease, by lease.
+    pub fn leased_keys(&self) -> impl Iterator<Item = &Entry> {
+        self.leases_from(0).flat_map(|(id, _)| self.keys_of_lease(id))
+    }
+
+    /// A state with only the [leased keys](Self::leased_keys), their leases, and maintenance mode.
+    #[must_use]
+    pub fn held(&self) -> Self {
+        let mut held = Self { level: self.level, revision: self.revision, ..Self::default() };
+        held.keys.advance(self.time_ms());
+        held.keys.set_base_revision(self.keys.base_revision());
+
+        for (id, lease) in self.leases_from(0).filter(|(id, _)| self.key_count_of_lease(*id) > 0) {
+            held.keys.leases.insert(id, lease.clone());
+        }
+        for entry in self.leased_keys() {
+            held.keys.put(entry.clone());
+        }
+        if let Some(record) = self.system_get(MAINTENANCE_RECORD) {
+            held.put_record(MAINTENANCE_RECORD.into(), record.clone());
+        }
+        held
+    }
+
+    /// Adds the locks of a later state to this restored one, and takes its maintenance mode. Call it before
+    /// [`begin_rebuilt`](Self::begin_rebuilt).
+    ///
+    /// Returns the locks that were left out: a key without a lease is never replaced, and a low feature level has no
+    /// leases.
+    pub fn keep_held(&mut self, later: &Self) -> Vec<Key> {
+        match later.system_get(MAINTENANCE_RECORD) {
+            Some(record) => self.put_record(MAINTENANCE_RECORD.into(), record.clone()),
+            None => self.remove_record(MAINTENANCE_RECORD),
+        }
+
+        let mut left_out = Vec::new();
+        for (id, lease) in later.leases_from(0) {
+            let is_same_lease = self.lease(id).is_some_and(|own| own.granted == lease.granted);
+            let mut missing = Vec::new();
+            for entry in later.keys_of_lease(id) {
+                match self.get(entry.key_bytes(), later.time_ms()).map(Entry::lease) {
+                    Some(own) if is_same_lease && own == entry.lease() => {}
+                    Some(None) => left_out.push(entry.key_bytes().into()),
+                    _ if !self.can_lease(entry) => left_out.push(entry.key_bytes().into()),
+                    _ => missing.push(entry),
+                }
+            }
+            if !missing.is_empty() {
+                self.revision = self.revision.max(later.revision);
+                let kept_id = self.grant_in_place_of(id, lease);
+                self.put_with_lease(&missing, kept_id, later);
+            }
+        }
+        left_out
+    }
+
+    fn can_lease(&self, entry: &Entry) -> bool {
+        self.level >= if entry.has_binary_key() { FeatureLevel::BINARY_KEYS } else { FeatureLevel::LEASES }
+    }
+
+    /// Returns the id of a lease that lasts at least as long as this one, and that its holder cannot renew.
+    fn grant_in_place_of(&mut self, id: u64, lease: &Lease) -> u64 {
+        // The key of an etcd lock ends with the id of its lease. Such a lease becomes inherited, so it can keep that id.
+        let keeps_id =
+            lease.is_of_etcd(id) && self.level >= FeatureLevel::ENDED_LEASES && self.lease(id).is_none();
+
+        self.revision += 1;
+        while self.revision == id || self.lease(self.revision).is_some() {
+            self.revision += 1;
+        }
+        let kept_id = if keeps_id { id } else { self.revision };
+        // The restored access rules may lack the owner or its permission, and the leader would then end the lease.
+        let kept = Lease { owner: ANONYMOUS.into(), ttl_ms: lease.ttl_ms, granted: self.revision };
+        self.keys.leases.insert(kept_id, kept);
+        kept_id
+    }
+
+    /// Writes these entries of `later` at one revision. They keep their fencing tokens.
+    fn put_with_lease(&mut self, entries: &[&Entry], lease: u64, later: &Self) {
+        self.revision += 1;
+        let mut changes = Changes::default();
+        for entry in entries {
+            let (created, _) = later.revisions_of(entry);
+            let lease = NonZeroU64::new(lease);
+            let attributes = Attributes { lease, created, modified: self.revision, ..entry.attributes() };
+            let kept = entry.with_attributes(attributes);
+            let replaced = self.keys.put(kept.clone());
+            changes.put(kept, replaced);
+        }
+        self.keys.settle();
+
+        let author = ["", "", HISTORY_MESSAGE];
+        let source = Source { at: self.moment(), author, is_restore: false, level: self.level };
+        self.key_history.record(&changes, &self.keys, source);
+    }
+}

@@ -1,0 +1,130 @@
+//! Locks and maintenance mode when a state goes back in time.
+
+use super::etcd::{change, put, steps};
+use super::leases::{lock, set_leased, unlock};
+use super::*;
+use crate::key::Key;
+
+/// Through an image, as between two nodes or across a restart.
+fn stored(view: &StateView) -> StateView {
+    let mut image = Vec::new();
+    view.encode(&mut image).unwrap();
+    StateView::decode(&image[..]).unwrap()
+}
+
+/// The new cluster that has gone back from the state of `present` to `earlier`, and the locks that it lacks.
+fn go_back(present: &Fixture, mut earlier: StateView) -> (Fixture, Vec<Key>) {
+    let left_out = earlier.keep_held(&stored(&present.state.root().held()));
+    earlier.begin_rebuilt(present.now_ms);
+    (Fixture::from_view(stored(&earlier)), left_out)
+}
+
+fn lease_of(fixture: &Fixture, key: &str) -> Option<u64> {
+    fixture.state.root().get(key, fixture.now_ms).expect(key).lease().map(NonZeroU64::get)
+}
+
+fn is_queued(reply: &Reply) -> bool {
+    matches!(reply, Reply::Entries(entries) if entries[0].name == "place")
+}
+
+#[test]
+fn a_later_lock_stays_taken_under_a_lease_that_its_holder_does_not_know() {
+    for level in [FeatureLevel::LEASES, FeatureLevel::LATEST] {
+        let mut old = Fixture::activated(level);
+        old.run(&set("price", "right"));
+        let earlier = old.state.root();
+        let holder = old.grant("ann");
+        old.run(&lock("job", holder));
+        let token = old.state.root().revision();
+        old.run(&set("price", "mistake"));
+
+        let (mut new, left_out) = go_back(&old, earlier);
+        assert!(left_out.is_empty());
+        assert_eq!(new.run(&get("price")), value("right"));
+        assert_eq!(new.run(&unlock("job", holder)), Reply::Bool(false));
+        let root = new.state.root();
+        assert_eq!(root.revisions_of(root.get("job", new.now_ms).unwrap()).0, token);
+        let kept = lease_of(&new, "job").unwrap();
+        assert_eq!(root.lease(kept).map(|lease| (&*lease.owner, lease.ttl_ms)), Some((ANONYMOUS, 5000)));
+
+        let next = new.grant("bob");
+        assert!(is_queued(&new.run(&lock("job", next))));
+        new.apply(vec![Op::EndLeases { leases: vec![kept] }]);
+        assert_eq!(lease_of(&new, "job"), Some(next));
+        assert!(next > old.state.root().revision());
+    }
+}
+
+#[test]
+fn keys_of_the_earlier_time_stay_unless_another_lease_holds_them_now() {
+    let mut old = Fixture::latest();
+    let first = old.grant("ann");
+    let second = old.grant("bob");
+    for key in ["changed", "released", "passed-on"] {
+        old.run(&set_leased(key, "earlier", first));
+    }
+    old.run(&set("plain", "earlier"));
+    old.run(&set_px("expired", "earlier", 10));
+    let earlier = old.state.root();
+
+    old.now_ms += 20;
+    old.run(&set_leased("changed", "later", first));
+    old.run(&unlock("released", first));
+    old.run(&unlock("passed-on", first));
+    old.apply(vec![Op::Del { keys: vec!["plain"] }]);
+    for key in ["passed-on", "plain", "expired"] {
+        old.run(&set_leased(key, "later", second));
+    }
+
+    let (mut new, left_out) = go_back(&old, earlier);
+    assert_eq!(left_out, [Key::from("plain")]);
+    for (key, lease) in [("changed", Some(first)), ("released", Some(first)), ("plain", None)] {
+        assert_eq!((new.run(&get(key)), lease_of(&new, key)), (value("earlier"), lease), "{key}");
+    }
+    for key in ["passed-on", "expired"] {
+        assert_eq!(new.run(&get(key)), value("later"), "{key}");
+        assert!(lease_of(&new, key).is_some_and(|lease| lease != first && lease != second), "{key}");
+    }
+}
+
+#[test]
+fn an_etcd_lock_keeps_its_queue_and_its_leases_are_inherited() {
+    let mut old = Fixture::latest();
+    let earlier = old.state.root();
+    // The holder has the greater id.
+    for id in [0xb0, 0xa0] {
+        change(&mut old, "ann", Change::Grant { id, ttl_ms: 1000 }).unwrap();
+        steps(&mut old, vec![put(&format!("job/{id:x}"), "", id)]).unwrap();
+    }
+
+    let (new, _) = go_back(&old, earlier);
+    let root = new.state.root();
+    assert!(root.is_inherited(0xa0) && root.is_inherited(0xb0));
+    let is_waiter = |key| root.is_waiter(root.get(key, new.now_ms).unwrap());
+    assert_eq!(["job/b0", "job/a0"].map(is_waiter), [false, true]);
+}
+
+#[test]
+fn a_feature_level_without_leases_keeps_no_lock() {
+    let mut old = Fixture::new();
+    let earlier = old.state.root();
+    old.apply(vec![Op::Activate { level: FeatureLevel::LATEST.get() }]);
+    let holder = old.grant("ann");
+    old.run(&lock("job", holder));
+
+    let (new, left_out) = go_back(&old, earlier);
+    assert_eq!((left_out, new.state.root().len()), (vec![Key::from("job")], 0));
+}
+
+#[test]
+fn maintenance_mode_is_that_of_the_later_state() {
+    let without = Fixture::latest().state.root();
+    let mut with = without.clone();
+    with.put_record(MAINTENANCE_RECORD.into(), Bytes::from_static(b"on"));
+
+    for (earlier, later) in [(&without, &with), (&with, &without)] {
+        let mut restored = earlier.clone();
+        restored.keep_held(&stored(&later.held()));
+        assert_eq!(stored(&restored).system_get(MAINTENANCE_RECORD), later.system_get(MAINTENANCE_RECORD));
+    }
+}

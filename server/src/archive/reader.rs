@@ -1,0 +1,110 @@
+//! Reads an archive for `vaylix recover --from-archive`, with the settings of the server.
+
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use vaylix_archive::{Location, Patience, RecoverySource};
+use vaylix_consensus::recover::{ArchiveReader, Archived, FromArchive, Rebuilt, Request, Wanted};
+use vaylix_engine::progress::{ProgressTracker, Step};
+use vaylix_engine::{Kek, StorageError, replacement};
+
+use super::options::StoreOptions;
+use crate::error::{ServerError, refuse};
+
+/// The object store may be a victim of the same disaster, and an operator waits for the plan.
+pub(crate) const PLAN_PATIENCE: Patience = Patience::Limited(Duration::from_secs(15));
+/// The old cluster is unavailable during a restore, so even that gives up on a store that stays down.
+const RESTORE_PATIENCE: Patience = Patience::Limited(Duration::from_secs(60));
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) struct Reader {
+    store: StoreOptions,
+    /// The keys that the server has read at its start, if it archives.
+    keys: Vec<Kek>,
+}
+
+impl Reader {
+    pub(crate) fn new(store: StoreOptions, keys: Vec<Kek>) -> Self {
+        Self { store, keys }
+    }
+
+    fn open(&self, location: Option<&str>, patience: Patience) -> Result<RecoverySource, ServerError> {
+        let location = match (location, &self.store.archive) {
+            (Some(given), _) => Location::parse(given).or_else(refuse)?,
+            (None, Some(own)) => own.clone(),
+            (None, None) => {
+                return refuse("the server has no setting `archive`: pass the location to --from-archive");
+            }
+        };
+
+        // The operator may have corrected a key since the start. Only a pipe cannot be read again.
+        let is_single_use = self.store.archive_key_file.iter().any(|file| !file.is_file());
+        let keys = if is_single_use && !self.keys.is_empty() {
+            self.keys.clone()
+        } else {
+            super::keys(&self.store)?
+        };
+        let open = |location: &Location| {
+            super::open(location, &self.store, keys.clone()).map(|archive| archive.with_patience(patience))
+        };
+        Ok(RecoverySource {
+            archive: open(&location)?,
+            own: self.store.archive.as_ref().map(open).transpose()?,
+        })
+    }
+}
+
+impl ArchiveReader for Reader {
+    fn describe(&self, wanted: &Wanted) -> Result<Archived, StorageError> {
+        let source = self.open(wanted.choice.location.as_deref(), PLAN_PATIENCE).map_err(as_storage_error)?;
+        source.describe(wanted).map_err(as_storage_error)
+    }
+
+    fn restore(
+        &self,
+        request: &Request,
+        from: &FromArchive,
+        root: &Path,
+        tracker: &ProgressTracker,
+    ) -> Result<Rebuilt, StorageError> {
+        let source = self.open(Some(&from.location), RESTORE_PATIENCE).map_err(as_storage_error)?;
+        tracker.begin("reading the archive");
+
+        // A node answers no call during its start, so the command reads the progress from a file.
+        let file = &replacement::progress_file(root);
+        let (running, ended) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                write_progress(file, tracker);
+                while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    write_progress(file, tracker);
+                }
+                write_progress(file, tracker);
+            });
+
+            let rebuilt = source.restore(request, from, tracker).map_err(as_storage_error);
+            if rebuilt.is_ok() {
+                tracker.begin("storing the restored state");
+            }
+            drop(running);
+            rebuilt
+        })
+    }
+}
+
+fn write_progress(file: &Path, tracker: &ProgressTracker) {
+    let Some(Step { what, done, total, .. }) = tracker.step() else { return };
+    let line = match done.saturating_mul(100).checked_div(total) {
+        Some(percent) => format!("{what}, {percent}%\n"),
+        None => format!("{what}\n"),
+    };
+    if let Err(error) = std::fs::write(file, line) {
+        tracing::debug!(%error, "cannot record the progress of the recovery");
+    }
+}
+
+fn as_storage_error(error: impl Into<ServerError>) -> StorageError {
+    let error = error.into();
+    StorageError::new(error.code(), error.to_string())
+}

@@ -1,0 +1,151 @@
+//! The part of a plan that says what a recovery costs. It states only what a node has reported.
+
+use vaylix_access::Maintenance;
+use vaylix_consensus::recover::plan::{Intent, Node, Plan, Survey, running_elsewhere};
+use vaylix_consensus::recover::{Archived, LockNames};
+use vaylix_settings::timestamp::{shown_duration, shown_time};
+
+pub(super) fn describe(survey: &Survey, intent: &Intent, plan: &Plan, now_ms: u64) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut origin = plan.source.name.clone();
+    if let Some(folder) = &intent.folder {
+        origin += &format!(":{folder}");
+    }
+    if let Some(archived) = &survey.archived {
+        origin = format!("cluster {} in {}", archived.cluster, archived.location);
+        lines.extend(warnings_of_archive(survey, intent, plan, archived, now_ms));
+    }
+
+    let restored_ms = if plan.reaches_time(intent) { intent.at_ms } else { plan.extent.newest_ms };
+    match restored_ms {
+        Some(ms) => {
+            lines.push(format!("The new cluster gets the data of {origin} as of {}.", shown_time(ms)));
+            lines.push(format!("That was {} ago.", shown_duration(now_ms.saturating_sub(ms))));
+        }
+        None => lines.push(format!("The new cluster gets the data of {origin}.")),
+    }
+
+    lines.extend(discarded(survey, intent, plan, restored_ms));
+    if survey.leader(Some(plan.old)).is_none() && !is_alone(survey, plan) {
+        lines.push("The number of writes that only the lost nodes had is unknown.".to_owned());
+    }
+    lines.push("Later writes and revocations are lost. Clients lose their locks.".to_owned());
+    if intent.goes_back() {
+        lines.extend(held(survey, plan));
+    }
+    lines
+}
+
+fn warnings_of_archive(
+    survey: &Survey,
+    intent: &Intent,
+    plan: &Plan,
+    archived: &Archived,
+    now_ms: u64,
+) -> Vec<String> {
+    let mut lines: Vec<_> = archived.warnings.iter().map(|warning| format!("Warning: {warning}.")).collect();
+    if intent.at_ms.is_some_and(|at_ms| at_ms > archived.newest_ms) {
+        lines.push("Warning: the archive ends before that time.".to_owned());
+    }
+    if let Some((cluster, _)) = running_elsewhere(survey, Some(plan.old), now_ms) {
+        lines.push(format!("Warning: cluster {} still writes to the archive.", cluster.short()));
+    }
+    lines
+}
+
+/// Whether the data is that of a server which has never had other nodes to lose.
+fn is_alone(survey: &Survey, plan: &Plan) -> bool {
+    plan.archive.is_none() && survey.nodes.iter().all(|node| node.report.members.len() <= 1)
+}
+
+/// The writes that still exist, and that the new cluster will lack.
+fn discarded(survey: &Survey, intent: &Intent, plan: &Plan, restored_ms: Option<u64>) -> Option<String> {
+    let newest = survey.newest(Some(plan.old)).filter(|node| node.report.has_data());
+    if intent.folder.is_some() {
+        let began_ms = survey.last_recovery(Some(plan.old)).map(|last| last.time_ms);
+        let since =
+            began_ms.map(|ms| format!(", with all writes since {}", shown_time(ms))).unwrap_or_default();
+        return newest
+            .map(|_| format!("This discards the present state of cluster {}{since}.", plan.old.short()));
+    }
+
+    let end =
+        newest.and_then(|node| node.report.log_end).map_or(0, |end| end.index).max(plan.extent.last.index);
+    if let Some((first, first_ms)) = plan.extent.first_later {
+        let entries = entries((end + 1).saturating_sub(first));
+        return Some(format!("This discards {entries}. The first of them is from {}.", shown_time(first_ms)));
+    }
+    if plan.archive.is_none() && !plan.reaches_time(intent) {
+        let count = end - plan.extent.last.index;
+        return Some(format!("This discards {}.", entries(count)))
+            .filter(|_| count > 0 || intent.goes_back());
+    }
+
+    // An archive would have to be read for a count, and release 0.17 does not count.
+    let of_nodes =
+        newest.and_then(|node| node.report.extent.as_ref()?.newest_ms).filter(|_| intent.goes_back());
+    let last_ms = of_nodes.max(plan.extent.newest_ms)?;
+    let span_ms = last_ms.checked_sub(restored_ms?).filter(|span_ms| *span_ms > 0)?;
+    Some(format!("This discards the writes of {}, up to {}.", shown_duration(span_ms), shown_time(last_ms)))
+}
+
+fn entries(count: u64) -> String {
+    match count {
+        1 => "1 log entry".to_owned(),
+        _ => format!("{count} log entries"),
+    }
+}
+
+/// What happens to the locks and to maintenance mode.
+fn held(survey: &Survey, plan: &Plan) -> Vec<String> {
+    let with_data: Vec<&Node> =
+        survey.nodes_of(Some(plan.old)).filter(|node| node.report.has_data()).collect();
+    let of_earlier_release = with_data.iter().filter(|node| node.report.held.is_none());
+    let earlier: Vec<_> = of_earlier_release.map(|node| node.name()).collect();
+
+    if !plan.keeps_held {
+        let cause = if earlier.is_empty() {
+            "no node knows the locks that are held now".to_owned()
+        } else {
+            format!("release 0.17, on {}, does not keep the locks that are held now", earlier.join(", "))
+        };
+        return vec![format!(
+            "Warning: {cause}, so a lock can have two holders for up to its TTL. Maintenance mode returns to its \
+             state at that time."
+        )];
+    }
+
+    let source = survey.named(&plan.source.name);
+    let reports = with_data.iter().copied().chain(source).map(|node| &node.report);
+    let newest =
+        reports.filter(|report| report.held.is_some()).max_by_key(|report| (report.leads, report.log_end));
+    let held = newest.and_then(|report| report.held.clone()).unwrap_or_default();
+
+    let mut lines = vec![match held.locks.count {
+        0 => "No lock is held now.".to_owned(),
+        1 => format!("1 lock is held now: {}. It stays taken until its TTL ends.", names(&held.locks)),
+        count => format!(
+            "{count} locks are held now: {}. They stay taken until their TTLs end.",
+            names(&held.locks)
+        ),
+    }];
+    if !earlier.is_empty() {
+        lines.push(format!(
+            "Warning: release 0.17, on {}, cannot report its locks. One that is granted just as the recovery begins \
+             can have two holders.",
+            earlier.join(", ")
+        ));
+    }
+    if Maintenance::is_enabled_by(&held.maintenance) {
+        lines.push("Maintenance mode is on, and stays on.".to_owned());
+    }
+    lines
+}
+
+pub(super) fn names(locks: &LockNames) -> String {
+    let first = locks.first.join(", ");
+    match locks.count.saturating_sub(locks.first.len()) {
+        0 => first,
+        more => format!("{first}, and {more} more"),
+    }
+}
