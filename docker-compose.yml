@@ -24,7 +24,7 @@ x-environment: &environment
   # Set VAYLIX_FLAGS_PORT=8015 in .env to serve feature flags to OpenFeature providers on that network.
   VAYLIX_FLAGS_PORT: ${VAYLIX_FLAGS_PORT:-}
   VAYLIX_FLAGS_BIND: 0.0.0.0
-  # Set this to file:///mnt/archive to rebuild the cluster if the volumes of all nodes are empty.
+  # With file:///mnt/archive, empty nodes rebuild the cluster at startup, without `vaylix recover --from-archive`.
   VAYLIX_RESTORE_FROM: ${VAYLIX_RESTORE_FROM:-}
   VAYLIX_RESTORE_AT: ${VAYLIX_RESTORE_AT:-}
   VAYLIX_RESTORE_CLOCK: ${VAYLIX_RESTORE_CLOCK:-}
