@@ -15,16 +15,20 @@ sys.path.extend(
 from check import DOCS, PACKAGE, Host, fits, require
 from production import blocks, boot_hosts, start_store
 
-from harness.recovery import EXAMPLE_TIME, LockHolder, confirmed
+from harness.recovery import EXAMPLE_TIME, LockHolder, await_silent_archive, confirmed
 
 EXAMPLE_FOLDER = "db-3:replaced/cec2919e"
+SAVED_SECRETS = "archive-key cluster-secret password"
 WRITE_CREDENTIALS = "install -m 600 /dev/null /etc/vaylix/credentials.env; cat > /etc/vaylix/credentials.env"
+
+
+def section(heading: str, page: str = "recovery.md") -> str:
+    return (DOCS / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
 
 
 def steps(heading: str, page: str = "recovery.md") -> list[tuple[str, str]]:
     """The commands of a section, each with the output that the page shows."""
-    section = (DOCS / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
-    return re.findall(r"^ *\$ (.*)\n((?:(?! *\$ | *```).*\n)*)", section, re.MULTILINE)
+    return re.findall(r"^ *\$ (.*)\n((?:(?! *\$ | *```).*\n)*)", section(heading, page), re.MULTILINE)
 
 
 def recover(host: Host, command: str, shown: str = "…") -> str:
@@ -35,10 +39,10 @@ def recover(host: Host, command: str, shown: str = "…") -> str:
     return printed
 
 
-def go_back(host: Host, time: str) -> str:
+def go_back(host: Host, time: str, *, has_locks: bool) -> str:
     """Returns the command that undoes the recovery."""
-    ((command, _),) = steps("Point-in-time recovery")
-    printed = recover(host, command.replace(EXAMPLE_TIME, time))
+    ((command, shown),) = steps("Point-in-time recovery")
+    printed = recover(host, command.replace(EXAMPLE_TIME, time), shown if has_locks else "…")
 
     (undo, _), _ = steps("After a recovery")
     return undo.replace(EXAMPLE_FOLDER, re.findall(r"\S+:replaced/\w+", printed)[-1])
@@ -57,11 +61,6 @@ def bootstrap(first: Host, survivor: Host) -> LockHolder:
         first.must(text)
     first.answers("vaylixctl status", "…1 may fail…")
 
-    kek = survivor.must("cat /etc/vaylix/kek")
-    survivor.must(WRITE_CREDENTIALS, f"VAYLIX_KEK={kek}\n".encode())
-    survivor.must("cd /etc/vaylix; sed -i /^kek-file/d vaylix.toml; rm kek; systemctl restart vaylix")
-    survivor.answers("vaylixctl status", "…1 may fail…")
-
     # The application runs in this process, which has a mount namespace of its own.
     subprocess.run(["mount", "--bind", first.root / "etc/hosts", "/etc/hosts"], check=True)
     first.must("vaylixctl app create shop --write shop/ > shop.url")
@@ -69,12 +68,47 @@ def bootstrap(first: Host, survivor: Host) -> LockHolder:
     return LockHolder(url, lambda command, expected: survivor.answers(command, f"…{expected}…"))
 
 
+def move_kek_to_credentials(host: Host) -> None:
+    kek = host.must("cat /etc/vaylix/kek")
+    host.must(WRITE_CREDENTIALS, f"VAYLIX_KEK={kek}\n".encode())
+    host.must("cd /etc/vaylix; sed -i /^kek-file/d vaylix.toml; rm kek; systemctl restart vaylix")
+    host.answers("vaylixctl status", "…1 may fail…")
+
+
+def kill_together(hosts: list[Host]) -> None:
+    for host in hosts:
+        host.must("systemctl kill --signal STOP vaylix")
+    for host in hosts:
+        host.must("systemctl kill --signal KILL vaylix; systemctl stop vaylix")
+
+
+def lose_all_hosts_and_rebuild(hosts: list[Host], holder: LockHolder) -> None:
+    first = hosts[0]
+    (block,) = re.findall(r"```sh\n(.*?)\n```", section("Rebuilding a cluster"), re.DOTALL)
+    *preparation, rebuild = block.replace("\\\n", "").splitlines()
+    require(len(preparation) == 6, f"the rebuild does not take seven commands:\n{block}")
+    _, install = next(blocks())
+
+    with holder.across_rebuild(lambda: recover(first, rebuild)):
+        first.must(f"mkdir saved; cd /etc/vaylix; cp {SAVED_SECRETS} ~/saved")
+        kill_together(hosts)
+        for host in hosts:
+            host.must("apt-get purge --yes vaylix; rm -rf /etc/vaylix /var/lib/vaylix")
+
+        first.must(install)
+        first.must("cp saved/* /etc/vaylix")
+        for command in preparation:
+            first.must(command)
+        await_silent_archive(lambda: first.run(f"{rebuild} --dry-run")[1])
+        recover(first, rebuild, "…restore the archive…Voters: 3 (1 may fail).…")
+
+    first.answers("find /var/lib/vaylix -name new-cluster", "")
+    clean(hosts)
+
+
 def lose_quorum_and_recover(lost: list[Host], survivor: Host) -> None:
     survivor.answers("vaylixctl archive flush", "…")
-    for host in lost:
-        host.must("systemctl kill --signal STOP vaylix")
-    for host in lost:
-        host.must("systemctl kill --signal KILL vaylix; systemctl stop vaylix")
+    kill_together(lost)
 
     first_run, second_run = steps("Recovering from quorum loss")
     recover(survivor, *first_run)
@@ -96,13 +130,17 @@ def lose_quorum_and_recover(lost: list[Host], survivor: Host) -> None:
 def a_cluster_recovers(hosts: list[Host]) -> None:
     *lost, survivor = hosts
     holder = bootstrap(hosts[0], survivor)
+    # First, because a rebuild soon after a recovery would have to name the archived cluster.
+    lose_all_hosts_and_rebuild(hosts, holder)
+
+    move_kek_to_credentials(survivor)
     process = survivor.must("systemctl show vaylix --value -p MainPID")
 
     with holder.across_quorum_loss():
         lose_quorum_and_recover(lost, survivor)
 
     with holder.across_mistake() as time:
-        undo = go_back(hosts[0], time)
+        undo = go_back(hosts[0], time, has_locks=True)
     recover(hosts[1], undo)
     holder.check_recovered("mistake")
 
@@ -122,7 +160,7 @@ def a_standalone_server_goes_back(host: Host) -> None:
     time = host.must("date --utc +%FT%T.%3NZ")
     host.must("vaylix-client set city mistake; systemctl stop vaylix")
 
-    undo = go_back(host, time)
+    undo = go_back(host, time, has_locks=False)
     host.must("systemctl start vaylix")
     host.answers("vaylix-client get city", "right")
 

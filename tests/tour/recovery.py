@@ -1,4 +1,4 @@
-"""Follows "Lost volumes" in docs/docker.md, with TLS and a key-encryption key. Start it with `run`."""
+"""Follows the recoveries of docs/docker.md, with TLS and a key-encryption key. Start it with `run`."""
 
 import json
 import os
@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from harness.processes import wait_for
-from harness.recovery import PATIENCE_SECONDS, LockHolder, confirmed
+from harness.recovery import PATIENCE_SECONDS, LockHolder, await_silent_archive, confirmed
 
 NODES = ("n1", "n2", "n3")
 # The manual's command runs on n1, which is empty.
@@ -49,6 +49,24 @@ def create_url() -> str:
     return url
 
 
+def lose_all_volumes_and_rebuild(holder: LockHolder) -> None:
+    enable, flush, *loss, start, rebuild = commands("With an archive")
+    shell(enable)
+    assert shell("docker wait vaylix-archive").strip() == "0", "the archive's settings were not written"
+    shell("docker compose restart n1 n2 n3")
+    on_survivor("vaylixctl status", "3 (majority 2, 1 may fail)")
+
+    def dry_run() -> str:
+        done = try_shell(f"{rebuild} --dry-run")
+        return done.stdout + done.stderr
+
+    with holder.across_rebuild(lambda: shell(confirmed(rebuild))):
+        for command in flush, *loss, start:
+            shell(command)
+        await_silent_archive(dry_run)
+        print(shell(confirmed(rebuild)))
+
+
 def follow_page() -> None:
     (start_with_tls,) = commands("With TLS")
     start, recover = commands("Lost volumes")
@@ -68,6 +86,8 @@ def follow_page() -> None:
 
     deleted = shell(confirmed(f"{recover} --clean"))
     assert all(f"Deleted {node}:replaced/" in deleted for node in NODES), deleted
+
+    lose_all_volumes_and_rebuild(holder)
 
 
 def main() -> None:

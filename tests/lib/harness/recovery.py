@@ -6,6 +6,7 @@ import contextlib
 import shlex
 from collections.abc import Callable, Iterator
 from datetime import datetime, timezone
+from time import sleep
 from typing import TypeVar
 
 import vaylix
@@ -18,11 +19,30 @@ OnSurvivor = Callable[[str, str], object]
 
 EXAMPLE_TIME = "2026-12-28T09:04:18Z"
 PATIENCE_SECONDS = 180
+# No recovery takes this long, so a lock that it keeps is still taken afterwards.
+LONG_TTL_SECONDS = 3600
+STILL_ARCHIVES = "run this command again in"
+NOT_REPEATED = "Nothing is restored again"
 
 
 def confirmed(command: str) -> str:
     """A shell command that runs this one on a terminal, and answers its question."""
     return f"echo y | script --quiet --return --command {shlex.quote(command)} /dev/null"
+
+
+def await_silent_archive(dry_run: Callable[[], str]) -> None:
+    """Repeats the dry run of a rebuild, which refuses for two minutes after the lost cluster's upload."""
+
+    def has_plan() -> bool:
+        printed = dry_run()
+        if "Dry run: nothing was changed" in printed:
+            return True
+        if STILL_ARCHIVES not in printed:
+            print(f"   the nodes may be starting: {printed}", flush=True)
+        sleep(3)
+        return False
+
+    wait_for("the rebuild has a plan", has_plan, 120 + PATIENCE_SECONDS)
 
 
 def when_available(what: str, call: Callable[[], T]) -> T:
@@ -75,9 +95,30 @@ class LockHolder:
         time = datetime.now(timezone.utc).isoformat(timespec="milliseconds")
         self.on_survivor("vaylixctl key get shop/config/city", "right")
         self._write("mistake")
+        later_lock = when_available(
+            "locking", lambda: self.client.lock("shop/report", value="later", ttl=LONG_TTL_SECONDS)
+        )
         yield time
 
         self.check_recovered("right")
+        wait_for("the holder notices that its later lock is lost", lambda: later_lock.is_lost)
+        holder = when_available("reading", lambda: self.client.get("shop/report"))
+        assert holder == b"later", f"the lock that was taken after that time has the value {holder!r}"
+
+    @contextlib.contextmanager
+    def across_rebuild(self, repeat: Callable[[], str]) -> Iterator[None]:
+        """The block loses all volumes, and restores the archive. `repeat` runs its command again."""
+        self._write("Bern")
+        self.on_survivor("vaylixctl archive flush", "")
+        yield
+
+        self.check_recovered("Bern")
+        self.on_survivor("vaylixctl archive drill", "passed")
+
+        self._write("Riga")
+        printed = repeat()
+        assert NOT_REPEATED in printed, printed
+        self.on_survivor("vaylixctl key get shop/config/city", "Riga")
 
     def check_recovered(self, city: str) -> None:
         old = self.lock
