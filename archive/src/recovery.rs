@@ -5,7 +5,7 @@ use vaylix_consensus::recover::{Archived, FromArchive, Position, Rebuilt, Reques
 use vaylix_engine::progress::ProgressTracker;
 
 use crate::error::{Error, Result};
-use crate::folder::{Archive, Folder, RestoredFrom};
+use crate::folder::{Archive, Folder, ObjectHead, RestoredFrom};
 use crate::lineage::Life;
 use crate::moment::{Clock, Moment};
 use crate::origin::{Rebuild, encode_with_request, require_present};
@@ -39,6 +39,15 @@ impl RecoverySource {
         let first_problem = || problems.first().cloned().unwrap_or_else(|| serving.without_base());
         let newest_ms = restorable.last().ok_or_else(first_problem)?.to_ms;
         let end = folder.end()?.ok_or_else(first_problem)?;
+        if at.is_none()
+            && newest_ms < end.time_ms
+            && let Some(problem) = problems.last()
+        {
+            return Err(Error::Unavailable(format!(
+                "{problem}; to restore the state before that, add --at {}",
+                shown_time(newest_ms)
+            )));
+        }
         // The ranges have the time of the log.
         if let Some(at) = at.filter(|at| at.clock != Some(Clock::Wall) && at.ms < newest_ms) {
             require_restorable(&restorable, at.ms)?;
@@ -54,6 +63,16 @@ impl RecoverySource {
                  those, add --cluster {}",
                 shown_time(left.time_ms),
                 left.cluster
+            ));
+        }
+
+        let continued = archive.last_write_of_descendants(serving.cluster)?;
+        let continued = continued.filter(|(_, last)| last.time_ms > newest_ms);
+        if let Some((successor, last)) = continued {
+            warnings.push(format!(
+                "the new cluster will lack the writes of cluster {successor}, which has continued cluster {} up to {}",
+                serving.cluster,
+                shown_time(last.time_ms)
             ));
         }
 
@@ -73,10 +92,11 @@ impl RecoverySource {
         Ok(Archived {
             location: archive.location.to_string(),
             cluster: folder.cluster,
-            end,
+            end: end.last.into(),
             uploaded_ms: life.last_ms,
             newest_ms,
-            end_of_surveyed: self.end_of(wanted.surveyed)?,
+            discards_until_ms: continued.map_or(newest_ms, |(_, last)| last.time_ms),
+            end_of_surveyed: self.end_of_surveyed(wanted, folder.cluster)?,
             uploads: family.iter().map(|life| (life.cluster, life.last_ms)).collect(),
             is_own,
             warnings,
@@ -94,9 +114,10 @@ impl RecoverySource {
             return archive.choose(None, "--cluster");
         }
 
-        if wanted.at_ms.is_none()
+        let life = folder.life()?;
+        if wanted.at_ms.is_none_or(|at_ms| at_ms > life.last_ms)
             && let Some((successor, last)) = archive.last_write_of_descendants(folder.cluster)?
-            && last.time_ms > folder.life()?.changed_ms
+            && last.time_ms > life.changed_ms
         {
             return Err(Error::Unavailable(format!(
                 "the nodes belong to cluster {}, but cluster {successor} was restored from it, and has writes up \
@@ -108,29 +129,36 @@ impl RecoverySource {
         Ok(folder)
     }
 
-    fn end_of(&self, cluster: Option<ClusterId>) -> Result<Option<Position>> {
-        cluster.map_or(Ok(None), |cluster| self.archive.folder(cluster).end())
+    /// Only that cluster and its descendants have its writes.
+    fn end_of_surveyed(&self, wanted: &Wanted, chosen: ClusterId) -> Result<Option<Position>> {
+        let Some(surveyed) = wanted.surveyed else { return Ok(None) };
+        if surveyed != chosen
+            && self.archive.descendants(surveyed)?.iter().all(|folder| folder.cluster != chosen)
+        {
+            return Ok(None);
+        }
+        Ok(self.archive.folder(surveyed).end()?.map(|end| end.last.into()))
     }
 
-    /// The state that the request has pinned.
+    /// The state of this time, or else the newest one, of the cluster that a plan has pinned.
     ///
     /// # Errors
     /// As [`Folder::restore`], and if the archive contradicts the plan.
     pub fn restore(
         &self,
-        request: &Request,
         from: &FromArchive,
+        at_ms: Option<u64>,
         tracker: &ProgressTracker,
     ) -> Result<Rebuilt> {
         require_present(&self.archive)?;
         let folder = self.archive.folder(from.cluster);
-        let at = request.at_ms.map(|ms| Moment { ms, clock: from.clock });
+        let at = at_ms.map(|ms| Moment { ms, clock: from.clock });
         let Rebuild { restored, raised_later, origin } = folder.rebuild(at, tracker)?;
 
-        if at.is_none() && restored.index < request.last_index {
+        if at.is_none() && restored.index < from.last_index {
             return Err(Error::Unavailable(format!(
                 "the archive ends with entry {}, but had entry {} when the plan was made",
-                restored.index, request.last_index
+                restored.index, from.last_index
             )));
         }
         if let Some(silent_since_ms) = from.silent_since_ms
@@ -150,13 +178,13 @@ impl RecoverySource {
 }
 
 impl Folder {
-    /// The last entry that a readable object has.
-    fn end(&self) -> Result<Option<Position>> {
+    /// The head of the readable object with the last entry.
+    fn end(&self) -> Result<Option<ObjectHead>> {
         let bases = self.bases()?;
         let Some(newest) = bases.last() else { return Ok(None) };
         let in_log = self.last_head(newest.number)?;
         let heads = self.heads(&bases)?.into_iter().flatten().chain(in_log);
-        Ok(heads.map(|head| head.last).max_by_key(|last| last.index).map(Position::from))
+        Ok(heads.max_by_key(|head| head.last.index))
     }
 }
 

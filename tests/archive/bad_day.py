@@ -1,6 +1,7 @@
-"""The newest base is damaged, the store is throttled, and all nodes are lost. Twice."""
+"""The newest base is damaged, the store is throttled, and all nodes are lost. Twice, and as a rehearsal."""
 
 import signal
+import subprocess
 
 import vaylix
 from clusters import (
@@ -55,7 +56,7 @@ def cluster_id(cluster):
 
 
 def rebuild_throttled(cluster, throttle, store):
-    """Follows "Rebuilding a cluster" in docs/recovery.md, and returns the list of the archive."""
+    """Rebuilds with the setting restore-from, and returns the list of the archive."""
     throttle.is_on = True
     listed = run(["vaylix", "archive", "list", *store], env=environment(**CREDENTIALS))
     bursts = throttle.bursts
@@ -72,6 +73,32 @@ def rebuild_throttled(cluster, throttle, store):
     assert throttle.bursts > bursts
     throttle.is_on = False
     return listed
+
+
+def rehearse(throttle, key_files, cluster_to_restore, keys):
+    """Restores with `vaylix recover`, on nodes that do not archive."""
+    store = to_flags(archive_endpoint=f"http://{throttle.address}", archive_key_file=key_files)
+    rehearsal = Vaylix("vaylix", THREE, [*UNLIMITED, *store], admin=True)
+    for node in rehearsal.nodes:
+        node.variables |= CREDENTIALS
+    with rehearsal, showing_logs(rehearsal):
+        node = rehearsal.nodes[0]
+        arguments = ["recover", "--from-archive", LOCATION, "--cluster", cluster_to_restore, "--yes"]
+        command = [*node.command, *to_flags(**node.options), *arguments]
+
+        # Only the server has the credentials of the store.
+        variables = environment(**{name: node.variables[name] for name in node.variables.keys() - CREDENTIALS})
+        throttle.is_down = True
+        refused = subprocess.run(command, env=variables, capture_output=True, text=True)
+        assert refused.returncode == 1 and "nothing was changed" in refused.stderr, refused
+        throttle.is_down = False
+
+        throttle.is_on = True
+        bursts = throttle.bursts
+        assert f"{node.name} is " in run(command, env=variables)
+        assert throttle.bursts > bursts
+        throttle.is_on = False
+        assert not missing(rehearsal.url(), keys)
 
 
 def check(server):
@@ -98,6 +125,7 @@ def check(server):
         lose_all(cluster)
         server.damage(server.names(bases)[-1])
 
+        rehearse(throttle, both_keys, first_id, keys)
         assert f"cluster={first_id}" in rebuild_throttled(cluster, throttle, store)
         assert not missing(cluster.url(), keys)
         assert has_large(cluster, large)

@@ -40,7 +40,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Throttle(Gateway):
-    """Passes requests on to the store. While `is_on`, it refuses all for a while after every few."""
+    """Passes requests on to the store. While `is_on`, it refuses all for a while after every few.
+
+    While `is_down`, it refuses all.
+    """
 
     PASSED_REQUESTS = 25
     # Longer than the quick repetitions of a request.
@@ -48,6 +51,7 @@ class Throttle(Gateway):
 
     def __init__(self, store):
         self.is_on = False
+        self.is_down = False
         self.bursts = 0
         self.tls = ssl.create_default_context(cafile=AUTHORITY)
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -58,6 +62,8 @@ class Throttle(Gateway):
 
     def admits(self):
         with self._lock:
+            if self.is_down:
+                return False
             if not self.is_on:
                 return True
             if time.monotonic() < self._refuses_until:

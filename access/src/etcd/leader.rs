@@ -65,7 +65,7 @@ async fn write(
     change: &Change,
 ) -> Outcome {
     if let Change::Txn(txn) = change
-        && txn.puts().filter_map(|put| put.lease).any(|id| owns_inherited(caller, id))
+        && txn.puts().filter_map(|put| put.lease).any(|id| caller.gateway.reader.is_inherited(id))
     {
         return Err(Refusal::LeaseNotFound.into());
     }

@@ -8,6 +8,7 @@ mod damage;
 mod drills;
 mod failures;
 mod origins;
+mod recovery;
 mod restoring;
 mod unwell;
 

@@ -3,7 +3,7 @@
 use super::*;
 
 /// What an empty node with the usual settings restores.
-fn restore(site: &Site, cluster: Option<&Folder>, at_ms: Option<u64>) -> Result<StateView> {
+pub(super) fn restore(site: &Site, cluster: Option<&Folder>, at_ms: Option<u64>) -> Result<StateView> {
     let archive = site.archive(&[1]);
     let request =
         RestoreRequest { archive: archive.clone(), cluster: cluster.map(Folder::cluster), at: at(at_ms) };
@@ -17,7 +17,7 @@ fn restore(site: &Site, cluster: Option<&Folder>, at_ms: Option<u64>) -> Result<
 }
 
 /// Forms a cluster with this state. Its first process ends before it has archived.
-fn rebuild<'a>(site: &'a Site, name: &str, state: StateView) -> Running<'a> {
+pub(super) fn rebuild<'a>(site: &'a Site, name: &str, state: StateView) -> Running<'a> {
     let origin = vaylix_consensus::Origin {
         restores: true,
         is_chosen: false,

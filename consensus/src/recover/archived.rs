@@ -22,14 +22,14 @@ pub trait ArchiveReader: Send + Sync {
     /// Why nothing can be restored, with the remedy.
     fn describe(&self, wanted: &Wanted) -> Result<Archived, StorageError>;
 
-    /// Restores the state of a request in memory. `root` is the data directory.
+    /// Restores the state of this time in memory, or else the newest one. `root` is the data directory.
     ///
     /// # Errors
     /// The same, and if the archive no longer matches the plan.
     fn restore(
         &self,
-        request: &Request,
         from: &FromArchive,
+        at_ms: Option<u64>,
         root: &Path,
         tracker: &ProgressTracker,
     ) -> Result<Rebuilt, StorageError>;
@@ -79,7 +79,10 @@ pub struct Archived {
     pub uploaded_ms: u64,
     /// The latest time that can be restored, of the cluster that served at the wanted time.
     pub newest_ms: u64,
-    /// The last entry of the [surveyed](Wanted::surveyed) cluster; `None` if the archive has nothing of it.
+    /// The same, or the last write of a cluster that has continued that one, if that is later.
+    pub discards_until_ms: u64,
+    /// The last archived entry of the [surveyed](Wanted::surveyed) cluster. `None` unless the chosen cluster is that
+    /// one, or descends from it.
     pub end_of_surveyed: Option<Position>,
     /// The last upload of each cluster that is related to the chosen one by restores, that one included.
     pub uploads: Vec<(ClusterId, u64)>,
@@ -96,6 +99,8 @@ pub struct FromArchive {
     pub location: String,
     /// See [`Archived::cluster`].
     pub cluster: ClusterId,
+    /// Its last entry when the plan was made. The newest state must have that.
+    pub last_index: u64,
     /// See [`ArchiveChoice::clock`].
     pub clock: Option<Clock>,
     /// The last upload of that cluster, if the plan relies on its having stopped. A later one ends the recovery.

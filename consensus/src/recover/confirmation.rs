@@ -148,6 +148,10 @@ fn sign_of_going_on(report: &Report, request: &Request) -> Option<String> {
         None => cluster != request.new,
     });
     let other = report.pending.as_ref().or(report.recovered_by.as_ref());
+    // Empty nodes have no cluster that another request could name.
+    let is_rival = |other: &Request| {
+        other.new != request.new && (other.replaces.contains(&request.old) || request.old == other.old)
+    };
 
     if report.is_reserved_for(request) {
         None
@@ -155,7 +159,7 @@ fn sign_of_going_on(report: &Report, request: &Request) -> Option<String> {
         Some(format!("the old cluster has a leader again, as {name} reports"))
     } else if is_old && report.log_end > request.known_log_end() {
         Some(format!("{name} has later entries than the plan showed"))
-    } else if other.is_some_and(|other| other.new != request.new && other.replaces.contains(&request.old)) {
+    } else if other.is_some_and(is_rival) {
         Some(format!("{name} is part of another recovery"))
     } else {
         None

@@ -5,8 +5,10 @@
 
 use std::cmp::Reverse;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use vaylix_engine::content::Content as _;
+use vaylix_engine::error::unless_damaged;
 use vaylix_engine::pitr::{self, RecoveryTarget};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{MAINTENANCE_RECORD, State, StateView};
@@ -61,6 +63,8 @@ impl LockNames {
 pub struct Held {
     /// The locks that have a holder.
     pub locks: LockNames,
+    /// The longest TTL of their leases, in milliseconds.
+    pub ttl_ms_max: u64,
     /// The record of maintenance mode; empty without one.
     #[serde(with = "serde_bytes")]
     pub maintenance: Vec<u8>,
@@ -69,7 +73,9 @@ pub struct Held {
 impl Held {
     pub(crate) fn of(state: &StateView) -> Self {
         let holders = state.leased_keys().filter(|entry| !state.is_waiter(entry));
+        let leases = state.leases_from(0).filter(|(id, _)| state.key_count_of_lease(*id) > 0);
         Self {
+            ttl_ms_max: leases.map(|(_, lease)| lease.ttl_ms).max().unwrap_or(0),
             locks: LockNames::of(holders.map(vaylix_engine::state::Entry::key_bytes)),
             maintenance: state
                 .system_get(MAINTENANCE_RECORD)
@@ -79,14 +85,18 @@ impl Held {
     }
 }
 
-/// The part at `offset` of the image of what a reserved node holds; empty after its end. Blocks.
-pub(crate) fn image_part(applied: StateView, wal: &Wal, offset: usize) -> Result<Vec<u8>, StorageError> {
+/// The image of what a reserved node holds. Blocks.
+pub(crate) fn image(applied: StateView, wal: &Wal) -> Result<Bytes, StorageError> {
     let mut image = Vec::new();
     let encoded = apply_rest(applied, wal)?.held().encode(&mut image);
     encoded.map_err(|error| StorageError::new(Code::InvalidStorageOperation, error.to_string()))?;
+    Ok(image.into())
+}
 
-    let rest = image.get(offset..).unwrap_or_default();
-    Ok(rest[..rest.len().min(PART_BYTES_MAX)].to_vec())
+/// The part of an image that one response has; empty after its end.
+pub(crate) fn part(image: &Bytes, offset: usize) -> Bytes {
+    let start = offset.min(image.len());
+    image.slice(start..image.len().min(start + PART_BYTES_MAX))
 }
 
 fn apply_rest(applied: StateView, wal: &Wal) -> Result<StateView, StorageError> {
@@ -150,8 +160,9 @@ pub(super) fn of_files(dir: &DataDir, keyring: &Keyring) -> Result<Option<StateV
         Ok(held) => Ok(Some(held)),
         Err(error) => {
             tracing::warn!(cause = error.summary(), "recovery: keeping the locks of the last readable entry");
-            let readable = pitr::readable(dir, keyring, &RaftContent, &mut |_| {})?;
-            readable.last.map(|last| up_to(last.index)).transpose()
+            let readable = unless_damaged(pitr::readable(dir, keyring, &RaftContent, &mut |_| {}))?;
+            let Some(last) = readable.and_then(|readable| readable.last) else { return Ok(None) };
+            unless_damaged(up_to(last.index))
         }
     }
 }

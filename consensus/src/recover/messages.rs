@@ -37,7 +37,7 @@ pub struct Request {
     pub folder: Option<String>,
     /// The time to restore, in ms since 1970; `None` to restore up to `last_index`.
     pub at_ms: Option<u64>,
-    /// The last entry that the source or the archive could restore when the plan was made.
+    /// The last entry that the source could restore when the plan was made.
     pub last_index: u64,
     /// The end of the newest log of `old` when the plan was made.
     pub newest_log_end: Option<Position>,
@@ -247,6 +247,9 @@ pub struct Report {
     /// Whether it has a log, and its cluster has never had a key. Release 0.17 does not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unused: bool,
+    /// For an empty node, a member of an earlier cluster that is known to have data. Release 0.17 does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub called_by: Option<String>,
 }
 
 impl Report {

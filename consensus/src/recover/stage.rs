@@ -92,8 +92,12 @@ impl Stage {
         let keyring = Keyring::open_or_create_with(&staged, self.kek, host::wall_ms())?;
         write_restored(&staged, keyring, &rebuilt, identity, self.member)?;
 
-        let is_newest_state = !request.goes_back() && request.archive.is_none();
-        let is_kept = is_newest_state || has_recorded_administrator_before(dir, restored_ms);
+        let is_kept = match &request.archive {
+            // The record of this node says nothing about the password of another cluster.
+            Some(archive) if !request.replaces.contains(&archive.cluster) => false,
+            None if !request.goes_back() => true,
+            _ => has_recorded_administrator_before(dir, restored_ms),
+        };
         Ok(if is_kept { Administrator::Kept } else { Administrator::Forgotten })
     }
 
@@ -105,7 +109,7 @@ impl Stage {
     ) -> Result<(RestoredState, OriginOfRequest), StorageError> {
         if let Some(from) = &request.archive {
             let Rebuilt { state, raised_later, origin } =
-                self.hooks.archive()?.restore(request, from, source.root(), &self.tracker)?;
+                self.hooks.archive()?.restore(from, request.at_ms, source.root(), &self.tracker)?;
             // The term 0 precedes all leaders, as in a cluster that `restore-from` has formed.
             let last = RecordId { term: 0, leader: 0, index: state.applied().map_or(0, Sequence::get) };
             let rebuilt = RestoredState {

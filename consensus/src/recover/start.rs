@@ -55,8 +55,11 @@ pub(crate) async fn resume(
                 move |dir: &DataDir| Ok(replacement::commit(dir, &folder_name, Administrator::Kept)?);
             blocking(dir, commit).await?;
         } else if let Err(error) =
-            become_source(dir, config, transport.clone(), hooks, marker, folder_name).await
+            become_source(dir, config, transport.clone(), hooks, marker.clone(), folder_name).await
         {
+            if config.cluster.is_none() && marker.action == (Action::Rebuild { last_index: Some(0) }) {
+                return blocking(dir, move |dir| keep_request(dir, marker, &error)).await;
+            }
             let cause = blocking(dir, move |dir| give_up(dir, error)).await?;
             return Ok(Some(Outcome { request, failure: Some(cause), to_ask: Vec::new() }));
         }
@@ -184,6 +187,21 @@ impl Outcome {
         blocking(&node.dir, move |dir| Ok(marker.store(dir)?)).await?;
         Err(StartError::OldCopy(late_source(node.dir.root())))
     }
+}
+
+/// Fails the start of an empty standalone server, which would otherwise serve no data, and accept writes.
+fn keep_request<T>(dir: &DataDir, marker: Marker, error: &StartError) -> Result<T, StartError> {
+    if Files::read(dir.root())? != Files::BeingReplaced {
+        Marker { attempts: 0, ..marker }.store(dir)?;
+    }
+    let cause = match error {
+        StartError::Storage(error) => error.message().to_owned(),
+        error => error.to_string(),
+    };
+    let request_file = replacement::request_file(dir.root());
+    let advice =
+        format!("the next start tries again; to start without data, delete {}", request_file.display());
+    Err(StorageError::new(error.code(), format!("cannot restore the archive: {cause}")).advise(advice).into())
 }
 
 /// Removes the request, and returns the cause for the operator.

@@ -51,11 +51,19 @@ impl StateView {
     /// [`begin_rebuilt`](Self::begin_rebuilt).
     ///
     /// Returns the locks that were left out: a key without a lease is never replaced, and a low feature level has no
-    /// leases.
+    /// leases. Does nothing if the other state is not later, because its locks would replace those of newer holders.
     pub fn keep_held(&mut self, later: &Self) -> Vec<Key> {
-        match later.system_get(MAINTENANCE_RECORD) {
-            Some(record) => self.put_record(MAINTENANCE_RECORD.into(), record.clone()),
-            None => self.remove_record(MAINTENANCE_RECORD),
+        if (later.revision, later.time_ms()) < (self.revision, self.time_ms()) {
+            return Vec::new();
+        }
+
+        let maintenance = later.system_get(MAINTENANCE_RECORD);
+        if maintenance != self.system_get(MAINTENANCE_RECORD) {
+            self.access_revision += 1;
+            match maintenance {
+                Some(record) => self.put_record(MAINTENANCE_RECORD.into(), record.clone()),
+                None => self.remove_record(MAINTENANCE_RECORD),
+            }
         }
 
         let mut left_out = Vec::new();
@@ -74,6 +82,9 @@ impl StateView {
                 self.revision = self.revision.max(later.revision);
                 let kept_id = self.grant_in_place_of(id, lease);
                 self.put_with_lease(&missing, kept_id, later);
+                if is_same_lease {
+                    self.prevent_renewal(id);
+                }
             }
         }
         left_out
@@ -98,6 +109,19 @@ impl StateView {
         let kept = Lease { owner: ANONYMOUS.into(), ttl_ms: lease.ttl_ms, granted: self.revision };
         self.keys.leases.insert(kept_id, kept);
         kept_id
+    }
+
+    /// Makes a restored lease [inherited](Self::is_inherited). Otherwise its holder could go on renewing it, and would
+    /// not learn that the locks which it has taken since are about to expire.
+    fn prevent_renewal(&mut self, id: u64) {
+        let Some(lease) = self.lease(id).filter(|_| self.level >= FeatureLevel::ENDED_LEASES).cloned() else {
+            return;
+        };
+        if !lease.is_of_etcd(id) {
+            self.revision += 1;
+            self.keys.leases.remove(id);
+            self.keys.leases.insert(id, Lease { granted: self.revision, ..lease });
+        }
     }
 
     /// Writes these entries of `later` at one revision. They keep their fencing tokens.

@@ -6,7 +6,7 @@ pub(crate) mod options;
 mod prefix;
 pub(crate) mod reader;
 
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -154,19 +154,23 @@ impl Setup {
         let restores = new.restore.is_some();
         let is_chosen =
             new.restore.as_ref().is_some_and(|restore| restore.at.is_some() || restore.cluster.is_some());
-        let warning = Arc::new(Once::new());
+        // It lasts until a restart: an archive that vanishes, as with its mount, must not allow an empty cluster.
+        let occupation = Arc::new(OnceLock::<String>::new());
         let state = Arc::new(move || -> BoxFuture<'static, _> {
             let (new, refusals) = (new.clone(), refusals.clone());
-            let warning = warning.clone();
+            let occupation = occupation.clone();
             Box::pin(async move {
+                if let Some(reason) = occupation.get() {
+                    return Err(reason.clone());
+                }
                 let (done, state) = oneshot::channel();
                 // No thread of the runtime: a stop would wait for that. Then the receiver is gone.
                 let thread = std::thread::Builder::new().spawn(move || drop(done.send(new.state())));
                 let refusal = match (thread, state.await) {
                     (_, Ok(Ok(state))) => return Ok(state),
                     (_, Ok(Err(occupied @ Error::Occupied(_)))) if answers_recover => {
-                        warning.call_once(|| tracing::warn!("{occupied}"));
-                        return Err(occupied.to_string());
+                        tracing::warn!("{occupied}");
+                        return Err(occupation.get_or_init(|| occupied.to_string()).clone());
                     }
                     (_, Ok(Err(refusal))) => refusal,
                     (Err(error), _) => Error::Store(format!("cannot start a thread: {error}")),

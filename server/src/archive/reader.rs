@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use vaylix_archive::{Location, Patience, RecoverySource};
-use vaylix_consensus::recover::{ArchiveReader, Archived, FromArchive, Rebuilt, Request, Wanted};
+use vaylix_consensus::recover::{ArchiveReader, Archived, FromArchive, Rebuilt, Wanted};
 use vaylix_engine::progress::{ProgressTracker, Step};
 use vaylix_engine::{Kek, StorageError, replacement};
 
@@ -63,8 +63,8 @@ impl ArchiveReader for Reader {
 
     fn restore(
         &self,
-        request: &Request,
         from: &FromArchive,
+        at_ms: Option<u64>,
         root: &Path,
         tracker: &ProgressTracker,
     ) -> Result<Rebuilt, StorageError> {
@@ -83,7 +83,7 @@ impl ArchiveReader for Reader {
                 write_progress(file, tracker);
             });
 
-            let rebuilt = source.restore(request, from, tracker).map_err(as_storage_error);
+            let rebuilt = source.restore(from, at_ms, tracker).map_err(as_storage_error);
             if rebuilt.is_ok() {
                 tracker.begin("storing the restored state");
             }

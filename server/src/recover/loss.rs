@@ -26,7 +26,7 @@ pub(super) fn describe(survey: &Survey, intent: &Intent, plan: &Plan, now_ms: u6
     }
 
     lines.extend(discarded(survey, intent, plan, restored_ms));
-    if survey.leader(Some(plan.old)).is_none() && !is_alone(survey, plan) {
+    if survey.leader(Some(plan.old)).is_none() && has_lost_nodes(survey, plan) {
         lines.push("The number of writes that only the lost nodes had is unknown.".to_owned());
     }
     lines.push("Later writes and revocations are lost. Clients lose their locks.".to_owned());
@@ -53,16 +53,19 @@ fn warnings_of_archive(
     lines
 }
 
-/// Whether the data is that of a server which has never had other nodes to lose.
-fn is_alone(survey: &Survey, plan: &Plan) -> bool {
-    plan.archive.is_none() && survey.nodes.iter().all(|node| node.report.members.len() <= 1)
+/// Whether a node is gone that may have had writes which neither the others nor the archive have.
+fn has_lost_nodes(survey: &Survey, plan: &Plan) -> bool {
+    let newest = survey.newest(Some(plan.old)).filter(|node| node.report.has_data());
+    newest.is_none_or(|node| node.report.members.iter().any(|member| !survey.has_id(member.node)))
 }
 
 /// The writes that still exist, and that the new cluster will lack.
 fn discarded(survey: &Survey, intent: &Intent, plan: &Plan, restored_ms: Option<u64>) -> Option<String> {
     let newest = survey.newest(Some(plan.old)).filter(|node| node.report.has_data());
     if intent.folder.is_some() {
-        let began_ms = survey.last_recovery(Some(plan.old)).map(|last| last.time_ms);
+        let is_of_other_cluster = plan.extent.cluster != Some(plan.old);
+        let began_ms =
+            survey.last_recovery(Some(plan.old)).filter(|_| is_of_other_cluster).map(|last| last.time_ms);
         let since =
             began_ms.map(|ms| format!(", with all writes since {}", shown_time(ms))).unwrap_or_default();
         return newest
@@ -84,7 +87,8 @@ fn discarded(survey: &Survey, intent: &Intent, plan: &Plan, restored_ms: Option<
     // An archive would have to be read for a count, and release 0.17 does not count.
     let of_nodes =
         newest.and_then(|node| node.report.extent.as_ref()?.newest_ms).filter(|_| intent.goes_back());
-    let last_ms = of_nodes.max(plan.extent.newest_ms)?;
+    let of_archive = survey.archived.as_ref().map(|archived| archived.discards_until_ms);
+    let last_ms = of_nodes.max(plan.extent.newest_ms).max(of_archive)?;
     let span_ms = last_ms.checked_sub(restored_ms?).filter(|span_ms| *span_ms > 0)?;
     Some(format!("This discards the writes of {}, up to {}.", shown_duration(span_ms), shown_time(last_ms)))
 }
@@ -115,20 +119,36 @@ fn held(survey: &Survey, plan: &Plan) -> Vec<String> {
         )];
     }
 
-    let source = survey.named(&plan.source.name);
-    let reports = with_data.iter().copied().chain(source).map(|node| &node.report);
-    let newest =
-        reports.filter(|report| report.held.is_some()).max_by_key(|report| (report.leads, report.log_end));
-    let held = newest.and_then(|report| report.held.clone()).unwrap_or_default();
+    let takes_part = |node: &&&Node| {
+        node.seed.name == plan.source.name || plan.participants.iter().any(|one| one.seed == node.seed)
+    };
+    let reporting =
+        with_data.iter().filter(takes_part).filter_map(|node| Some((node, node.report.held.as_ref()?)));
+    let Some((node, held)) = reporting.max_by_key(|(node, _)| (node.report.leads, node.report.log_end))
+    else {
+        return Vec::new();
+    };
 
+    // Without a leader, a node may lack entries, or may not have applied them.
+    let now = match survey.leader(Some(plan.old)) {
+        Some(_) => "now".to_owned(),
+        None => format!("as far as {} knows", node.seed.name),
+    };
     let mut lines = vec![match held.locks.count {
-        0 => "No lock is held now.".to_owned(),
-        1 => format!("1 lock is held now: {}. It stays taken until its TTL ends.", names(&held.locks)),
+        0 => format!("No lock is held {now}."),
+        1 => format!("1 lock is held {now}: {}. It stays taken until its TTL ends.", names(&held.locks)),
         count => format!(
-            "{count} locks are held now: {}. They stay taken until their TTLs end.",
+            "{count} locks are held {now}: {}. They stay taken until their TTLs end.",
             names(&held.locks)
         ),
     }];
+    if held.locks.count > 0 {
+        lines.push(format!(
+            "That takes up to {}, unless you run `vaylixctl lock break`. A key that had no lease at that time is \
+             restored instead.",
+            shown_duration(held.ttl_ms_max)
+        ));
+    }
     if !earlier.is_empty() {
         lines.push(format!(
             "Warning: release 0.17, on {}, cannot report its locks. One that is granted just as the recovery begins \

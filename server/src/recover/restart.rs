@@ -62,7 +62,7 @@ pub(crate) async fn audit_start(access: &Access, node: &Node) -> Result<(), Serv
 
     tracing::warn!(
         old = %request.old, new = %request.new,
-        "recovery: the files of the old cluster are in replaced/ until you run `vaylix recover --clean`"
+        "recovery: the former files of this node are in replaced/ until you run `vaylix recover --clean`"
     );
     audit(access, "cluster_recovered", request, None).await;
 

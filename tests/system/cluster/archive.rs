@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -41,6 +42,10 @@ impl Place {
 
     pub(crate) fn flags(&self) -> [&str; 4] {
         ["--archive", &self.location, "--archive-key-file", &self.key]
+    }
+
+    pub(crate) fn directory(&self) -> PathBuf {
+        self.root.path().join("archive")
     }
 
     fn tool(&self, arguments: &[&str]) -> (Option<i32>, String) {
@@ -110,8 +115,8 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     let mut empty = Cluster::prepare(3, &place.flags());
     empty.start_all();
     let refusing = empty.nodes[0].server.as_mut().unwrap();
-    refusing.wait_for_log("--archive-shared").unwrap();
-    assert_eq!(refusing.wait().unwrap().code(), Some(1));
+    assert!(refusing.wait_for_log("--archive-shared").unwrap().contains("vaylix recover --from-archive"));
+    assert_eq!(empty.status(0).unwrap().get("ready"), "false");
     drop(empty);
 
     let mut mixed = Cluster::prepare(3, &[]);

@@ -125,7 +125,7 @@ pub fn missing_members(survey: &Survey, request: &Request) -> Vec<String> {
 /// Why they must stay.
 pub fn check_clean(survey: &Survey) -> Result<&Node, Refusal> {
     let cluster = survey.check()?;
-    if let Some(pending) = survey.nodes.iter().find_map(|node| node.report.pending.as_ref()) {
+    if let Some(pending) = survey.pending() {
         return Err(Refusal::OtherRequest(Box::new(pending.clone())));
     }
     let leader = survey.leader(cluster).ok_or(Refusal::CleanWithoutLeader)?;

@@ -10,7 +10,9 @@ mod tests;
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use crate::recover::{ArchiveChoice, Extent, FromArchive, Listed, LockNames, Participant, Request, Wanted};
+use crate::recover::{
+    ArchiveChoice, Clock, Extent, FromArchive, Listed, LockNames, Participant, Request, Wanted,
+};
 use crate::{ClusterId, Seed};
 
 pub use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress};
@@ -155,11 +157,13 @@ impl Plan {
     pub fn covers(&self, other: &Self, intent: &Intent) -> bool {
         let ids = |plan: &Self| plan.participants.iter().map(|one| one.node).collect::<Vec<_>>();
         // The log of a working cluster keeps growing, and so does its archive.
+        let without_end =
+            |plan: &Self| plan.archive.clone().map(|archive| FromArchive { last_index: 0, ..archive });
         let is_same_state =
             intent.at_ms.is_some() || self.archive.is_some() || self.extent.last == other.extent.last;
 
         is_same_state
-            && self.archive == other.archive
+            && without_end(self) == without_end(other)
             && self.keeps_held == other.keeps_held
             && self.old == other.old
             && self.source == other.source
@@ -179,7 +183,8 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
     {
         return Err(Refusal::Seconds { seconds });
     }
-    if let Some(at_ms) = intent.at_ms.filter(|at_ms| *at_ms > now_ms) {
+    let is_log_time = intent.archive.as_ref().is_some_and(|choice| choice.clock == Some(Clock::Log));
+    if let Some(at_ms) = intent.at_ms.filter(|at_ms| *at_ms > now_ms && !is_log_time) {
         return Err(Refusal::FutureTime { at_ms, now_ms });
     }
 
@@ -187,7 +192,7 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
     let leader = survey.leader(cluster);
     let last_recovery = survey.last_recovery(cluster);
 
-    if let Some(pending) = survey.nodes.iter().find_map(|node| node.report.pending.as_ref()) {
+    if let Some(pending) = survey.pending() {
         let is_source_lost =
             intent.lost.contains(&pending.source.name) && survey.named(&pending.source.name).is_none();
         if survey.is_stopped || is_source_lost || !intent.repeats(pending) {
@@ -334,7 +339,10 @@ fn plan(
         let takes_part = node.seed == source.seed || participants.iter().any(|one| one.seed == node.seed);
         takes_part && node.report.has_data() && node.report.held.is_some()
     };
-    let keeps_held = intent.goes_back() && source.report.held.is_some() && present.iter().any(tells_locks);
+    let keeps_held = intent.goes_back()
+        && !rebuild::outlasts_nodes(survey, cluster)
+        && source.report.held.is_some()
+        && present.iter().any(tells_locks);
 
     // A stopped copy can have settings with an address of its own.
     let as_member = listed.iter().find(|member| survey.is_stopped && member.seed.name == source.seed.name);
@@ -459,6 +467,7 @@ fn excluded(survey: &Survey, intent: &Intent, listed: &[Listed]) -> Result<Vec<S
         survey.named(name).is_some()
             || survey.silent.iter().any(|silent| silent.seed.name == *name)
             || listed.iter().any(|member| member.seed.name == *name)
+            || survey.nodes.iter().any(|node| node.report.called_by.as_ref() == Some(name))
     };
     if let Some(name) = intent.lost.iter().find(|name| !is_known(name)) {
         let known = listed.iter().map(|member| member.seed.name.clone()).collect();

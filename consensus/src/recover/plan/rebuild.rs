@@ -36,7 +36,15 @@ pub(super) fn data<'a>(
     let leader = survey.leader(cluster);
     let replaces_unused = leader.is_some_and(|leader| !leader.report.has_data());
 
+    if replaces_unused && cluster == Some(archived.cluster) {
+        return Err(Refusal::OnlyOwnArchive(archived.location.clone()));
+    }
     if intent.at_ms.is_none() && !replaces_unused {
+        let mut known = survey.nodes.iter().filter_map(|node| node.report.called_by.as_ref());
+        if let Some(name) = known.find(|name| survey.named(name).is_none() && !intent.lost.contains(name)) {
+            return Err(Refusal::UnlistedSurvivor(name.clone()));
+        }
+
         let survivors =
             survey.nodes.iter().filter(|node| node.report.cluster.is_none_or(|own| Some(own) == cluster));
         for node in survivors.filter(|node| node.report.has_data()) {
@@ -47,19 +55,21 @@ pub(super) fn data<'a>(
         }
     }
 
-    // A rehearsal that archives elsewhere, or not at all, cannot harm a cluster that still runs.
+    // A rehearsal that archives elsewhere, or not at all, cannot harm a cluster that still runs. The successor of a
+    // working cluster supersedes others only once they have fallen silent.
     let takes_its_place = archived.is_own || cluster == Some(archived.cluster);
-    if takes_its_place && let Some((running, uploaded_ms)) = running_elsewhere(survey, cluster, now_ms) {
+    let must_be_silent = takes_its_place && (leader.is_none() || replaces_unused);
+    if must_be_silent && let Some((running, uploaded_ms)) = running_elsewhere(survey, cluster, now_ms) {
         let wait_ms = uploaded_ms.saturating_add(ARCHIVE_SILENCE_MS) - now_ms;
         return Err(Refusal::StillArchives { cluster: running, uploaded_ms, wait_ms });
     }
 
-    let has_stopped = takes_its_place && (leader.is_none() || replaces_unused);
     let archive = FromArchive {
         location: archived.location.clone(),
         cluster: archived.cluster,
+        last_index: archived.end.index,
         clock: choice.clock,
-        silent_since_ms: has_stopped.then_some(archived.uploaded_ms),
+        silent_since_ms: must_be_silent.then_some(archived.uploaded_ms),
         replaces_unused,
     };
     let extent = Extent { last: archived.end, newest_ms: Some(archived.newest_ms), ..Extent::default() };
@@ -79,9 +89,21 @@ pub fn running_elsewhere(
     let replaced = survey.last_recovery(cluster).map_or(&[][..], |last| &last.replaces);
     let is_known = |other: ClusterId| survey.leader(Some(other)).is_some() || replaced.contains(&other);
 
-    let uploads = survey.archived.iter().flat_map(|archived| &archived.uploads).copied();
-    let recent = uploads.filter(|(_, uploaded_ms)| uploaded_ms.saturating_add(ARCHIVE_SILENCE_MS) > now_ms);
+    let archived = survey.archived.as_ref()?;
+    // Another cluster whose clock was far ahead must not block the rebuild of this one until that time.
+    let is_recent = |(other, uploaded_ms): &(ClusterId, u64)| {
+        uploaded_ms.abs_diff(now_ms) < ARCHIVE_SILENCE_MS
+            || *other == archived.cluster && *uploaded_ms > now_ms
+    };
+    let recent = archived.uploads.iter().copied().filter(is_recent);
     recent.filter(|(other, _)| !is_known(*other)).max_by_key(|(_, uploaded_ms)| *uploaded_ms)
+}
+
+/// Whether the archive ends after the logs of all nodes, whose locks are then outdated.
+pub(super) fn outlasts_nodes(survey: &Survey, cluster: Option<ClusterId>) -> bool {
+    let log_end = survey.newest(cluster).and_then(|node| node.report.log_end);
+    let is_later = |archived: &Archived| cluster != Some(archived.cluster) || Some(archived.end) > log_end;
+    survey.leader(cluster).is_none() && survey.archived.as_ref().is_some_and(is_later)
 }
 
 fn seeds_as_members(survey: &Survey) -> Vec<Listed> {

@@ -1,6 +1,6 @@
 //! Why the command changes nothing. Each message names the next step.
 
-use crate::recover::{Clock, Request};
+use crate::recover::{ARCHIVE_SILENCE_MS, Clock, Request};
 use crate::{ClusterId, Seed};
 use vaylix_settings::timestamp::{shown_duration, shown_time};
 
@@ -159,10 +159,21 @@ pub enum Refusal {
     )]
     AheadOfArchive { name: String, archived_ms: u64 },
     #[error(
+        "{0} has called these nodes, and has data that the archive may lack. Run the command on {0}, or stop it and \
+         add --lost {0}"
+    )]
+    UnlistedSurvivor(String),
+    #[error(
+        "the cluster in {0} is that of these nodes, which has never had a key. Pass the location of the lost cluster \
+         to --from-archive, or its id to --cluster"
+    )]
+    OnlyOwnArchive(String),
+    #[error(
         "cluster {} wrote to the archive at {}, and no leader of it answers, so it may be running elsewhere. If it has \
          stopped, run this command again in {}. To rehearse, start the nodes without the setting `archive`, and pass \
-         the location to --from-archive",
-        .cluster.short(), shown_time(*.uploaded_ms), shown_duration(.wait_ms.next_multiple_of(1000))
+         the location to --from-archive{}",
+        .cluster.short(), shown_time(*.uploaded_ms), shown_duration(.wait_ms.next_multiple_of(1000)),
+        if *.wait_ms > 2 * ARCHIVE_SILENCE_MS { ". If its clock was wrong, use the setting restore-from" } else { "" }
     )]
     StillArchives { cluster: ClusterId, uploaded_ms: u64, wait_ms: u64 },
 
@@ -201,6 +212,12 @@ impl Refusal {
             | Self::Unreached { .. }
             | Self::QuorumHasData
             | Self::OldClusterLeads(_) => true,
+            // A script starts the nodes of a rebuild just before it runs the command.
+            Self::Silent(_)
+                if survey.archived.is_some() && survey.nodes.iter().all(|node| !node.report.has_data()) =>
+            {
+                true
+            }
             Self::NoData(_) | Self::Silent(_) => {
                 survey.silent.iter().any(|node| node.silence == Silence::Listens)
             }

@@ -233,7 +233,14 @@ impl Survey {
     pub fn last_recovery(&self, cluster: Option<ClusterId>) -> Option<&Request> {
         // A removed node, or one of release 0.17, still lists former members that the cluster has forgotten.
         let requests = self.nodes_of(cluster).filter_map(|node| node.report.recovered_by.as_ref());
-        requests.min_by_key(|request| (request.members.len(), !request.may_join))
+        // Release 0.17 also drops the archive from a request.
+        requests.min_by_key(|request| (request.archive.is_none(), request.members.len(), !request.may_join))
+    }
+
+    /// A request for which nodes are reserved. A copy that names an archive takes precedence, as above.
+    pub(super) fn pending(&self) -> Option<&Request> {
+        let requests = self.nodes.iter().filter_map(|node| node.report.pending.as_ref());
+        requests.min_by_key(|request| request.archive.is_none())
     }
 
     /// The node that has answered with this name.

@@ -103,6 +103,7 @@ fn survey(text: &str) -> Survey {
                 "finds-original" => reach = Reach::OtherServer,
                 "finds-nothing" => reach = Reach::Failed(String::new()),
                 "0.17" => (reach, report.held) = (Reach::Unknown, None),
+                "called-by" => report.called_by = Some(format!("n{value}")),
                 "unused" => report.is_unused = true,
                 "diverged" => report.has_diverged = true,
                 "voteless" => report.node = 0,

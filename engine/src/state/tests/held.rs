@@ -105,6 +105,34 @@ fn an_etcd_lock_keeps_its_queue_and_its_leases_are_inherited() {
 }
 
 #[test]
+fn a_lease_from_before_that_time_cannot_be_renewed_once_it_lacks_a_later_lock() {
+    let mut old = Fixture::latest();
+    let [busy, idle] = ["ann", "bob"].map(|owner| old.grant(owner));
+    old.run(&lock("first", busy));
+    old.run(&lock("other", idle));
+    let earlier = old.state.root();
+    old.run(&lock("second", busy));
+
+    let (new, _) = go_back(&old, earlier);
+    assert_eq!([busy, idle].map(|id| new.state.root().is_inherited(id)), [true, false]);
+    assert_eq!(lease_of(&new, "first"), Some(busy));
+}
+
+#[test]
+fn an_older_state_takes_no_lock_from_a_newer_holder() {
+    let mut fixture = Fixture::latest();
+    let [first, second] = ["ann", "bob"].map(|owner| fixture.grant(owner));
+    fixture.run(&lock("job", first));
+    let older = fixture.state.root();
+    fixture.run(&unlock("job", first));
+    fixture.run(&lock("job", second));
+
+    let mut restored = fixture.state.root();
+    assert!(restored.keep_held(&older.held()).is_empty());
+    assert_eq!(restored.digest(), fixture.state.root().digest());
+}
+
+#[test]
 fn a_feature_level_without_leases_keeps_no_lock() {
     let mut old = Fixture::new();
     let earlier = old.state.root();
@@ -126,5 +154,9 @@ fn maintenance_mode_is_that_of_the_later_state() {
         let mut restored = earlier.clone();
         restored.keep_held(&stored(&later.held()));
         assert_eq!(stored(&restored).system_get(MAINTENANCE_RECORD), later.system_get(MAINTENANCE_RECORD));
+        assert!(
+            restored.access_revision() > earlier.access_revision(),
+            "the rules are loaded by their revision"
+        );
     }
 }

@@ -8,11 +8,11 @@ use vaylix_testkit::ctl::ctl;
 use vaylix_testkit::wait::within;
 
 use super::steps::{
-    REFUSED, assert_contains, assert_untouched, expect_one_cluster, last_change, lose_disks, recover, start,
-    write,
+    REFUSED, assert_contains, assert_untouched, expect_one_cluster, last_change, lose_disks,
+    pin_admin_address, recover, start, write,
 };
 use crate::archive::Place;
-use crate::support::{Cluster, free_port, until};
+use crate::support::{Cluster, until};
 use crate::upstream::await_value;
 
 pub(super) fn flush_at(endpoint: &str) {
@@ -39,17 +39,12 @@ fn later_writes_in_the_archive_need_consent_and_the_new_cluster_can_be_rebuilt()
     write(&cluster, b"archived");
     flush(&cluster);
     lose_disks(&mut cluster, &[0, 1]);
-    let endpoint = free_port();
-    cluster.nodes[2].add_flags(&[
-        "--admin-bind",
-        &endpoint.ip().to_string(),
-        "--admin-port",
-        &endpoint.port().to_string(),
-    ]);
+    let endpoint = pin_admin_address(&mut cluster.nodes[2]);
     cluster.nodes[2].start();
 
     let survivor = &cluster.nodes[2];
-    recover(survivor, "--yes").fails(REFUSED, &["the archive has later writes", "--from n3"]);
+    recover(survivor, "--yes")
+        .fails(REFUSED, &["the archive has later writes", "--from-archive", "--from n3"]);
     let [_, location, _, key_file] = place.flags();
     let key = fs::read(key_file).unwrap();
     fs::write(key_file, "fedcba9876543210".repeat(4)).unwrap();
@@ -66,7 +61,7 @@ fn later_writes_in_the_archive_need_consent_and_the_new_cluster_can_be_rebuilt()
     assert_contains(&recover(survivor, "--from n3 --yes").ok(), "Warning: the archive has later writes");
     expect_one_cluster(&cluster, b"old");
     write(&cluster, b"recovered");
-    flush_at(&endpoint.to_string());
+    flush_at(&endpoint);
 
     // Until the old cluster has been silent for two minutes, the new one could be a rehearsal.
     let refusal = rebuild(&place, &[]).unwrap_err().to_string();
@@ -107,14 +102,12 @@ fn writes_that_were_discarded_on_purpose_are_not_offered_again() {
     let at = last_change(&cluster);
     write(&cluster, b"mistake");
     flush(&cluster);
-    let endpoint = free_port();
     cluster.nodes[2].stop();
-    cluster.nodes[2].add_flags(&["--admin-bind", &endpoint.ip().to_string()]);
-    cluster.nodes[2].add_flags(&["--admin-port", &endpoint.port().to_string()]);
+    let endpoint = pin_admin_address(&mut cluster.nodes[2]);
     cluster.nodes[2].start();
 
     recover(&cluster.nodes[2], &format!("--at {at} --from n3 --yes")).ok();
-    flush_at(&endpoint.to_string());
-    let status = ctl(&endpoint.to_string(), &["archive", "status"]);
+    flush_at(&endpoint);
+    let status = ctl(&endpoint, &["archive", "status"]);
     assert!(!format!("{}{}", status.stdout, status.stderr).contains("later writes"), "{}", status.stdout);
 }

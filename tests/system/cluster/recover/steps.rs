@@ -6,7 +6,7 @@ use std::process::Command;
 
 use vaylix_settings::timestamp::now_ms;
 use vaylix_testkit::outcome::{Outcome, outcome};
-use vaylix_testkit::port::Port;
+use vaylix_testkit::port::{Port, free_port};
 use vaylix_testkit::process::Process;
 use vaylix_testkit::server;
 
@@ -32,6 +32,18 @@ pub(super) fn pin_port(node: &mut Node) -> Port {
     node.add_flags(&["--port", &port.number.to_string()]);
     node.start();
     port
+}
+
+/// Gives the next start of a node a control plane address that it keeps when it restarts itself, and returns that.
+pub(super) fn pin_admin_address(node: &mut Node) -> String {
+    let endpoint = free_port();
+    node.add_flags(&[
+        "--admin-bind",
+        &endpoint.ip().to_string(),
+        "--admin-port",
+        &endpoint.port().to_string(),
+    ]);
+    endpoint.to_string()
 }
 
 /// Sets `k`, and waits until every running node has it.

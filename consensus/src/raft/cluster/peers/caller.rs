@@ -237,6 +237,7 @@ impl From<NodeInfo> for Report {
             node: info.node,
             cluster: ClusterId::from_bytes(info.cluster).known(),
             members: info.members.into_iter().map(Listed::from).collect(),
+            called_by: info.called_by.filter(|_| !info.initialized),
             name: info.name,
             ..Self::default()
         }

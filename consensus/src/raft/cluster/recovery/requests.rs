@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
@@ -37,6 +38,8 @@ pub(crate) struct Participation {
     pub(super) reserved: Notify,
     /// Lets one report at a time read the files.
     inspections: Semaphore,
+    /// The same for the archive, which can hang without delaying a recovery from the files.
+    descriptions: Semaphore,
 }
 
 #[derive(Default)]
@@ -44,6 +47,8 @@ struct Requests {
     /// The request of which this node is the source.
     own: Option<Request>,
     reserved_for: Option<Request>,
+    /// The image that the source is reading in parts.
+    held: Bytes,
 }
 
 impl Participation {
@@ -56,6 +61,7 @@ impl Participation {
             requests: Mutex::default(),
             reserved: Notify::new(),
             inspections: Semaphore::new(1),
+            descriptions: Semaphore::new(1),
         }
     }
 
@@ -156,7 +162,7 @@ impl Recovery {
 
     async fn describe_archive(&self, wanted: Wanted) -> ClusterResult<ClusterResponse> {
         let hooks = self.participation.hooks.clone().ok_or(ClusterError::CannotRestart)?;
-        let _permit = self.participation.inspections.acquire().await.map_err(ClusterError::failed)?;
+        let _permit = self.participation.descriptions.acquire().await.map_err(ClusterError::failed)?;
         let described = self.on_disk(move |_| hooks.archive()?.describe(&wanted)).await?;
         Ok(ClusterResponse::Archived(Box::new(described)))
     }
@@ -165,10 +171,13 @@ impl Recovery {
         if self.participation.reservation().is_none_or(|request| request.new != new) {
             return Err(ClusterError::failed("it has stopped or restarted during the recovery"));
         }
-        let reader = self.local.applied_state.reader().clone();
-        let wal = self.local.log_store.wal().clone();
-        let part = self.on_disk(move |_| held::image_part(reader.root(), &wal, offset)).await?;
-        Ok(ClusterResponse::Part(part.into()))
+        if offset == 0 {
+            let reader = self.local.applied_state.reader().clone();
+            let wal = self.local.log_store.wal().clone();
+            let image = self.on_disk(move |_| held::image(reader.root(), &wal)).await?;
+            self.participation.requests.lock().held = image;
+        }
+        Ok(ClusterResponse::Part(held::part(&self.participation.requests.lock().held, offset)))
     }
 
     async fn begin(&self, mut request: Request) -> ClusterResult {
@@ -298,6 +307,7 @@ impl Recovery {
             if requests.reserved_for.take_if(|reserved| reserved.new == request.new).is_none() {
                 return;
             }
+            requests.held = Bytes::new();
             self.local.state.set_reserved(false);
         }
 

@@ -18,6 +18,7 @@ fn archived(words: &str, wanted: &Wanted) -> Archived {
             ("index", index) => end.index = index.parse().unwrap(),
             ("term", term) => end.term = term.parse().unwrap(),
             ("uploads", cluster) => uploads.push((id(cluster.parse().unwrap()), NOW_MS + 1)),
+            ("ahead", cluster) => uploads.push((id(cluster.parse().unwrap()), 10 * LATER_MS)),
             ("foreign", _) => is_own = false,
             _ => panic!("{word}"),
         }
@@ -28,6 +29,7 @@ fn archived(words: &str, wanted: &Wanted) -> Archived {
         end,
         uploaded_ms: NOW_MS,
         newest_ms: 900,
+        discards_until_ms: 900,
         end_of_surveyed: Some(end).filter(|_| wanted.surveyed == Some(id(1))),
         uploads,
         is_own,
@@ -72,6 +74,7 @@ fn the_local_node_restores_and_every_running_member_is_reserved() {
          empty, empty, rejects              | lost=n3      | Rejected
          empty 0.17, empty, empty           |              | CannotRebuild
          empty, empty full, empty           |              | Obstacle
+         short, empty, empty                |              | NoSpace
          empty stopped                      |              | n1 []
          stopped, empty, empty              |              | n1 []",
     );
@@ -100,11 +103,18 @@ fn later_writes_of_a_survivor_are_discarded_only_with_a_time() {
          follows, leads, follows             | at=50           | n1 [n1 n2 n3]
          new leads, new, new                 | at=50           | n1 [n1 n2 n3]
          stranger, stranger leads unused     |                 | n1 [n1 n2]
+         follows, leads unused               |                 | OnlyOwnArchive
+         empty called-by=4, empty, empty     |                 | UnlistedSurvivor
+         empty called-by=4, empty, empty     | lost=n4         | n1 [n1 n2 n3]
+         empty called-by=3, empty, data      |                 | n1 [n1 n2 n3]
+         new stopped                         | archive=1       | AheadOfArchive
          stranger unused, empty, empty       |                 | n1 [n1 n2 n3]",
     );
 
     assert_eq!(plan_of("empty, empty, data", "").replaces, [id(1)]);
-    assert!(plan_of("follows, leads, follows", "at=50").keeps_held);
+    assert!(plan_of("follows, leads, follows", "at=50 ; index=11").keeps_held);
+    assert!(plan_of("empty, empty, data", "at=50").keeps_held);
+    assert!(!plan_of("empty, empty, data", "at=50 ; index=11").keeps_held);
 }
 
 #[test]
@@ -119,7 +129,9 @@ fn a_cluster_that_may_still_run_keeps_its_archive() {
          empty, empty, empty               | ; uploads=1 foreign      | n1 [n1 n2 n3]
          stranger leads unused             | ; uploads=1 foreign      | n1 [n1]
          follows, leads, follows           | at=50 ; uploads=1        | n1 [n1 n2 n3]
-         follows, leads, follows           | at=50 ; uploads=4        | StillArchives
+         follows, leads, follows           | at=50 ; uploads=4        | n1 [n1 n2 n3]
+         empty, empty, empty               | ; ahead=1                | StillArchives
+         empty, empty, empty               | ; ahead=4                | n1 [n1 n2 n3]
          new leads, new, new               | at=50 ; uploads=1        | n1 [n1 n2 n3]
          remote, leads, follows            | at=50                    | Copy
          empty, empty finds-original       |                          | Copy
@@ -142,11 +154,14 @@ fn a_repeated_rebuild_restores_nothing_and_needs_no_archive() {
                  new leads, new, new       |                 | Finish
                  new leads, new, new       | archive=4       | ArchiveBesideLeader
                  new leads, new, new       | archive= at=200 | ReadArchive
-                 new, empty, empty         | archive=        | ReadArchive";
+                 new, empty, empty         | archive=        | ReadArchive
+                 new 0.17 follows, new leads, new | archive= | Finish
+                 pending 0.17, pending, pending   | archive= | Finish";
     let archive = plan_of("empty", "").archive;
     check(table, |survey, arguments| {
         let mut survey = survey.clone();
         for Node { report, .. } in &mut survey.nodes {
+            let archive = archive.clone().filter(|_| report.held.is_some());
             for request in report.pending.iter_mut().chain(&mut report.recovered_by) {
                 request.at_ms = None;
                 request.archive.clone_from(&archive);

@@ -1,0 +1,128 @@
+//! What the plan says about the loss, and what stays when a cluster goes back in time.
+
+use serde_json::json;
+use vaylix_proto::{Command, Reply};
+use vaylix_testkit::ctl::ctl;
+use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::outcome::outcome;
+use vaylix_testkit::port::free_port;
+use vaylix_testkit::wire::{Connection, set_command};
+
+use super::steps::{
+    assert_contains, command, last_change, lose_disks, old_files, pin_admin_address, recover, start, write,
+};
+use crate::support::{Cluster, until};
+
+/// No lease ends during a test.
+const TTL_MS: u64 = 600_000;
+
+/// `cron/1234`: the key of the etcd lease 0x1234 in the queue of the lock `cron`.
+const ETCD_KEY_BASE64: &str = "Y3Jvbi8xMjM0";
+const ETCD_LEASE: u64 = 0x1234;
+
+/// Asks for a lock with a new lease. Returns the lease, and `token` or `place` with its number.
+fn ask_for(connection: &mut Connection, key: &str) -> (u64, String, u64) {
+    let Reply::Count(lease) = connection.call(&Command::GrantLease { ttl_ms: TTL_MS }).unwrap().unwrap()
+    else {
+        panic!("no lease")
+    };
+    let lock = Command::Lock { key: key.into(), lease, value: "holder".into() };
+    let (kind, number) = connection.entries(&lock).unwrap().pop_first().unwrap();
+    (lease, kind, number.parse().unwrap())
+}
+
+fn at_leader(cluster: &Cluster) -> Connection {
+    cluster.nodes[cluster.leader()].login()
+}
+
+#[test]
+fn held_locks_and_maintenance_mode_outlast_going_back() {
+    let mut cluster = start(3, &[]);
+    let etcd_address = free_port();
+    cluster.nodes[0].stop();
+    let endpoint = pin_admin_address(&mut cluster.nodes[0]);
+    let etcd_flags = [etcd_address.ip().to_string(), etcd_address.port().to_string()];
+    cluster.nodes[0].add_flags(&["--etcd-bind", &etcd_flags[0], "--etcd-port", &etcd_flags[1]]);
+    cluster.nodes[0].start();
+    cluster.set("was-plain", b"restored");
+    write(&cluster, b"good");
+    let at = last_change(&cluster);
+
+    // The restored access rules know neither this user nor its permission.
+    let url = ctl(&endpoint, &["app", "create", "late", "--write", "jobs/"]).ok();
+    let token = url.split_once("://late:").unwrap().1.split_once('@').unwrap().0;
+    let mut late = until("a login", || cluster.nodes[cluster.leader()].try_login_as("late", token));
+    let (lease, _, old_token) = ask_for(&mut late, "jobs/a b\n");
+    cluster.call_leader(&Command::Del { keys: vec!["was-plain".into()] });
+    ask_for(&mut at_leader(&cluster), "was-plain");
+    let etcd = Etcd::of_admin(cluster.server(0).unwrap());
+    etcd.call("lease/grant", &json!({ "ID": ETCD_LEASE, "TTL": TTL_MS / 1000 }));
+    etcd.call("kv/put", &json!({ "key": ETCD_KEY_BASE64, "lease": ETCD_LEASE }));
+    write(&cluster, b"mistake");
+    cluster.call_leader(&Command::MaintenanceOn);
+
+    let mut without_zone = command(&cluster.nodes[1], "--dry-run --at");
+    without_zone.arg(at.trim_end_matches('Z').replace('T', " "));
+    let plan = outcome(without_zone).ok();
+    for line in [
+        "has no zone, so it is read as UTC",
+        &format!("as of {at}.\nThat was "),
+        " log entries. The first of them is from ",
+        r"3 locks are held now: cron/1234, jobs/a\x20b\x0a, was-plain. They stay taken",
+        "Maintenance mode is on, and stays on.",
+    ] {
+        assert_contains(&plan, line);
+    }
+
+    // A follower gets the locks from another node.
+    let source = &cluster.nodes[cluster.followers()[0]].name;
+    let output = recover(&cluster.nodes[1], &format!("--at {at} --from {source} --yes")).ok();
+    assert!(!output.contains("no zone"), "{output}");
+    assert_contains(output.split_once("locks were not kept").expect(&output).1, ": was-plain.");
+    cluster.expect_everywhere("k", b"good");
+    cluster.expect_everywhere("was-plain", b"restored");
+    let mut admin = at_leader(&cluster);
+    assert!(admin.call(&set_command("k", "refused")).unwrap().unwrap_err().message.contains("aintenance"));
+    admin.call(&Command::MaintenanceOff).unwrap().unwrap();
+
+    // A change of the access rules ends the leases of users who are gone, or who lack a permission.
+    ctl(&endpoint, &["app", "create", "other", "--read", "jobs/"]).ok();
+    admin.call(&Command::RenewLease { lease }).unwrap().unwrap_err();
+    let (_, kind, _) = ask_for(&mut admin, "jobs/a b\n");
+    assert_eq!(kind, "place");
+    let (_, _, new_token) = ask_for(&mut admin, "jobs/new");
+    assert!(new_token > old_token);
+
+    let etcd = Etcd::of_admin(cluster.server(0).unwrap());
+    assert_eq!(
+        etcd.call("kv/range", &json!({ "key": ETCD_KEY_BASE64 }))["kvs"][0]["lease"],
+        ETCD_LEASE.to_string()
+    );
+    assert_eq!(etcd.call("lease/timetolive", &json!({ "ID": ETCD_LEASE }))["TTL"], "-1");
+
+    // Undoing the recovery goes back too.
+    let undo = recover(&cluster.nodes[1], &format!("--from {} --yes", old_files(&output))).ok();
+    assert_contains(&undo, "This discards the present state");
+    cluster.expect_everywhere("k", b"mistake");
+    assert_eq!(ask_for(&mut at_leader(&cluster), "jobs/new").1, "place");
+}
+
+#[test]
+fn a_lock_that_a_survivor_has_only_in_its_log_stays_taken() {
+    let mut cluster = start(3, &[]);
+    let at = last_change(&cluster);
+    let (leader, followers) = cluster.roles();
+    let [survivor, lost] = followers[..] else { panic!("{followers:?}") };
+    cluster.kill(lost);
+    assert_eq!(ask_for(&mut cluster.nodes[leader].login(), "job").1, "token");
+
+    // After a crash, a node applies nothing without a leader.
+    cluster.kill(survivor);
+    cluster.nodes[lost].start();
+    lose_disks(&mut cluster, &[leader, lost]);
+    cluster.nodes[survivor].start();
+
+    let output = recover(&cluster.nodes[lost], &format!("--at {at} --yes")).ok();
+    assert_contains(&output, "The number of writes that only the lost nodes had is unknown.");
+    assert_eq!(ask_for(&mut at_leader(&cluster), "job").1, "place");
+}
