@@ -5,7 +5,7 @@ use vaylix_engine::layout::{Contents, KeptFolder};
 use vaylix_engine::replacement;
 
 use super::local::LocalNode;
-use super::{Recover, confirm, say, show, survey};
+use super::{Recover, collect, confirm, query, say, show};
 use crate::error::{ServerError, refuse};
 use vaylix_consensus::recover::plan::{Intent, check_clean};
 
@@ -88,7 +88,7 @@ fn find_standalone(local: &LocalNode) -> Result<Found, ServerError> {
 }
 
 async fn find_in_cluster(local: &LocalNode) -> Result<Found, ServerError> {
-    let survey = survey(local, &Intent::default()).await?;
+    let survey = collect::all(local, query(&Intent::default())).await?;
     let leader = check_clean(&survey)?;
     let members = &leader.report.members;
 
