@@ -68,7 +68,7 @@ pub enum Error {
     /// An empty node has found a cluster at this location.
     #[error(
         "this node is empty, but {0} has the archive of a cluster: rebuild that cluster with `vaylix recover \
-         --from-archive`, or bootstrap an empty cluster alongside it with --archive-shared"
+         --from-archive`, or, to bootstrap an empty cluster, restart with --archive-shared or with an empty archive"
     )]
     Occupied(String),
     /// The operation would be unsafe.

@@ -66,7 +66,15 @@ impl RecoverySource {
             ));
         }
 
-        let continued = archive.last_write_of_descendants(serving.cluster)?;
+        let continued = match archive.last_write_of_descendants(serving.cluster) {
+            Err(error) if error.is_of_object() => {
+                warnings.push(format!(
+                    "a cluster that has continued this one may have later writes, but {error}"
+                ));
+                None
+            }
+            found => found?,
+        };
         let continued = continued.filter(|(_, last)| last.time_ms > newest_ms);
         if let Some((successor, last)) = continued {
             warnings.push(format!(

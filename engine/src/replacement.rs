@@ -87,8 +87,16 @@ pub fn store_request(dir: &DataDir, request: &[u8]) -> Result<()> {
 /// # Errors
 /// `ENG-002` for I/O.
 pub fn abandon(dir: &DataDir) -> Result<()> {
-    remove_tree(&dir.root().join(STAGING_DIR))?;
+    remove_staged(dir)?;
     remove_durably(dir, &request_file(dir.root()))
+}
+
+/// Like [`abandon`], but keeps the request.
+///
+/// # Errors
+/// `ENG-002` for I/O.
+pub fn remove_staged(dir: &DataDir) -> Result<()> {
+    remove_tree(&dir.root().join(STAGING_DIR))
 }
 
 /// Why the files could not be replaced, or the node could not take the data of the new cluster afterwards.

@@ -127,7 +127,7 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
     let (one, other) = (site.start("a"), site.start("b"));
     let state = one.step("one");
     other.step("other");
-    assert!(matches!(begin(None, Some(archive.clone())), Err(Error::Refused(_))));
+    assert!(matches!(begin(None, Some(archive.clone())), Err(Error::Occupied(_))));
     assert!(restore(None).err().unwrap().to_string().contains("--restore-cluster"));
     for (path, hint) in [
         (String::new(), "contains the directories"),

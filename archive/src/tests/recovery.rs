@@ -103,6 +103,11 @@ fn an_earlier_cluster_lacks_the_writes_of_its_successor() {
 
     assert!(describe(None, Some(old)).unwrap_err().to_string().contains("choose one of them with --cluster"));
     assert_eq!(describe(Some(new), Some(old)).unwrap().end_of_surveyed, Some(earlier.end));
+
+    // The newest base of the successor has a key that the operator lacks.
+    second.stop();
+    site.start_with(site.config("b"), &[2, 1], ON_REQUEST).await_bases(2);
+    assert!(describe(Some(old), None).unwrap().warnings[0].contains("may have later writes"));
 }
 
 #[test]

@@ -118,7 +118,7 @@ impl FromArchive {
 }
 
 /// Encodes the origin of a restored state, with the request in its final form.
-pub type OriginOfRequest = Box<dyn FnOnce(&Request) -> Vec<u8>>;
+pub type OriginOfRequest = Box<dyn FnOnce(&Request) -> Vec<u8> + Send>;
 
 /// A state from the archive.
 pub struct Rebuilt {

@@ -63,6 +63,8 @@ impl LockNames {
 pub struct Held {
     /// The locks that have a holder.
     pub locks: LockNames,
+    /// The time of the last change that the node has applied, in ms since 1970.
+    pub time_ms: u64,
     /// The longest TTL of their leases, in milliseconds.
     pub ttl_ms_max: u64,
     /// The record of maintenance mode; empty without one.
@@ -75,6 +77,7 @@ impl Held {
         let holders = state.leased_keys().filter(|entry| !state.is_waiter(entry));
         let leases = state.leases_from(0).filter(|(id, _)| state.key_count_of_lease(*id) > 0);
         Self {
+            time_ms: state.time_ms(),
             ttl_ms_max: leases.map(|(_, lease)| lease.ttl_ms).max().unwrap_or(0),
             locks: LockNames::of(holders.map(vaylix_engine::state::Entry::key_bytes)),
             maintenance: state

@@ -47,6 +47,10 @@ impl Action {
         }
     }
 
+    pub(super) fn is_on_empty_stopped_node(self) -> bool {
+        self == Self::Rebuild { last_index: Some(0) }
+    }
+
     /// For a source that was stopped, the index at which its log must still end.
     pub(super) fn stopped_at(self) -> Option<u64> {
         match self {

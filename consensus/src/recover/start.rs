@@ -57,7 +57,7 @@ pub(crate) async fn resume(
         } else if let Err(error) =
             become_source(dir, config, transport.clone(), hooks, marker.clone(), folder_name).await
         {
-            if config.cluster.is_none() && marker.action == (Action::Rebuild { last_index: Some(0) }) {
+            if config.cluster.is_none() && marker.action.is_on_empty_stopped_node() {
                 return blocking(dir, move |dir| keep_request(dir, marker, &error)).await;
             }
             let cause = blocking(dir, move |dir| give_up(dir, error)).await?;
@@ -112,7 +112,11 @@ fn find_request(dir: &DataDir, kek: Option<Kek>) -> Result<Option<(Marker, Strin
         return Err(StartError::OldCopy(late_source(dir.root())));
     }
 
-    let cluster = identity.flatten().map_or(Some(marker.request.old), |identity| identity.cluster.known());
+    let cluster = match identity.flatten() {
+        _ if marker.action.is_on_empty_stopped_node() => None,
+        Some(identity) => identity.cluster.known(),
+        None => Some(marker.request.old),
+    };
     Ok(Some((marker, cluster.map_or_else(|| "empty".to_owned(), ClusterId::short))))
 }
 
@@ -192,6 +196,7 @@ impl Outcome {
 /// Fails the start of an empty standalone server, which would otherwise serve no data, and accept writes.
 fn keep_request<T>(dir: &DataDir, marker: Marker, error: &StartError) -> Result<T, StartError> {
     if Files::read(dir.root())? != Files::BeingReplaced {
+        replacement::remove_staged(dir)?;
         Marker { attempts: 0, ..marker }.store(dir)?;
     }
     let cause = match error {
@@ -199,8 +204,11 @@ fn keep_request<T>(dir: &DataDir, marker: Marker, error: &StartError) -> Result<
         error => error.to_string(),
     };
     let request_file = replacement::request_file(dir.root());
-    let advice =
-        format!("the next start tries again; to start without data, delete {}", request_file.display());
+    let advice = format!(
+        "the next start tries again. To choose another time, repeat `vaylix recover`. To start without \
+         data, delete {}",
+        request_file.display()
+    );
     Err(StorageError::new(error.code(), format!("cannot restore the archive: {cause}")).advise(advice).into())
 }
 

@@ -51,12 +51,8 @@ impl StateView {
     /// [`begin_rebuilt`](Self::begin_rebuilt).
     ///
     /// Returns the locks that were left out: a key without a lease is never replaced, and a low feature level has no
-    /// leases. Does nothing if the other state is not later, because its locks would replace those of newer holders.
+    /// leases.
     pub fn keep_held(&mut self, later: &Self) -> Vec<Key> {
-        if (later.revision, later.time_ms()) < (self.revision, self.time_ms()) {
-            return Vec::new();
-        }
-
         let maintenance = later.system_get(MAINTENANCE_RECORD);
         if maintenance != self.system_get(MAINTENANCE_RECORD) {
             self.access_revision += 1;
@@ -70,19 +66,24 @@ impl StateView {
         for (id, lease) in later.leases_from(0) {
             let is_same_lease = self.lease(id).is_some_and(|own| own.granted == lease.granted);
             let mut missing = Vec::new();
+            // The restored leases that will lack one of these locks.
+            let mut outdated = Vec::from_iter(is_same_lease.then_some(id));
             for entry in later.keys_of_lease(id) {
                 match self.get(entry.key_bytes(), later.time_ms()).map(Entry::lease) {
                     Some(own) if is_same_lease && own == entry.lease() => {}
                     Some(None) => left_out.push(entry.key_bytes().into()),
                     _ if !self.can_lease(entry) => left_out.push(entry.key_bytes().into()),
-                    _ => missing.push(entry),
+                    earlier => {
+                        outdated.extend(earlier.flatten().map(NonZeroU64::get));
+                        missing.push(entry);
+                    }
                 }
             }
             if !missing.is_empty() {
                 self.revision = self.revision.max(later.revision);
                 let kept_id = self.grant_in_place_of(id, lease);
                 self.put_with_lease(&missing, kept_id, later);
-                if is_same_lease {
+                for id in outdated {
                     self.prevent_renewal(id);
                 }
             }
@@ -112,7 +113,7 @@ impl StateView {
     }
 
     /// Makes a restored lease [inherited](Self::is_inherited). Otherwise its holder could go on renewing it, and would
-    /// not learn that the locks which it has taken since are about to expire.
+    /// not learn that some of its locks are about to expire.
     fn prevent_renewal(&mut self, id: u64) {
         let Some(lease) = self.lease(id).filter(|_| self.level >= FeatureLevel::ENDED_LEASES).cloned() else {
             return;

@@ -1,10 +1,10 @@
 //! Reads an archive for `vaylix recover --from-archive`, with the settings of the server.
 
 use std::path::Path;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
-use vaylix_archive::{Location, Patience, RecoverySource};
+use vaylix_archive::{Error, Location, Patience, RecoverySource};
 use vaylix_consensus::recover::{ArchiveReader, Archived, FromArchive, Rebuilt, Wanted};
 use vaylix_engine::progress::{ProgressTracker, Step};
 use vaylix_engine::{Kek, StorageError, replacement};
@@ -16,6 +16,8 @@ use crate::error::{ServerError, refuse};
 pub(crate) const PLAN_PATIENCE: Patience = Patience::Limited(Duration::from_secs(15));
 /// The old cluster is unavailable during a restore, so even that gives up on a store that stays down.
 const RESTORE_PATIENCE: Patience = Patience::Limited(Duration::from_secs(60));
+/// Requests to S3 have timeouts, but a read from a network mount can hang for ever.
+const STALL_TIME_MAX: Duration = Duration::from_secs(120);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Reader {
@@ -71,25 +73,51 @@ impl ArchiveReader for Reader {
         let source = self.open(Some(&from.location), RESTORE_PATIENCE).map_err(as_storage_error)?;
         tracker.begin("reading the archive");
 
-        // A node answers no call during its start, so the command reads the progress from a file.
-        let file = &replacement::progress_file(root);
-        let (running, ended) = mpsc::channel::<()>();
-        std::thread::scope(|scope| {
-            scope.spawn(move || {
-                write_progress(file, tracker);
-                while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    write_progress(file, tracker);
-                }
-                write_progress(file, tracker);
-            });
+        let stall_time_max =
+            matches!(source.archive.location(), Location::Directory(_)).then_some(STALL_TIME_MAX);
+        let (done, result) = mpsc::channel();
+        let from = from.clone();
+        let of_thread = tracker.clone();
+        let restore = move || drop(done.send(source.restore(&from, at_ms, &of_thread)));
+        std::thread::Builder::new()
+            .spawn(restore)
+            .map_err(|error| as_storage_error(ServerError::Runtime(error)))?;
 
-            let rebuilt = source.restore(from, at_ms, tracker).map_err(as_storage_error);
-            if rebuilt.is_ok() {
-                tracker.begin("storing the restored state");
+        // A node answers no call during its start, so the command reads the progress from a file.
+        let file = replacement::progress_file(root);
+        let rebuilt = watch(&result, tracker, stall_time_max, || write_progress(&file, tracker));
+        let rebuilt = rebuilt.flatten().map_err(as_storage_error)?;
+        tracker.begin("storing the restored state");
+        write_progress(&file, tracker);
+        Ok(rebuilt)
+    }
+}
+
+/// Waits for the result of a thread, and calls `report` meanwhile. Gives up if the tracker stands still for too long.
+fn watch<T>(
+    result: &Receiver<T>,
+    tracker: &ProgressTracker,
+    stall_time_max: Option<Duration>,
+    report: impl Fn(),
+) -> Result<T, Error> {
+    let mut step = tracker.step();
+    let mut moved = Instant::now();
+    loop {
+        report();
+        match result.recv_timeout(PROGRESS_INTERVAL) {
+            Ok(found) => return Ok(found),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(Error::Store("the restore panicked".to_owned()));
             }
-            drop(running);
-            rebuilt
-        })
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+
+        if tracker.step() != step {
+            step = tracker.step();
+            moved = Instant::now();
+        } else if stall_time_max.is_some_and(|limit| moved.elapsed() >= limit) {
+            return Err(Error::Store("the archive directory does not respond".to_owned()));
+        }
     }
 }
 
@@ -107,4 +135,16 @@ fn write_progress(file: &Path, tracker: &ProgressTracker) {
 fn as_storage_error(error: impl Into<ServerError>) -> StorageError {
     let error = error.into();
     StorageError::new(error.code(), error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_that_stands_still_is_given_up() {
+        let (_running, result) = mpsc::channel::<()>();
+        let error = watch(&result, &ProgressTracker::default(), Some(Duration::ZERO), || ()).unwrap_err();
+        assert!(error.to_string().contains("does not respond"), "{error}");
+    }
 }

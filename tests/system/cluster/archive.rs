@@ -116,7 +116,7 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     empty.start_all();
     let refusing = empty.nodes[0].server.as_mut().unwrap();
     assert!(refusing.wait_for_log("--archive-shared").unwrap().contains("vaylix recover --from-archive"));
-    assert_eq!(empty.status(0).unwrap().get("ready"), "false");
+    assert_eq!(http::get(refusing.admin_address().unwrap(), "/readyz").unwrap().status, 503);
     drop(empty);
 
     let mut mixed = Cluster::prepare(3, &[]);

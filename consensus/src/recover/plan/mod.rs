@@ -10,6 +10,8 @@ mod tests;
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use vaylix_engine::layout::DAMAGED_DIR;
+
 use crate::recover::{
     ArchiveChoice, Clock, Extent, FromArchive, Listed, LockNames, Participant, Request, Wanted,
 };
@@ -335,14 +337,17 @@ fn plan(
     replaces.extend(last_recovery.into_iter().flat_map(|last| &last.replaces));
     replaces.truncate(REPLACED_CLUSTERS_MAX);
 
+    let restored_ms = intent.at_ms.into_iter().chain(extent.newest_ms).min();
+    // Only the archive and damaged files can be later than the logs of the nodes.
+    let may_be_outdated = survey.leader(cluster).is_none()
+        && (archive.is_some() || intent.folder.as_deref() == Some(DAMAGED_DIR));
     let tells_locks = |node: &&Node| {
         let takes_part = node.seed == source.seed || participants.iter().any(|one| one.seed == node.seed);
-        takes_part && node.report.has_data() && node.report.held.is_some()
+        // The locks of an earlier time would replace those of their later holders.
+        let is_outdated = may_be_outdated && last_change_ms(node, intent) < restored_ms;
+        takes_part && node.report.has_data() && node.report.held.is_some() && !is_outdated
     };
-    let keeps_held = intent.goes_back()
-        && !rebuild::outlasts_nodes(survey, cluster)
-        && source.report.held.is_some()
-        && present.iter().any(tells_locks);
+    let keeps_held = intent.goes_back() && source.report.held.is_some() && present.iter().any(tells_locks);
 
     // A stopped copy can have settings with an address of its own.
     let as_member = listed.iter().find(|member| survey.is_stopped && member.seed.name == source.seed.name);
@@ -364,6 +369,13 @@ fn plan(
         excluded,
         may_elect,
     })
+}
+
+/// The time of the last change in the current files of a node, as far as its report tells.
+fn last_change_ms(node: &Node, intent: &Intent) -> Option<u64> {
+    let in_log =
+        node.report.extent.as_ref().filter(|_| intent.folder.is_none()).and_then(|extent| extent.newest_ms);
+    in_log.max(node.report.held.as_ref().map(|held| held.time_ms))
 }
 
 fn choose_source<'a>(
@@ -467,7 +479,7 @@ fn excluded(survey: &Survey, intent: &Intent, listed: &[Listed]) -> Result<Vec<S
         survey.named(name).is_some()
             || survey.silent.iter().any(|silent| silent.seed.name == *name)
             || listed.iter().any(|member| member.seed.name == *name)
-            || survey.nodes.iter().any(|node| node.report.called_by.as_ref() == Some(name))
+            || survey.unlisted_survivors().any(|survivor| survivor == name)
     };
     if let Some(name) = intent.lost.iter().find(|name| !is_known(name)) {
         let known = listed.iter().map(|member| member.seed.name.clone()).collect();
@@ -487,6 +499,14 @@ fn excluded(survey: &Survey, intent: &Intent, listed: &[Listed]) -> Result<Vec<S
     }
     names.sort();
     names.dedup();
+    if !names.iter().all(|name| intent.lost.contains(name)) {
+        return Err(Refusal::Silent(names));
+    }
 
-    if names.iter().all(|name| intent.lost.contains(name)) { Ok(names) } else { Err(Refusal::Silent(names)) }
+    if intent.archive.is_some() {
+        names.extend(survey.unlisted_survivors().cloned());
+        names.sort();
+        names.dedup();
+    }
+    Ok(names)
 }

@@ -40,8 +40,7 @@ pub(super) fn data<'a>(
         return Err(Refusal::OnlyOwnArchive(archived.location.clone()));
     }
     if intent.at_ms.is_none() && !replaces_unused {
-        let mut known = survey.nodes.iter().filter_map(|node| node.report.called_by.as_ref());
-        if let Some(name) = known.find(|name| survey.named(name).is_none() && !intent.lost.contains(name)) {
+        if let Some(name) = survey.unlisted_survivors().find(|name| !intent.lost.contains(name)) {
             return Err(Refusal::UnlistedSurvivor(name.clone()));
         }
 
@@ -97,13 +96,6 @@ pub fn running_elsewhere(
     };
     let recent = archived.uploads.iter().copied().filter(is_recent);
     recent.filter(|(other, _)| !is_known(*other)).max_by_key(|(_, uploaded_ms)| *uploaded_ms)
-}
-
-/// Whether the archive ends after the logs of all nodes, whose locks are then outdated.
-pub(super) fn outlasts_nodes(survey: &Survey, cluster: Option<ClusterId>) -> bool {
-    let log_end = survey.newest(cluster).and_then(|node| node.report.log_end);
-    let is_later = |archived: &Archived| cluster != Some(archived.cluster) || Some(archived.end) > log_end;
-    survey.leader(cluster).is_none() && survey.archived.as_ref().is_some_and(is_later)
 }
 
 fn seeds_as_members(survey: &Survey) -> Vec<Listed> {

@@ -243,6 +243,12 @@ impl Survey {
         requests.min_by_key(|request| request.archive.is_none())
     }
 
+    /// The nodes with data that have called an empty node, and that the command has not found.
+    pub(super) fn unlisted_survivors(&self) -> impl Iterator<Item = &String> {
+        let callers = self.nodes.iter().filter_map(|node| node.report.called_by.as_ref());
+        callers.filter(|name| self.named(name).is_none())
+    }
+
     /// The node that has answered with this name.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&Node> {

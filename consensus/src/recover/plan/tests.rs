@@ -320,6 +320,7 @@ fn locks_are_kept_if_the_source_and_a_node_with_data_can_do_that() {
                  follows, leads, follows                | from=n1 folder=x    | n1 true
                  empty folder, data 0.17, empty         | from=n1 folder=x    | n1 false
                  stopped                                | at=200              | n1 true
+                 stopped                                | from=n1 folder=damaged | n1 false
                  data, empty, empty                     |                     | n1 false";
     check(table, |survey, arguments| match decide(survey, &intent(arguments), NOW_MS) {
         Ok(Decision::Recover(plan)) => format!("{} {}", plan.source.name, plan.keeps_held),

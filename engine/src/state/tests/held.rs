@@ -119,17 +119,28 @@ fn a_lease_from_before_that_time_cannot_be_renewed_once_it_lacks_a_later_lock() 
 }
 
 #[test]
-fn an_older_state_takes_no_lock_from_a_newer_holder() {
-    let mut fixture = Fixture::latest();
-    let [first, second] = ["ann", "bob"].map(|owner| fixture.grant(owner));
-    fixture.run(&lock("job", first));
-    let older = fixture.state.root();
-    fixture.run(&unlock("job", first));
-    fixture.run(&lock("job", second));
+fn after_an_undo_the_first_lease_of_a_kept_lock_cannot_be_renewed() {
+    let mut old = Fixture::latest();
+    let earlier = old.state.root();
+    let holder = old.grant("ann");
+    old.run(&lock("job", holder));
 
-    let mut restored = fixture.state.root();
-    assert!(restored.keep_held(&older.held()).is_empty());
-    assert_eq!(restored.digest(), fixture.state.root().digest());
+    let (new, _) = go_back(&old, earlier);
+    let (undone, _) = go_back(&new, old.state.root());
+    assert!(undone.state.root().is_inherited(holder));
+    assert_ne!(lease_of(&undone, "job"), Some(holder));
+}
+
+#[test]
+fn the_locks_of_a_cluster_with_lower_revisions_are_kept() {
+    let mut other = Fixture::latest();
+    other.apply(vec![Op::RaiseRevision { to: 1000 }]);
+    let mut present = Fixture::latest();
+    let holder = present.grant("ann");
+    present.run(&lock("job", holder));
+
+    let (new, _) = go_back(&present, other.state.root());
+    assert!(lease_of(&new, "job").is_some());
 }
 
 #[test]

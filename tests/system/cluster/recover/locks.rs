@@ -1,39 +1,21 @@
 //! What the plan says about the loss, and what stays when a cluster goes back in time.
 
 use serde_json::json;
-use vaylix_proto::{Command, Reply};
+use vaylix_proto::Command;
 use vaylix_testkit::ctl::ctl;
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::port::free_port;
-use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::wire::set_command;
 
 use super::steps::{
-    assert_contains, command, last_change, lose_disks, old_files, pin_admin_address, recover, start, write,
+    LONG_TTL_MS, ask_for, assert_contains, at_leader, command, last_change, lose_disks, old_files,
+    pin_admin_address, recover, start, write,
 };
-use crate::support::{Cluster, until};
-
-/// No lease ends during a test.
-const TTL_MS: u64 = 600_000;
 
 /// `cron/1234`: the key of the etcd lease 0x1234 in the queue of the lock `cron`.
 const ETCD_KEY_BASE64: &str = "Y3Jvbi8xMjM0";
 const ETCD_LEASE: u64 = 0x1234;
-
-/// Asks for a lock with a new lease. Returns the lease, and `token` or `place` with its number.
-fn ask_for(connection: &mut Connection, key: &str) -> (u64, String, u64) {
-    let Reply::Count(lease) = connection.call(&Command::GrantLease { ttl_ms: TTL_MS }).unwrap().unwrap()
-    else {
-        panic!("no lease")
-    };
-    let lock = Command::Lock { key: key.into(), lease, value: "holder".into() };
-    let (kind, number) = connection.entries(&lock).unwrap().pop_first().unwrap();
-    (lease, kind, number.parse().unwrap())
-}
-
-fn at_leader(cluster: &Cluster) -> Connection {
-    cluster.nodes[cluster.leader()].login()
-}
 
 #[test]
 fn held_locks_and_maintenance_mode_outlast_going_back() {
@@ -51,12 +33,13 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
     // The restored access rules know neither this user nor its permission.
     let url = ctl(&endpoint, &["app", "create", "late", "--write", "jobs/"]).ok();
     let token = url.split_once("://late:").unwrap().1.split_once('@').unwrap().0;
-    let mut late = until("a login", || cluster.nodes[cluster.leader()].try_login_as("late", token));
+    let mut late = at_leader(&cluster);
+    late.call(&Command::Auth { user: "late".into(), password: token.into() }).unwrap().unwrap();
     let (lease, _, old_token) = ask_for(&mut late, "jobs/a b\n");
     cluster.call_leader(&Command::Del { keys: vec!["was-plain".into()] });
     ask_for(&mut at_leader(&cluster), "was-plain");
     let etcd = Etcd::of_admin(cluster.server(0).unwrap());
-    etcd.call("lease/grant", &json!({ "ID": ETCD_LEASE, "TTL": TTL_MS / 1000 }));
+    etcd.call("lease/grant", &json!({ "ID": ETCD_LEASE, "TTL": LONG_TTL_MS / 1000 }));
     etcd.call("kv/put", &json!({ "key": ETCD_KEY_BASE64, "lease": ETCD_LEASE }));
     write(&cluster, b"mistake");
     cluster.call_leader(&Command::MaintenanceOn);
@@ -114,7 +97,7 @@ fn a_lock_that_a_survivor_has_only_in_its_log_stays_taken() {
     let (leader, followers) = cluster.roles();
     let [survivor, lost] = followers[..] else { panic!("{followers:?}") };
     cluster.kill(lost);
-    assert_eq!(ask_for(&mut cluster.nodes[leader].login(), "job").1, "token");
+    assert_eq!(ask_for(&mut at_leader(&cluster), "job").1, "token");
 
     // After a crash, a node applies nothing without a leader.
     cluster.kill(survivor);

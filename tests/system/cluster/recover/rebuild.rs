@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use vaylix_proto::{Command, Reply};
 use vaylix_testkit::clocks::Clocks;
 use vaylix_testkit::ctl::{admin_address, ctl};
 use vaylix_testkit::outcome::outcome;
@@ -10,8 +9,8 @@ use vaylix_testkit::{Server, scratch, wire};
 
 use super::archive::{flush, flush_at};
 use super::steps::{
-    REFUSED, SMALL_SEGMENTS, assert_contains, assert_untouched, audit_log, command_in, expect_one_cluster,
-    last_change, pin_admin_address, recover, start, write,
+    REFUSED, SMALL_SEGMENTS, ask_for, assert_contains, assert_untouched, at_leader, audit_log, command_in,
+    expect_one_cluster, last_change, pin_admin_address, recover, start, write,
 };
 use crate::archive::Place;
 use crate::support::{Cluster, FAST_ELECTIONS, until};
@@ -54,15 +53,10 @@ impl Production {
     }
 }
 
-fn revision(cluster: &Cluster) -> u64 {
-    let Reply::Count(lease) = cluster.call_leader(&Command::GrantLease { ttl_ms: 600_000 }) else { panic!() };
-    lease
-}
-
 #[test]
 fn empty_nodes_are_rebuilt_once_and_the_new_cluster_becomes_the_default() {
     let Some(mut production) = Production::start() else { return };
-    let old_revision = revision(&production.cluster);
+    let (_, _, old_token) = ask_for(&mut at_leader(&production.cluster), "old-job");
     production.fail();
     let endpoint = pin_admin_address(&mut production.cluster.nodes[0]);
     production.start_empty(&[0, 1]);
@@ -75,7 +69,7 @@ fn empty_nodes_are_rebuilt_once_and_the_new_cluster_becomes_the_default() {
     assert_contains(&output, "That was 1 hour");
     assert_contains(&output, "Voters: 3 (1 may fail)");
     expect_one_cluster(cluster, b"old");
-    assert!(revision(cluster) > old_revision);
+    assert!(ask_for(&mut at_leader(cluster), "new-job").2 > old_token);
     let [_, location, key_option, key] = place.flags();
     assert_contains(&audit_log(&cluster.nodes[1]), location);
 
@@ -126,8 +120,7 @@ fn a_working_cluster_goes_back_to_an_archived_time_and_keeps_its_locks() {
     write(&cluster, b"good");
     let at = last_change(&cluster);
     write(&cluster, b"mistake");
-    let lease = revision(&cluster);
-    cluster.call_leader(&Command::Lock { key: "job".into(), lease, value: "holder".into() });
+    ask_for(&mut at_leader(&cluster), "job");
     cluster.expect_everywhere("job", b"holder");
     flush(&cluster);
 

@@ -4,11 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use vaylix_proto::hello::Capabilities;
+use vaylix_proto::{Command as Request, Reply};
 use vaylix_settings::timestamp::now_ms;
 use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::port::{Port, free_port};
 use vaylix_testkit::process::Process;
 use vaylix_testkit::server;
+use vaylix_testkit::wire::Connection;
 
 use crate::support::{Cluster, FAST_ELECTIONS, Node, until};
 
@@ -50,6 +53,23 @@ pub(super) fn pin_admin_address(node: &mut Node) -> String {
 pub(super) fn write(cluster: &Cluster, value: &[u8]) {
     cluster.set("k", value);
     cluster.expect_everywhere("k", value);
+}
+
+/// The TTL of a lease that does not end during a test.
+pub(super) const LONG_TTL_MS: u64 = 600_000;
+
+/// A connection to the leader that may use leases.
+pub(super) fn at_leader(cluster: &Cluster) -> Connection {
+    cluster.nodes[cluster.leader()].login_with(Capabilities::REVISIONS)
+}
+
+/// Asks for a lock with a new lease. Returns the lease, and `token` or `place` with its number.
+pub(super) fn ask_for(connection: &mut Connection, key: &str) -> (u64, String, u64) {
+    let granted = connection.call(&Request::GrantLease { ttl_ms: LONG_TTL_MS }).unwrap().unwrap();
+    let Reply::Count(lease) = granted else { panic!("{granted:?}") };
+    let lock = Request::Lock { key: key.into(), lease, value: "holder".into() };
+    let (kind, number) = connection.entries(&lock).unwrap().pop_first().unwrap();
+    (lease, kind, number.parse().unwrap())
 }
 
 /// Kills these nodes, and then starts them with empty directories.

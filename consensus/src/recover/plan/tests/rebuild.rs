@@ -112,9 +112,19 @@ fn later_writes_of_a_survivor_are_discarded_only_with_a_time() {
     );
 
     assert_eq!(plan_of("empty, empty, data", "").replaces, [id(1)]);
-    assert!(plan_of("follows, leads, follows", "at=50 ; index=11").keeps_held);
-    assert!(plan_of("empty, empty, data", "at=50").keeps_held);
-    assert!(!plan_of("empty, empty, data", "at=50 ; index=11").keeps_held);
+    assert_eq!(plan_of("empty called-by=4, empty", "at=50").excluded, ["n4"]);
+}
+
+#[test]
+fn the_locks_of_a_node_are_kept_unless_they_are_older_than_the_restored_ones() {
+    for (nodes, expected) in [
+        ("until=100 follows, until=100 leads", true),
+        ("empty, empty, until=200", true),
+        ("stopped stranger", true),
+        ("empty, empty, until=199", false),
+    ] {
+        assert_eq!(plan_of(nodes, "at=200 ; index=11").keeps_held, expected, "{nodes}");
+    }
 }
 
 #[test]
