@@ -23,7 +23,7 @@ use vaylix_proto::Code;
 use vaylix_proto::frame::Compression;
 use vaylix_tls::CertReloader;
 
-use super::POLL_INTERVAL;
+use super::{POLL_INTERVAL, SETTLE_TIME_MAX};
 use crate::archive::options::StoreOptions;
 use crate::archive::reader::Reader;
 use crate::cluster::Cluster;
@@ -119,8 +119,11 @@ impl LocalNode {
         &mut self,
         options: &Options,
         query: &Query,
-        may_be_empty: bool,
+        is_rebuild: bool,
     ) -> Result<(), ServerError> {
+        if is_rebuild && !self.is_standalone() {
+            self.await_first_start().await?;
+        }
         if self.is_running().await? {
             if self.is_standalone() {
                 return refuse(
@@ -132,14 +135,16 @@ impl LocalNode {
         }
         match Files::read(&self.dir)? {
             Files::Present | Files::OldCopy => {}
-            Files::None if may_be_empty => {
+            Files::None if is_rebuild && self.is_standalone() => {
                 self.stopped = Some(StoppedNode::without_files(&self.own.name));
                 return Ok(());
             }
+            Files::None if self.is_standalone() => {
+                return refuse("this server has no data. To restore its archive, add --from-archive");
+            }
             Files::None => {
                 return refuse(
-                    "this node is stopped and has no data. Start it, run the command on another node, or add \
-                     --from-archive",
+                    "this node is stopped and has no data. Start it, or run the command on another node",
                 );
             }
             Files::BeingSetAside | Files::BeingReplaced => {
@@ -161,6 +166,16 @@ impl LocalNode {
             );
         }
         self.stopped = Some(stopped);
+        Ok(())
+    }
+
+    /// A script starts the nodes of a rebuild just before it runs the command. The server has locked its directory by
+    /// the time that it creates its files.
+    async fn await_first_start(&self) -> Result<(), ServerError> {
+        let deadline = Instant::now() + SETTLE_TIME_MAX;
+        while Files::read(&self.dir)? == Files::None && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
         Ok(())
     }
 

@@ -75,8 +75,11 @@ fn discarded(survey: &Survey, intent: &Intent, plan: &Plan, restored_ms: Option<
     let end =
         newest.and_then(|node| node.report.log_end).map_or(0, |end| end.index).max(plan.extent.last.index);
     if let Some((first, first_ms)) = plan.extent.first_later {
-        let entries = entries((end + 1).saturating_sub(first));
-        return Some(format!("This discards {entries}. The first of them is from {}.", shown_time(first_ms)));
+        let time = shown_time(first_ms);
+        return Some(match (end + 1).saturating_sub(first) {
+            1 => format!("This discards 1 log entry, from {time}."),
+            count => format!("This discards {count} log entries. The first of them is from {time}."),
+        });
     }
     if plan.archive.is_none() && !plan.reaches_time(intent) {
         let count = end - plan.extent.last.index;

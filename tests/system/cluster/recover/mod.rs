@@ -9,6 +9,7 @@ mod damage;
 mod false_alarms;
 mod former_members;
 mod locks;
+mod mixed;
 mod old_nodes;
 mod point_in_time;
 mod preconditions;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use vaylix_settings::timestamp::{now_ms, shown_time};
 use vaylix_testkit::Mount;
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::process::Process;
@@ -13,6 +14,7 @@ use super::rebuild::Production;
 use super::steps::{
     REFUSED, assert_contains, await_line, command, expect_one_cluster, last_change, recover, write,
 };
+use crate::support::Node;
 
 const REBUILD: &str = "--from-archive --yes";
 
@@ -59,6 +61,24 @@ fn a_wrong_key_and_a_corrupt_object_leave_a_working_cluster_as_it_was() {
     fs::write(&base, intact).unwrap();
     recover(&cluster.nodes[0], &arguments).ok();
     expect_one_cluster(cluster, b"good");
+}
+
+#[test]
+fn the_command_waits_for_nodes_that_are_just_starting() {
+    let Some(mut production) = Production::start() else { return };
+    production.fail();
+    let cluster = &mut production.cluster;
+    cluster.nodes.iter_mut().for_each(Node::wipe);
+    fs::create_dir_all(cluster.data_dir(0)).unwrap();
+
+    // The warning precedes the first look at the data directory.
+    let now = shown_time(now_ms());
+    let arguments = format!("--at {} {REBUILD}", now.trim_end_matches('Z'));
+    let mut operator = Process::spawn(command(&cluster.nodes[0], &arguments)).unwrap();
+    await_line(&operator, "has no zone");
+    cluster.nodes.iter_mut().for_each(Node::start);
+    assert!(operator.wait().unwrap().success(), "{:#?}", operator.take_lines());
+    expect_one_cluster(cluster, b"old");
 }
 
 #[test]
@@ -143,8 +163,8 @@ fn progress_is_shown_and_a_store_that_goes_away_ends_the_restore() {
 #[ignore = "run by `tests/slow recover`"]
 fn a_disk_that_is_too_small_for_the_archive_keeps_the_node_empty() {
     let (Some(mount), Some(mut production)) = (Mount::new(24), Production::start()) else { return };
-    for number in 0..12 {
-        production.cluster.set(&format!("large-{number}"), &noise(1 << 20, number));
+    for number in 0..64 {
+        production.cluster.set(&format!("large-{number}"), &noise(200_000, number));
     }
     flush(&production.cluster);
     production.fail();

@@ -1,0 +1,84 @@
+//! Going back and rebuilding while some nodes run the previous release.
+
+use std::path::PathBuf;
+
+use vaylix_testkit::outcome::{Outcome, outcome};
+use vaylix_testkit::server::PROGRAM;
+
+use super::archive::flush;
+use super::rebuild::Production;
+use super::steps::{
+    REFUSED, SMALL_SEGMENTS, ask_for, assert_contains, at_leader, command_in, expect_one_cluster,
+    last_change, write,
+};
+use crate::archive::Place;
+use crate::support::{Cluster, FAST_ELECTIONS, Node};
+
+fn previous_release() -> PathBuf {
+    let programs = std::env::var_os("VAYLIX_LAST_RELEASE").expect("the directory of the previous release");
+    std::path::absolute(programs).unwrap().join("vaylix")
+}
+
+/// The command of this release, whatever the node runs.
+fn recover(node: &Node, arguments: &str) -> Outcome {
+    let flags: Vec<_> = node.flags().iter().filter(|flag| !flag.starts_with(PROGRAM)).collect();
+    outcome(command_in(node.dir(), &flags, arguments))
+}
+
+/// Only n2 runs this release. Returns the time at which `k` was `good`, before the lock `job` was taken.
+fn start_with_mistake(flags: &[&str]) -> (Cluster, String) {
+    let mut cluster = Cluster::prepare(3, &[&FAST_ELECTIONS[..], &SMALL_SEGMENTS, flags].concat());
+    for node in [0, 2] {
+        cluster.use_program(node, Some(&previous_release()));
+    }
+    cluster.start_all();
+    cluster.settle();
+    write(&cluster, b"good");
+    let at = last_change(&cluster);
+    ask_for(&mut at_leader(&cluster), "job");
+    write(&cluster, b"mistake");
+    (cluster, at)
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn the_plan_promises_no_locks_for_a_source_of_the_previous_release() {
+    let (cluster, at) = start_with_mistake(&[]);
+    let plan = recover(&cluster.nodes[1], &format!("--at {at} --from n1 --dry-run")).ok();
+    assert_contains(&plan, "does not keep the locks");
+    assert_contains(&plan, "This discards the writes of ");
+    assert!(!plan.contains("stays taken"), "{plan}");
+
+    let output = recover(&cluster.nodes[0], &format!("--at {at} --yes")).ok();
+    assert_contains(&output, "the data of n2 as of");
+    assert_contains(&output, "job. It stays taken");
+    expect_one_cluster(&cluster, b"good");
+    assert_eq!(ask_for(&mut at_leader(&cluster), "job").1, "place");
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn the_archive_is_restored_once_beside_nodes_of_the_previous_release() {
+    let place = Place::new();
+    let (cluster, at) = start_with_mistake(&place.flags());
+    flush(&cluster);
+    let arguments = format!("--from-archive --at {at} --yes");
+    recover(&cluster.nodes[0], &arguments).fails(REFUSED, &["n1 runs release 0.17"]);
+
+    recover(&cluster.nodes[1], &arguments).ok();
+    expect_one_cluster(&cluster, b"good");
+    write(&cluster, b"since");
+    assert_contains(&recover(&cluster.nodes[1], &arguments).ok(), "Nothing is restored again");
+    expect_one_cluster(&cluster, b"since");
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn a_rebuild_adds_empty_nodes_of_the_previous_release() {
+    let Some(mut production) = Production::start() else { return };
+    production.fail();
+    production.cluster.use_program(2, Some(&previous_release()));
+    production.start_empty(&[0, 1, 2]);
+    assert_contains(&recover(&production.cluster.nodes[1], "--from-archive --yes").ok(), "Voters: 3");
+    expect_one_cluster(&production.cluster, b"old");
+}
