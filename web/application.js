@@ -39,9 +39,7 @@ export function showUrl(name, { token, dataPlane, info, grants }) {
           { id: "application-grants" },
           grants &&
             `Permissions: ${grants.map(({ permission, pattern }) => `${permission} ${visible(pattern)}`).join(", ")}. `,
-          info.expiresAtMs
-            ? `The token expires on ${moment(info.expiresAtMs)}.`
-            : "The token never expires.",
+          info.expiresAtMs ? `The token expires on ${moment(info.expiresAtMs)}.` : "The token never expires.",
         ),
         field("URL", shown("application-url", url), "Pass this URL to Vaylix clients in VAYLIX_URL."),
         field(

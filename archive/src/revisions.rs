@@ -73,10 +73,12 @@ impl Folder {
         self.list(LOG, known_index.saturating_sub(LOG_ENTRIES_MAX), |page| {
             let start = page.iter().rposition(|object| object.number <= known_index + 1).unwrap_or(0);
             let mut rest = &page[start..];
+            let mut progress = Progress::entries("reading the later log", rest.len() as u64).on(tracker);
             while !rest.is_empty() {
                 let (batch, later) = rest.split_at(fetched_at_once(rest));
                 rest = later;
                 for (object, content) in batch.iter().zip(self.fetch(batch, OBJECT_BYTES_MAX)?) {
+                    progress.advance(1);
                     let Some((_, records)) = unless_damaged(self.decode_log(object, content))? else {
                         continue;
                     };

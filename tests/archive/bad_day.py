@@ -87,7 +87,9 @@ def rehearse(throttle, key_files, cluster_to_restore, keys):
         command = [*node.command, *to_flags(**node.options), *arguments]
 
         # Only the server has the credentials of the store.
-        variables = environment(**{name: node.variables[name] for name in node.variables.keys() - CREDENTIALS})
+        variables = environment(
+            **{name: node.variables[name] for name in node.variables.keys() - CREDENTIALS}
+        )
         throttle.is_down = True
         refused = subprocess.run(command, env=variables, capture_output=True, text=True)
         assert refused.returncode == 1 and "nothing was changed" in refused.stderr, refused

@@ -152,7 +152,11 @@ pub(super) async fn of_participant(caller: &Caller, request: &Request) -> Result
 }
 
 /// What is held in the newest state that these files can restore. Blocks, and needs the memory of that state.
-pub(super) fn of_files(dir: &DataDir, keyring: &Keyring) -> Result<Option<StateView>, StorageError> {
+pub(super) fn of_files(
+    dir: &DataDir,
+    keyring: &Keyring,
+    request: &Request,
+) -> Result<Option<StateView>, StorageError> {
     let up_to = |index| {
         pitr::rebuild(dir, keyring, &RaftContent, RecoveryTarget::Sequence(index))
             .map(|found| found.root.held())
@@ -165,7 +169,10 @@ pub(super) fn of_files(dir: &DataDir, keyring: &Keyring) -> Result<Option<StateV
             tracing::warn!(cause = error.summary(), "recovery: keeping the locks of the last readable entry");
             let readable = unless_damaged(pitr::readable(dir, keyring, &RaftContent, &mut |_| {}))?;
             let Some(last) = readable.and_then(|readable| readable.last) else { return Ok(None) };
-            unless_damaged(up_to(last.index))
+            // The archive can have a time after that entry, and locks with later holders.
+            let is_outdated =
+                |held: &StateView| request.archive.is_some() && Some(held.time_ms()) < request.at_ms;
+            Ok(unless_damaged(up_to(last.index))?.filter(|held| !is_outdated(held)))
         }
     }
 }

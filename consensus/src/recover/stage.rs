@@ -60,7 +60,7 @@ impl Stage {
         let mut request = marker.request;
         // First, so that two whole states are never in memory together.
         let held = match self.held_elsewhere.take() {
-            None if request.keeps_held => held::of_files(dir, &own_keyring)?,
+            None if request.keeps_held => held::of_files(dir, &own_keyring, &request)?,
             found => found,
         };
         let (source, keyring) = match &request.folder {

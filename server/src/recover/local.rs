@@ -121,9 +121,6 @@ impl LocalNode {
         query: &Query,
         is_rebuild: bool,
     ) -> Result<(), ServerError> {
-        if is_rebuild && !self.is_standalone() {
-            self.await_first_start().await?;
-        }
         if self.is_running().await? {
             if self.is_standalone() {
                 return refuse(
@@ -166,16 +163,6 @@ impl LocalNode {
             );
         }
         self.stopped = Some(stopped);
-        Ok(())
-    }
-
-    /// A script starts the nodes of a rebuild just before it runs the command. The server has locked its directory by
-    /// the time that it creates its files.
-    async fn await_first_start(&self) -> Result<(), ServerError> {
-        let deadline = Instant::now() + SETTLE_TIME_MAX;
-        while Files::read(&self.dir)? == Files::None && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
         Ok(())
     }
 
@@ -225,6 +212,15 @@ impl LocalNode {
         created.map_err(own_files::failed(&path))?;
         Ok(Probe { number, path })
     }
+}
+
+/// Waits for a while until a server has created its files. It has locked the directory by then.
+pub(super) async fn await_first_start(dir: &Path) -> Result<(), ServerError> {
+    let deadline = Instant::now() + SETTLE_TIME_MAX;
+    while Files::read(dir)? == Files::None && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// A file that only the server of this directory can see. It is empty, so it fits on a full disk.

@@ -152,6 +152,13 @@ fn held(survey: &Survey, plan: &Plan) -> Vec<String> {
             shown_duration(held.ttl_ms_max)
         ));
     }
+    let is_of_archive = plan.archive.as_ref().is_some_and(|archive| archive.cluster == plan.old);
+    if is_of_archive && survey.leader(Some(plan.old)).is_none() && !survey.has_all_archived(node) {
+        lines.push(format!(
+            "Warning: the archive has later entries than {}. A lock from those can have two holders for up to its TTL.",
+            node.seed.name
+        ));
+    }
     if !earlier.is_empty() {
         lines.push(format!(
             "Warning: release 0.17, on {}, cannot report its locks. One that is granted just as the recovery begins \

@@ -53,14 +53,18 @@ pub(crate) fn run(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Se
 
 async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), ServerError> {
     let dir = arguments.data_dir.as_ref().unwrap_or(&parsed.options.data_dir);
-    let mut local = LocalNode::new(dir, parsed).await?;
-    if arguments.clean {
-        return clean::run(&local, arguments).await;
-    }
-
     let intent = arguments.intent();
     if arguments.time_lacks_zone() {
         say("Warning: the time of --at has no zone, so it is read as UTC.")?;
+    }
+    // A script starts the nodes of a rebuild just before it runs the command.
+    if intent.archive.is_some() && !parsed.options.cluster_peers.is_empty() {
+        local::await_first_start(dir).await?;
+    }
+
+    let mut local = LocalNode::new(dir, parsed).await?;
+    if arguments.clean {
+        return clean::run(&local, arguments).await;
     }
     local.read_if_stopped(&parsed.options, &query(&intent), intent.archive.is_some()).await?;
     let (survey, decision) = decide(&local, &intent).await?;

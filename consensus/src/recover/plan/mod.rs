@@ -344,7 +344,8 @@ fn plan(
     let tells_locks = |node: &&Node| {
         let takes_part = node.seed == source.seed || participants.iter().any(|one| one.seed == node.seed);
         // The locks of an earlier time would replace those of their later holders.
-        let is_outdated = may_be_outdated && last_change_ms(node, intent) < restored_ms;
+        let is_outdated =
+            may_be_outdated && last_change_ms(node, intent) < restored_ms && !survey.has_all_archived(node);
         takes_part && node.report.has_data() && node.report.held.is_some() && !is_outdated
     };
     let keeps_held = intent.goes_back() && source.report.held.is_some() && present.iter().any(tells_locks);

@@ -243,6 +243,14 @@ impl Survey {
         requests.min_by_key(|request| request.archive.is_none())
     }
 
+    /// Whether the node has all entries of the [archived](Self::archived) cluster.
+    #[must_use]
+    pub fn has_all_archived(&self, node: &Node) -> bool {
+        self.archived.as_ref().is_some_and(|archived| {
+            node.report.cluster == Some(archived.cluster) && node.report.log_end >= Some(archived.end)
+        })
+    }
+
     /// The nodes with data that have called an empty node, and that the command has not found.
     pub(super) fn unlisted_survivors(&self) -> impl Iterator<Item = &String> {
         let callers = self.nodes.iter().filter_map(|node| node.report.called_by.as_ref());

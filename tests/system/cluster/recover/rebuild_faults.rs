@@ -69,7 +69,6 @@ fn the_command_waits_for_nodes_that_are_just_starting() {
     production.fail();
     let cluster = &mut production.cluster;
     cluster.nodes.iter_mut().for_each(Node::wipe);
-    fs::create_dir_all(cluster.data_dir(0)).unwrap();
 
     // The warning precedes the first look at the data directory.
     let now = shown_time(now_ms());

@@ -122,6 +122,7 @@ fn the_locks_of_a_node_are_kept_unless_they_are_older_than_the_restored_ones() {
         ("empty, empty, until=200", true),
         ("stopped stranger", true),
         ("empty, empty, until=199", false),
+        ("empty, empty, until=199 index=11", true),
     ] {
         assert_eq!(plan_of(nodes, "at=200 ; index=11").keeps_held, expected, "{nodes}");
     }
