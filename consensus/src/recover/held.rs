@@ -134,6 +134,11 @@ fn apply_rest(applied: StateView, wal: &Wal) -> Result<StateView, StorageError> 
 /// # Errors
 /// Why a participant has not answered.
 pub(super) async fn of_participant(caller: &Caller, request: &Request) -> Result<Option<StateView>, String> {
+    // This call also notices a participant that has restarted, and would hide the injected bug.
+    if has_fault!(crate::leadership::LeadershipState::new(0), MembersUnchecked) {
+        return Ok(None);
+    }
+
     let (source, mut others): (Vec<_>, Vec<_>) =
         request.participants.iter().partition(|one| one.seed == request.source);
     let own_end = source.first().and_then(|source| source.log_end);
