@@ -1,7 +1,7 @@
 //! Grows the heap of a thread in steps.
 //!
-//! glibc grows it one page at a time, with a system call and a page fault for each. That took most of the
-//! time of loading a snapshot. A step takes two system calls, and leaves at most [`STEP_BYTES`] unused.
+//! glibc grows it one page at a time, with a system call and a page fault for each, which slows the loading
+//! of a snapshot. A step takes two system calls, and leaves at most [`STEP_BYTES`] unused.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
