@@ -11,7 +11,8 @@ use crate::{Denial, EVERYWHERE, Identity, Keys};
 /// The first requirement that the login does not meet.
 pub fn authorize<'a>(login: &Identity, command: &'a Command) -> Result<(), Denial<'a>> {
     let is_own_password = matches!(command, Command::AlterUserPassword { user, .. } if user == login.user());
-    if !is_own_password {
+    let is_inspection = matches!(command, Command::ShowUsers | Command::ShowRoles) && may_inspect(login);
+    if !is_own_password && !is_inspection {
         require(login, command.rules().needs, command.keys(), command.pattern())?;
     }
 
@@ -58,9 +59,10 @@ pub struct OperationRequest<'a> {
 /// # Errors
 /// The first permission that the user lacks.
 pub fn authorize_operation<'a>(login: &Identity, request: OperationRequest<'a>) -> Result<(), Denial<'a>> {
+    let is_inspection = request.kind == OperationKind::ListTrustRules && may_inspect(login);
     let needs = if request.ends_admin_session {
         Needs::Everywhere(Permission::Admin)
-    } else if request.owner == Some(login.user()) {
+    } else if is_inspection || request.owner == Some(login.user()) {
         Needs::Login
     } else {
         request.kind.rules().needs
@@ -75,6 +77,12 @@ pub fn authorize_operation<'a>(login: &Identity, request: OperationRequest<'a>) 
 /// The login is by a program's API token or JWT. A thief could otherwise keep the access after its revocation.
 pub fn check_not_by_token(login: &Identity) -> Result<(), Denial<'static>> {
     if login.is_restricted() { Err(Denial::ByToken) } else { Ok(()) }
+}
+
+/// `inspect` lists users, roles and trust rules, so that reviewing access does not need the permission to change it.
+/// These lists hold no secret.
+fn may_inspect(login: &Identity) -> bool {
+    login.rights().allow_everywhere(Permission::Inspect.into())
 }
 
 /// Checks a row of the permission table against the keys or the pattern of a request.

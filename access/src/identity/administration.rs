@@ -137,7 +137,9 @@ impl Issuers {
             let operation = Operation::audited(OperationKind::AddTrustRule, "trust_add", &details);
             let context = caller.authorize_operation(&operation).await?;
             let added = change_rules(caller, &operation, |update, actor| {
-                check_may_trust(actor)?;
+                if same_rule(update.policy, &rule).is_none() {
+                    check_may_trust(actor)?;
+                }
                 self.gateway.check_level(FeatureLevel::IDENTITY)?;
                 put_rule(&mut update.next, &id, rule.clone())
             });

@@ -123,12 +123,17 @@ impl Users {
                 if !actor.rights().allow_everywhere(Permission::RoleAdmin.into()) {
                     return Err(errors::denied());
                 }
-                check_not_by_token(actor)?;
                 for command in &commands {
                     size_limits::check(command, &limits)?;
                     update.execute(command, "", actor.rights())?;
                 }
-                if with_token { update.add_token(&id, record.clone(), actor.rights()) } else { Ok(()) }
+
+                // Checked last, so that a token that repeats the request learns that the application exists.
+                if with_token {
+                    check_not_by_token(actor)?;
+                    update.add_token(&id, record.clone(), actor.rights())?;
+                }
+                Ok(())
             });
             created.await.map(|()| with_token.then_some(new))
         })

@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 
 use arc_swap::Guard;
 use vaylix_fairness::{Buckets, Rate};
-use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, api_token};
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text, api_token};
 
 use self::change::policy_after;
 use crate::core::auth::password;
@@ -57,11 +57,18 @@ impl Users {
         caller.operate(choice.operation(), |gateway| async move { Ok(session::end(gateway, &choice)) })
     }
 
-    /// The keys that this change of roles or grants would delete. It needs the permission to list the roles.
-    pub fn keys_lost_by<'a>(&'a self, caller: &'a mut Caller, command: Command) -> CallFuture<'a, LostKeys> {
+    /// The keys that this revocation of `role`, or of one of its grants, would delete. It needs `role_admin`.
+    pub fn keys_lost_by<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        role: Text,
+        command: Command,
+    ) -> CallFuture<'a, LostKeys> {
         Box::pin(async move {
-            self.roles(caller).await?;
-            let before = Guard::into_inner(self.gateway.policy()?);
+            let before = caller.query(Command::ShowGrantsForRole { role }, |gateway, _| {
+                Ok(Guard::into_inner(gateway.policy_with_users()?))
+            });
+            let before = before.await?;
             let after = policy_after(&command, &before, caller.logged_in()?.rights())?;
             let root = self.gateway.root().await?;
             Ok(self.gateway.long_reads.run(move || lost_grants::keys(root, before, after)).await?)

@@ -184,7 +184,8 @@ fn is_expected(row: &Row, grants: &[(&str, &str)]) -> bool {
     let is_granted = |needed: &&str| has(needed, "*") || (row.scoped && has(needed, "k*"));
     // The user could read a value under its new name.
     let shows_value = row.line == "rename x1 k1" && has("read", "k*") && !has("read", "*");
-    has("admin", "*") || row.needs.iter().all(is_granted) && !shows_value
+    let is_inspection = ["show users", "show roles"].contains(&row.line) && has("inspect", "*");
+    has("admin", "*") || is_inspection || row.needs.iter().all(is_granted) && !shows_value
 }
 
 fn decision(session: &mut Session, line: &str) -> Result<(), Code> {

@@ -133,17 +133,17 @@ pub(crate) async fn plan_revocation(
 ) -> Result<PlanRevocationResponse> {
     let role = required("role", request.role)?;
     let command = match (request.grant, request.user) {
-        (None, user) if user.is_empty() => Command::DropRole { role },
-        (None, user) => Command::RevokeRole { role, user: user.into() },
+        (None, user) if user.is_empty() => Command::DropRole { role: role.clone() },
+        (None, user) => Command::RevokeRole { role: role.clone(), user: user.into() },
         (grant, user) if user.is_empty() => {
             let (permission, pattern) = required_grant(grant)?;
-            Command::RevokePermission { permission, pattern, role }
+            Command::RevokePermission { permission, pattern, role: role.clone() }
         }
         _ => return Err(ApiError::field("user", "specify a user or a grant, not both")),
     };
     let mut caller = auth.identify().await?;
     let LostKeys { writable, forbidden, separable } =
-        auth.access()?.users.keys_lost_by(&mut caller, command).await?;
+        auth.access()?.users.keys_lost_by(&mut caller, role, command).await?;
     let keys = writable.iter().chain(&forbidden).take(PAGE_DEFAULT);
     let separable_max = if request.details { PAGE_DEFAULT } else { 0 };
     let separable = separable.iter().filter_map(|key| str::from_utf8(key).ok()).take(separable_max);

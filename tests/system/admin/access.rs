@@ -154,16 +154,12 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("SetTokenLimit", Some("admin")),
 ];
 
+/// The methods that `inspect` allows too.
+const ALSO_BY_INSPECT: [&str; 3] = ["ListUsers", "ListRoles", "ListTrustRules"];
+
 /// What the bearer of an API token may not do, whatever its permissions are.
-const NOT_BY_API_TOKEN: [&str; 7] = [
-    "AddTrustRule",
-    "SetIssuer",
-    "SetPassword",
-    "RemovePassword",
-    "CreateToken",
-    "CreateApplication",
-    "RestoreBackupWithUsers",
-];
+const NOT_BY_API_TOKEN: [&str; 6] =
+    ["AddTrustRule", "SetIssuer", "SetPassword", "RemovePassword", "CreateToken", "RestoreBackupWithUsers"];
 
 /// Calls a method as the bearer of `token`, with arguments that change nothing where that can be had.
 async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Result<(), Status> {
@@ -500,9 +496,10 @@ fn every_method_needs_the_permission_of_the_data_plane() {
             for &(method, required) in REQUIRED_PERMISSIONS {
                 let answer = call_method(&channel, Some(&token), method).await;
                 let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-                let is_allowed = required
-                    .is_none_or(|required| required == permission || permission == "admin")
-                    && !(is_api_token && NOT_BY_API_TOKEN.contains(&method));
+                let has_permission = required.is_none_or(|required| required == permission)
+                    || permission == "admin"
+                    || permission == "inspect" && ALSO_BY_INSPECT.contains(&method);
+                let is_allowed = has_permission && !(is_api_token && NOT_BY_API_TOKEN.contains(&method));
                 assert_eq!(is_denied, !is_allowed, "{method} with {permission}: {answer:?}");
                 let is_unauthenticated =
                     answer.as_ref().is_err_and(|status| status.code() == Code::Unauthenticated);
