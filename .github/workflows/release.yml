@@ -96,7 +96,14 @@ jobs:
           DEBFULLNAME: ${{ github.actor }}
           DEBEMAIL: ${{ github.actor_id }}+${{ github.actor }}@users.noreply.github.com
       - name: The packages in clean systems
-        run: tests/packages/run target/dist
+        run: |
+          tests/packages/run target/dist 2>&1 | tee target/checks.log
+          sed -n 's/.*SKIPPED: //p' target/checks.log > target/skipped
+      - uses: actions/upload-artifact@v6
+        with:
+          name: skipped-packages-${{ matrix.arch }}
+          path: target/skipped
+          if-no-files-found: error
       - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.arch }}
@@ -120,11 +127,20 @@ jobs:
         with:
           persist-credentials: false
       - run: docker build --tag vaylix:tested --build-arg PROFILE=dist --build-arg VERSION="${GITHUB_REF_NAME#v}" --build-arg GIT_SHA="$GITHUB_SHA" .
+      # This job has no container, so it does not run as root.
       - name: The tour, with this image
-        run: tests/tour/run .
+        run: |
+          mkdir -p target
+          tests/tour/run . 2>&1 | tee target/checks.log
+          sed -n 's/.*SKIPPED: //p' target/checks.log > target/skipped
         env:
           VAYLIX_TOUR: containers
           VAYLIX_TOUR_IMAGE: vaylix:tested
+      - uses: actions/upload-artifact@v6
+        with:
+          name: skipped-image-${{ matrix.arch }}
+          path: target/skipped
+          if-no-files-found: error
       - name: Push
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
@@ -162,8 +178,10 @@ jobs:
           source=https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
           echo "[What changed]($source/CHANGELOG.md), and [how to install it]($source/docs/install.md)" > notes.md
           [ "$ATTEST" = true ] || printf '\nThis release has no attestations.\n' >> notes.md
-          skipped=$(sort --unique downloaded/skipped-*/skipped | sed 's/^/- /')
-          [ -z "$skipped" ] || printf '\nThese checks were skipped for this release:\n\n%s\n' "$skipped" >> notes.md
+          skipped=$(for folder in downloaded/skipped-*; do
+              sort --unique "$folder/skipped" | sed "s/^/- ${folder#downloaded/skipped-}: /"
+          done)
+          [ -z "$skipped" ] || printf '\nThese checks were skipped, by job:\n\n%s\n' "$skipped" >> notes.md
       # Neither a pre-release nor a patch of an older line becomes the latest.
       - name: The kind of release
         id: kind

@@ -99,9 +99,14 @@ def the_crates_and_the_wheel_have_the_licence() -> None:
         require(sizes == [len(wanted)], "the source distribution has no licence")
 
 
-def release_steps() -> list[dict[str, Any]]:
+def release_jobs() -> dict[str, list[dict[str, Any]]]:
+    """The steps of each job."""
     workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))
-    return [step for job in workflow["jobs"].values() for step in job["steps"]]
+    return {name: job["steps"] for name, job in workflow["jobs"].items()}
+
+
+def release_steps() -> list[dict[str, Any]]:
+    return [step for steps in release_jobs().values() for step in steps]
 
 
 def the_release_runs_what_is_here() -> None:
@@ -109,6 +114,24 @@ def the_release_runs_what_is_here() -> None:
     require({".ci/run", "deploy/package", "tests/packages/run"} <= scripts, f"the release runs {scripts} only")
     for script in scripts:
         require((ROOT / script).stat().st_mode & 0o111, f"{script} cannot be run")
+
+
+def the_release_notes_list_the_skips_of_all_jobs() -> None:
+    for name, steps in release_jobs().items():
+        has_checks = any(re.search(r"(?m)^(tests/\w+|\.ci)/run ", step.get("run", "")) for step in steps)
+        has_upload = any(step.get("with", {}).get("name", "").startswith("skipped-") for step in steps)
+        require(has_upload or not has_checks, f"the job {name} does not report its skipped checks")
+
+    script, = (step["run"] for step in release_steps() if step.get("id") == "notes")
+    variables = {"GITHUB_REF_NAME": "v0.12.0", "GITHUB_REPOSITORY": "owner/name", "ATTEST": "true"}
+    with tempfile.TemporaryDirectory() as folder:
+        for job, skipped in (("crates", ""), ("image-arm64", "b\na\nb\n"), ("packages-amd64", "a\n")):
+            artifact = pathlib.Path(folder, f"downloaded/skipped-{job}")
+            artifact.mkdir(parents=True)
+            (artifact / "skipped").write_text(skipped)
+        subprocess.run(["bash", "-euo", "pipefail", "-c", script], cwd=folder, env=os.environ | variables, check=True)
+        notes = pathlib.Path(folder, "notes.md").read_text()
+    require(notes.endswith(":\n\n- image-arm64: a\n- image-arm64: b\n- packages-amd64: a\n"), f"the release notes are:\n{notes}")
 
 
 def only_the_highest_final_version_is_the_latest() -> None:
@@ -151,6 +174,7 @@ def main() -> None:
     dependencies, = packages.glob("*.cdx.json")
     the_list_of_dependencies_is_valid_and_complete(dependencies.read_text(encoding="utf-8"))
     the_release_runs_what_is_here()
+    the_release_notes_list_the_skips_of_all_jobs()
     only_the_highest_final_version_is_the_latest()
     no_file_names_an_address_of_the_other_project()
     print(output("dpkg-deb", "--info", package))

@@ -10,7 +10,6 @@ import os
 import pathlib
 import re
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -187,11 +186,10 @@ def it_becomes_healthy_and_unhealthy():
     health = ["inspect", "--format", "{{.State.Health.Status}}"]
     with container(*fast) as identity:
         until("it is healthy", lambda: docker(*health, identity).stdout.strip() == "healthy")
-        # Frozen, and on again.
-        pid = int(docker("inspect", "--format", "{{.State.Pid}}", identity).stdout)
-        os.kill(pid, signal.SIGSTOP)
+        # The engine sends the signals, because only root may signal the process of another user.
+        docker("kill", "--signal", "STOP", identity)
         until("it is unhealthy", lambda: docker(*health, identity).stdout.strip() == "unhealthy")
-        os.kill(pid, signal.SIGCONT)
+        docker("kill", "--signal", "CONT", identity)
         until("it is healthy again", lambda: docker(*health, identity).stdout.strip() == "healthy")
     # Nothing listens where the check asks.
     with container(*fast, "--health-start-period", "0s", "-e", "VAYLIX_HEALTHCHECK_PORT=1") as identity:
