@@ -8,7 +8,10 @@ from commands import shell, try_shell
 from node import images
 from places import ROOT
 
-COMMITS = {"0.13": "521b7e6d", "0.14": "5b9d2c2e", "0.15": "d68d1313", "0.16": "10a9bd93"}
+COMMITS = {"0.13": "521b7e6d", "0.14": "5b9d2c2e", "0.15": "d68d1313", "0.16": "10a9bd93", "0.17": "1590cb29"}
+# The images of these releases have the oldest programs that are kept. Their tags still decide whether
+# the chart runs its setup Job.
+SUBSTITUTES = {"0.13": "0.15", "0.14": "0.15"}
 
 
 def chart(version: str) -> str:
@@ -30,5 +33,6 @@ def image(version: str) -> str:
     addresses = ["VAYLIX_BIND=0.0.0.0", "VAYLIX_ADMIN_BIND=0.0.0.0"]
     settings = images.product_settings()
     settings["Env"] = [one for one in settings["Env"] if "_BIND=" not in one] + addresses
-    images.load(name, images.product_files(Path(folder, version)), settings)
+    programs = Path(folder, SUBSTITUTES.get(version, version))
+    images.load(name, images.product_files(programs), settings)
     return name
