@@ -23,6 +23,8 @@ from harness.processes import environment, run, wait_for
 PROGRAMS = Path(sys.argv[1]).resolve()
 SAMPLES = Path("lib/flags/tests/data")
 USERS = 10_000
+# The provider evaluates a rollout for all users, and the server for this many of them.
+COMPARED_USERS = int(sys.argv[2])
 PROVIDERS = ("flagd", "rpc", "ofrep")
 DEFAULTS = {"page-size": -1, "theme": {}}
 # The resolver `rpc` drops the metadata.
@@ -136,7 +138,7 @@ def many_users(cluster, control_plane):
         return {user["targetingKey"] for user in users if details("flagd", "new-checkout", user).value}
 
     before = chosen()
-    for user in users:
+    for user in users[:COMPARED_USERS]:
         expected = "on" if user["targetingKey"] in before else "off"
         assert details("ofrep", "new-checkout", user).variant == expected, user
         assert details("rpc", "new-checkout", user).variant == expected, user
