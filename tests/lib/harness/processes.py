@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -69,6 +70,12 @@ def end(process: subprocess.Popen[str], number: int = signal.SIGKILL) -> None:
     if process.poll() is None:
         os.killpg(process.pid, number)
     process.wait(WAIT_SECONDS)
+
+
+def processor_seconds(process: subprocess.Popen[str]) -> float:
+    """The time of all threads, in the program and in the kernel."""
+    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 @contextlib.contextmanager

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from .processes import HarnessError, end, environment, start, to_flags, wait_for
+from .processes import HarnessError, end, environment, processor_seconds, start, to_flags, wait_for
 
 G = TypeVar("G", bound="Group")
 
@@ -129,9 +129,7 @@ class Server:
         return int(Path(f"/proc/{self.process.pid}/status").read_text().split(label)[1].split()[0]) * 1024
 
     def processor_seconds(self) -> float:
-        """The time of all threads, in the program and in the kernel."""
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return processor_seconds(self.process)
 
     def end(self, number: int = signal.SIGKILL) -> None:
         """Ends the server with this signal, and waits until it has ended."""

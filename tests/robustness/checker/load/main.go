@@ -33,7 +33,7 @@ const (
 )
 
 var (
-	workload    = flag.String("workload", "put", "put, get, update, lock, renew, watch, fill, verify or steady")
+	workload    = flag.String("workload", "put", "put, get, update, lock, renew, watch, fill, verify, steady or fleet")
 	clients     = flag.Int("clients", 1, "clients, each with one call at a time")
 	connections = flag.Int("connections", 1, "instances of etcd's client that they share; each dials every node")
 	keys        = flag.Int("keys", 1000, "number of keys; they are written before the measurement")
@@ -44,6 +44,7 @@ var (
 	warmupMs    = flag.Int("warmup-ms", 0, "milliseconds of load before the measurement")
 	duration    = flag.Int("duration", 5, "seconds to measure")
 	rate        = flag.Int("rate", 200, "writes per second of all clients, for the workload steady")
+	changedKey  = flag.String("changed-key", "", "the key whose values the workload fleet reports")
 	caCert      = flag.String("ca-cert", "", "use TLS, and trust the certificates in this file")
 	user        = flag.String("user", "", "the user to log in as")
 	password    = flag.String("password", "", "the password of that user")
@@ -76,6 +77,8 @@ func main() {
 		verify()
 	case "steady":
 		writeSteadily()
+	case "fleet":
+		runFleet()
 	default:
 		measure()
 	}
