@@ -1,4 +1,4 @@
-"""The commands of docs/kubernetes.md, of its reference, and of the chart's section in docs/upgrading.md."""
+"""The commands of docs/kubernetes.md, of its reference, and of the chart's section in the upgrade notes."""
 
 import contextlib
 import re
@@ -16,7 +16,7 @@ COMMAND = re.compile(
 def commands_by_heading() -> dict[str, list[str]]:
     page = (ROOT / "docs/kubernetes.md").read_text().replace("REGISTRY/vaylix:TAG", IMAGE)
     page += (ROOT / "docs/reference/kubernetes.md").read_text()
-    page += "".join((ROOT / "docs/upgrading.md").read_text().partition("## Helm chart")[1:])
+    page += "".join((ROOT / "docs/reference/upgrading.md").read_text().partition("## Helm chart")[1:])
     parts = (part.partition("\n") for part in re.split(r"^#+ ", page, flags=re.MULTILINE))
     return {heading: ["".join(groups) for groups in COMMAND.findall(text)] for heading, _, text in parts}
 
