@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead, Write};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
@@ -114,8 +116,13 @@ impl Opened {
         }
         match what {
             "mirrored" => {
-                let mirrors = guard(&self.mirrors);
-                let mirror = mirrors.get(text(request, "name")?).ok_or_else(|| missing("name"))?;
+                let mut mirrors = guard(&self.mirrors);
+                let mirror = mirrors.get_mut(text(request, "name")?).ok_or_else(|| missing("name"))?;
+                // A stopped mirror reports its error without waiting.
+                let changed = pin!(mirror.changed()).poll(&mut Context::from_waker(Waker::noop()));
+                if let Poll::Ready(Err(error)) = changed {
+                    return Err(error.into());
+                }
                 return Ok(json!({ "entries": mirror.read(|entries| texts(entries.values()))? }));
             }
             "changes" => return self.changes(request).await,

@@ -10,7 +10,9 @@ import subprocess
 import sys
 import textwrap
 import threading
+import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -115,14 +117,6 @@ def test_the_manual(db: vaylix.Client, server: Cluster, capsys: pytest.CaptureFi
     assert shown["write_report"](db, "done")
     assert db.get("report/latest") == "done"
 
-    def work() -> None:
-        assert db.get("service/leader") == "10.0.0.7"
-        raise SystemExit
-
-    with pytest.raises(SystemExit):
-        shown["lead"](db, "10.0.0.7", work)
-    assert db.get("service/leader") is None
-
     for region in ("eu", "us"):
         shown["add_region"](db, region)
     assert db.get_json("app/regions") == ["eu", "us"]
@@ -149,6 +143,34 @@ def test_the_manual(db: vaylix.Client, server: Cluster, capsys: pytest.CaptureFi
     assert shown["read_config"](db) == {"greeting": "", "workers": 0}
     db.set_json("app/config", {"workers": 8})
     assert shown["read_config"](db) == {"greeting": "", "workers": 8}
+
+
+def test_the_election_recipe_survives_a_lost_lock_and_an_error(db: vaylix.Client) -> None:
+    (recipe,) = (block for block in blocks(MANUAL) if "def lead(" in block)
+    shown: dict[str, Any] = {"vaylix": vaylix}
+    exec(compile(recipe, str(MANUAL), "exec"), shown)
+    pauses: list[float] = []
+    shown["time"] = SimpleNamespace(sleep=pauses.append)
+    tokens: list[int] = []
+
+    def work() -> None:
+        entry = db.entry("service/leader")
+        if entry is None:
+            time.sleep(0.01)
+            return
+        assert entry.value == "10.0.0.7"
+        tokens.append(entry.created)
+        if len(tokens) == 1:
+            db.delete("service/leader")
+        elif len(tokens) == 2:
+            db.increment("service/leader")
+        else:
+            raise SystemExit
+
+    with pytest.raises(SystemExit):
+        shown["lead"](db, "10.0.0.7", work)
+    assert (len(set(tokens)), len(pauses)) == (3, 2)
+    assert db.get("service/leader") is None
 
 
 def test_the_readme_of_the_repository(db: vaylix.Client, server: Cluster, tmp_path: Path) -> None:

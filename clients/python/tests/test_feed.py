@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import struct
+import zlib
 from typing import Any
 
 import pytest
-from support import THEIRS, FakeServer, Request, bytes32, health, members_of, settings, str16
+from support import REPOSITORY, THEIRS, Caller, FakeServer, Request, bytes32, health, members_of, settings, str16
 
-from vaylix import Cause, DeniedError
+from vaylix import Cause, DeniedError, commands
 from vaylix._feed import UNREAD_BYTES_MAX, Feed
-from vaylix._feeds import LINGER_SECONDS, Feeds
+from vaylix._feeds import LINGER_SECONDS, OUTAGE_SECONDS, Feeds
 from vaylix._route import Route
 from vaylix.errors import InvalidError, local
 
@@ -69,6 +70,18 @@ class Watcher(FakeServer):
     def push(self, payload: bytes, revision: int = 0, status: int = 3, to: Request | None = None) -> None:
         """Sends a part of a watch."""
         self.send((to or self.request).id + bytes([status]) + struct.pack(">Q", revision) + payload)
+
+    def refuse_login(self, code: str = "SRV-008") -> None:
+        self.connecting()
+        self.greet()
+        self.refuse(self.requests()[0], code)
+
+    def await_retry(self) -> float:
+        """Time passes until the client connects by itself. Returns that time."""
+        while (until := self.step()) and not self.feeds.connections():
+            assert until < self.now + 600, "the client does not retry"
+            self.now = until
+        return self.now
 
     def seen(self) -> list[tuple[str, str, str | None, bool]]:
         taken = [
@@ -201,16 +214,104 @@ def test_a_refused_login_stops_a_watch_until_the_client_has_another() -> None:
     watcher.begin()
     watcher.push(b"\1" + str16("c-1"), revision=1)
     watcher.lose()
-    watcher.connecting()
-    watcher.greet()
-    watcher.refuse(watcher.requests()[0], "SRV-008")
-    watcher.pass_time(60)
+    watcher.refuse_login()
+    watcher.pass_time(4)
     errors = [watcher.feed.error]
     assert watcher.feeds.connections() == []
     watcher.feeds.members.login.replace(("ann", "new"))
     watcher.begin()
     assert [type(error) for error in (*errors, watcher.feed.error)] == [DeniedError, type(None)]
     assert watcher.after == "c-1"
+
+
+def stopped(password: str = "secret") -> Watcher:
+    """A watch whose login has just been refused. The client has another one."""
+    watcher = Watcher()
+    watcher.feeds.members.login.replace(("ann", password))
+    watcher.begin()
+    watcher.push(b"\1" + str16("c-1"), revision=1)
+    watcher.feeds.add(Feed("app/*", existing=False))
+    watcher.lose()
+    watcher.refuse_login()
+    return watcher
+
+
+def retries(watcher: Watcher, start: float, count: int, code: str = "SRV-008") -> list[int]:
+    """Refuses the next logins, and returns their times since the start."""
+    times = []
+    for _ in range(count):
+        times.append(round(watcher.await_retry() - start))
+        assert isinstance(watcher.feed.error, DeniedError)
+        watcher.refuse_login(code)
+    return times
+
+
+def schedules() -> list[str]:
+    lines = (REPOSITORY / "clients" / "conformance" / "login-retries.txt").read_text().splitlines()
+    return [line for line in lines if not line.startswith("#")]
+
+
+@pytest.mark.parametrize("code", ["SRV-008", "SRV-031"])
+@pytest.mark.parametrize("schedule", schedules())
+def test_a_password_is_retried_at_the_times_that_cause_no_lockout(schedule: str, code: str) -> None:
+    refusals, expected = ([int(at) for at in part.split()] for part in schedule.split(":"))
+    watcher = stopped()
+    start = watcher.now
+    caller = Caller(members=watcher.feeds.members)
+    for at in refusals[1:]:
+        caller.now = watcher.now = start + at + 0.01 * at
+        caller.call(commands.get("k"))
+        caller.connecting()
+        caller.greet()
+        caller.refuse(caller.requests()[0], "SRV-008")
+        caller.step()
+    assert retries(watcher, start, len(expected), code) == expected
+
+    watcher.await_retry()
+    watcher.accept()
+    assert [request.opcode for request in watcher.requests()] == [WATCH, WATCH]
+    assert watcher.feed.error is None
+
+
+def test_only_an_intact_api_token_is_retried_every_30_seconds() -> None:
+    text = f"vxt_{'1' * 16}_{'2' * 64}"
+    token = f"{text}{zlib.crc32(text.encode()):08x}"
+    for password, expected in [(token, [5, 35, 65, 95, 125]), (token.replace("2", "3", 1), [5, 35, 155, 310, 430])]:
+        watcher = stopped(password)
+        assert retries(watcher, watcher.now, 5) == expected
+
+
+def test_a_closed_watch_causes_no_retry() -> None:
+    watcher = stopped()
+    watcher.step()
+    for feed in list(watcher.feeds.feeds):
+        feed.is_closed = True
+        watcher.feeds.review(feed)
+    watcher.pass_time(60)
+    assert watcher.feeds.is_idle
+
+
+def test_watches_share_the_wait_for_a_server_until_one_is_accepted() -> None:
+    watcher = Watcher()
+    feeds = watcher.feeds
+    first = feeds.outage_at(watcher.now)
+    assert first == watcher.now + OUTAGE_SECONDS
+    watcher.now += 1
+    watcher.accept()
+    assert feeds.outage_at(watcher.now) == first, "a server without a quorum accepts logins too"
+    watcher.watch()
+    watcher.now += 60
+    assert feeds.outage_at(watcher.now) == watcher.now + OUTAGE_SECONDS
+
+
+def test_the_wait_for_a_server_ends_when_each_has_failed_once() -> None:
+    watcher = Watcher()
+    for _ in range(2):
+        assert watcher.feeds.outage_at(watcher.now) > watcher.now
+        watcher.connecting()
+        watcher.lose()
+    watcher.step()
+    assert watcher.feeds.outage_at(watcher.now) <= watcher.now
 
 
 def test_a_watch_goes_on_when_a_certificate_is_renewed_late() -> None:

@@ -82,6 +82,26 @@ def test_a_mirror_is_current_in_a_child(server: Cluster) -> None:
     assert run_program(server, program) == "new new\n"
 
 
+@pytest.mark.parametrize("fault", ["SIGSTOP", "SIGKILL"])
+def test_a_child_serves_its_inherited_mirrors_during_an_outage(fault: str) -> None:
+    with Cluster() as alone:
+        # A child that waited for the timeout would count as a hang.
+        program = f"""
+            import logging, signal
+            logging.disable()
+            db = vaylix.connect_from_env(timeout={10 * SECONDS_MAX})
+            db.set_many({{"a/k": "1", "b/k": "2"}})
+            a, b = db.mirror("a/"), db.mirror("b/")
+            os.kill({alone.nodes[0].process.pid}, signal.{fault})
+            if not os.fork():
+                signal.alarm({SECONDS_MAX:.0f})
+                print(a["a/k"].text, b["b/k"].text, a.is_connected)
+                sys.exit()
+            assert os.wait()[1] == 0
+        """
+        assert run_program(alone, program) == "1 2 False\n"
+
+
 def test_the_end_of_a_program_gives_its_locks_back(server: Cluster, db: Client) -> None:
     program = f"""
         db = vaylix.connect_from_env()

@@ -284,7 +284,7 @@ impl Client {
     /// # Errors
     /// Those of [`Watch::next`].
     pub async fn mirror(&self, prefix: impl AsRef<str>) -> Result<Mirror, Error> {
-        Mirror::start(self.watch(prefix), self.0.servers.login.changes()).await
+        Mirror::start(self.watch(prefix), Arc::clone(&self.0.servers)).await
     }
 
     /// Takes the lock with this name, a key, and waits for its turn. See [`Lock`].

@@ -12,12 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Code, Command, ErrorReply};
 
 use crate::error::{Error, ErrorKind};
 use crate::generation::Generation;
+use crate::lease::unless;
 use crate::login::Login;
 use crate::members::{Failure, Members, NO_CLUSTER, Whereabouts};
 use crate::password_file::PasswordFile;
@@ -45,6 +47,8 @@ pub(crate) struct Servers {
     /// Whether the settings have worked once. From then on no error of a connection is final: files for TLS,
     /// for example, may be in the middle of their renewal.
     has_connected: AtomicBool,
+    /// Held by the one task that retries a refused login for all who wait.
+    retrying: Mutex<()>,
 }
 
 /// A connection to a server of the client's cluster, after the login.
@@ -77,6 +81,7 @@ impl Servers {
             members: Members::new(seeds),
             silence_max: SILENCE_MAX.min(timeout / 2),
             has_connected: AtomicBool::new(false),
+            retrying: Mutex::default(),
         }
     }
 
@@ -119,6 +124,22 @@ impl Servers {
             self.members.fail(&leader, Failure::Misnamed);
         }
         link
+    }
+
+    /// Retries a refused login until a server accepts it, or the client gets other credentials.
+    pub(crate) async fn await_login(self: &Arc<Self>) {
+        let retries = async {
+            let _retrying = self.retrying.lock().await;
+            while let Some(due) = self.login.retry_at() {
+                sleep_until(due).await;
+                let mut dial = Dial::new(self, None, false);
+                // The dial logs its setbacks, and records in `login` what a server says to the credentials.
+                while self.login.retry_at().is_some_and(|due| due <= Instant::now()) {
+                    drop(Box::pin(dial.next()).await);
+                }
+            }
+        };
+        unless(self.login.end_of_refusal(), retries).await;
     }
 
     /// `is_for_leader`: reads are linearizable also if the program allows stale ones.
@@ -169,6 +190,7 @@ impl Servers {
         let refusal = match timeout(self.silence_max, greeting).await {
             Ok(Ok(Ok(health))) => {
                 self.has_connected.store(true, Ordering::Relaxed);
+                self.login.record_success(link.credentials.as_ref());
                 if let Some(file) = &self.password_file {
                     file.on_accepted(link.credentials.as_ref());
                 }

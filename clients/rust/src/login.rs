@@ -1,11 +1,16 @@
 //! The credentials of a client. A program can replace them while the client runs.
 
+mod backoff;
+
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use vaylix_proto::api_token;
 
+use self::backoff::Backoff;
+use crate::lease::unless;
 use crate::protocol::Credentials;
 
 /// The pause after a refused login. Servers count refusals, and lock out the address that they come from.
@@ -14,17 +19,29 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// What all connections of a client log in with.
 pub(crate) struct Login {
     credentials: watch::Sender<Option<Credentials>>,
-    /// The credentials that were refused last, and when.
-    refused: Mutex<Option<(Option<Credentials>, Instant)>>,
+    /// The last refusal since a server has accepted a login.
+    refusal: watch::Sender<Option<Refusal>>,
+    /// Outlasts a change of the credentials, as the server's count of failures does.
+    backoff: Mutex<Backoff>,
     /// The credentials after a change of the password whose success is not known.
     proposed: Mutex<Option<Credentials>>,
+}
+
+/// A refused login.
+#[derive(Clone)]
+struct Refusal {
+    credentials: Option<Credentials>,
+    at: Instant,
+    /// When the client tries these credentials again without a call of the program.
+    retry_at: Instant,
 }
 
 impl Login {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         Self {
             credentials: watch::Sender::new(credentials),
-            refused: Mutex::default(),
+            refusal: watch::Sender::new(None),
+            backoff: Mutex::default(),
             proposed: Mutex::default(),
         }
     }
@@ -59,20 +76,47 @@ impl Login {
     }
 
     pub(crate) fn record_refusal(&self, credentials: Option<Credentials>) {
-        *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some((credentials, Instant::now()));
+        let is_api_token = credentials.as_ref().is_some_and(|own| api_token::id_of(&own.password).is_some());
+        let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = Instant::now();
+        let retry_at = backoff.after_refusal(at, is_api_token);
+        self.refusal.send_replace(Some(Refusal { credentials, at, retry_at }));
     }
 
-    /// Whether the present credentials are those that were refused last.
+    pub(crate) fn record_success(&self, credentials: Option<&Credentials>) {
+        if self.is(credentials) {
+            let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+            *backoff = Backoff::default();
+            self.refusal.send_replace(None);
+        }
+    }
+
+    /// Whether the last login with the present credentials was refused.
     pub(crate) fn is_refused(&self) -> bool {
-        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        refused.as_ref().is_some_and(|(credentials, _)| self.is(credentials.as_ref()))
+        self.retry_at().is_some()
+    }
+
+    /// When the client tries the present credentials again by itself; none unless they were refused.
+    pub(crate) fn retry_at(&self) -> Option<Instant> {
+        let refusal = self.refusal.borrow().clone()?;
+        if self.is(refusal.credentials.as_ref()) { Some(refusal.retry_at) } else { None }
+    }
+
+    /// Waits until the present credentials are not [refused](Self::is_refused), or are [`set`](Self::set) again.
+    pub(crate) async fn end_of_refusal(&self) {
+        let mut credentials = self.changes();
+        let mut refusals = self.refusal.subscribe();
+        // The senders live as long as `self`.
+        let replaced = async { drop(credentials.changed().await) };
+        let accepted = async { while self.is_refused() && refusals.changed().await.is_ok() {} };
+        unless(replaced, accepted).await;
     }
 
     /// Waits for the end of the pause after a refusal, or for other credentials.
     pub(crate) async fn pause(&self) {
-        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some((refused, at)) = refused {
-            drop(timeout_at(at + PAUSE, self.changes().wait_for(|present| *present != refused)).await);
+        let refusal = self.refusal.borrow().clone();
+        if let Some(Refusal { credentials, at, .. }) = refusal {
+            drop(timeout_at(at + PAUSE, self.changes().wait_for(|present| *present != credentials)).await);
         }
     }
 }

@@ -5,7 +5,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use vaylix_proto::Code;
 
+use crate::dial::Servers;
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::protocol::Credentials;
@@ -71,11 +73,12 @@ impl Shared {
 
 impl Mirror {
     /// Waits until the state is complete.
-    pub(crate) async fn start(mut watch: Watch, logins: Logins) -> Result<Self, Error> {
+    pub(crate) async fn start(mut watch: Watch, servers: Arc<Servers>) -> Result<Self, Error> {
+        let logins = servers.login.changes();
         let (shared, mut incoming) = (Arc::new(Shared::default()), None);
         while !shared.apply(watch.next_together().await?, &mut incoming) {}
         let (sender, changes) = watch::channel(None);
-        let task = tokio::spawn(follow(watch, Arc::clone(&shared), sender, logins)).abort_handle();
+        let task = tokio::spawn(follow(watch, Arc::clone(&shared), sender, servers, logins)).abort_handle();
         Ok(Self { shared, changes, task })
     }
 
@@ -93,8 +96,9 @@ impl Mirror {
     /// Waits until something has changed since the last call, or since the start.
     ///
     /// # Errors
-    /// The mirror has stopped: the login was refused, or the user may not read these keys any more. It goes
-    /// on after [`Client::set_login`](crate::Client::set_login).
+    /// The mirror has stopped: the login was refused, or the user may not read these keys any more. Each call
+    /// fails at once until it resumes. It does so after [`Client::set_login`](crate::Client::set_login), and by
+    /// itself once a refused login works again. Its retries back off, so that they cause no lockout.
     pub async fn changed(&mut self) -> Result<(), Error> {
         let has_news = self.changes.has_changed().unwrap_or(false);
         if has_news || self.changes.borrow().is_none() {
@@ -114,6 +118,7 @@ async fn follow(
     mut watch: Watch,
     shared: Arc<Shared>,
     changes: watch::Sender<Option<Error>>,
+    servers: Arc<Servers>,
     mut logins: Logins,
 ) {
     let mut incoming = None;
@@ -126,10 +131,16 @@ async fn follow(
             }
             Err(error) => {
                 tracing::warn!(%error, "a mirror has stopped");
+                // Another connection may have logged in since the refusal.
+                let is_about_login =
+                    servers.login.is_refused() || error.code() == Code::AuthenticationFailed.code();
                 changes.send_replace(Some(error));
-                if logins.changed().await.is_err() {
+                if is_about_login {
+                    servers.await_login().await;
+                } else if logins.changed().await.is_err() {
                     return;
                 }
+
                 // Nothing has changed yet, so the mirror wakes no reader.
                 changes.send_if_modified(|error| {
                     *error = None;

@@ -550,3 +550,46 @@ async fn more_writes_than_the_cluster_remembers_wait_for_their_turn() {
     assert_eq!(last, 3000);
     assert!(widest < 1024, "{widest}");
 }
+
+#[tokio::test]
+async fn all_who_wait_for_a_refused_login_share_each_retry() {
+    let logins = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&logins);
+    let server = Server::start(move |command, _| match command {
+        Command::Auth { .. } => match counted.fetch_add(1, Ordering::Relaxed) {
+            0 => refuse(Code::AuthenticationFailed, "wrong password"),
+            1 => refuse(Code::AuthenticationLocked, "locked out"),
+            _ => usual(command),
+        },
+        _ => usual(command),
+    });
+    let server = server.await;
+    let seed = Endpoint::new("127.0.0.1", server.address.port());
+    let config =
+        protocol::Config { credentials: Some(Credentials::new("ann", "secret")), ..Default::default() };
+    let servers = Arc::new(Servers::new(&[seed], config, PATIENCE));
+    servers.login.record_refusal(servers.login.credentials());
+    let mut waiters = JoinSet::new();
+    for _ in 0..3 {
+        let servers = Arc::clone(&servers);
+        waiters.spawn(async move { servers.await_login().await });
+    }
+
+    for retry in 1..=3 {
+        assert!(waiters.try_join_next().is_none(), "before retry {retry}");
+        let due = servers.login.retry_at().unwrap();
+        tokio::time::pause();
+        tokio::time::advance(due - Instant::now()).await;
+        tokio::time::resume();
+        within(async {
+            while servers.login.retry_at() == Some(due) {
+                sleep(PAUSE).await;
+            }
+        })
+        .await;
+        assert_eq!(logins.load(Ordering::Relaxed), retry);
+    }
+
+    within(waiters.join_all()).await;
+    assert_eq!(logins.load(Ordering::Relaxed), 3);
+}
