@@ -238,7 +238,7 @@ impl Node {
     /// one after the other take effect in that order. Cancel-safe: dropped before it returns, nothing has happened
     /// to any key.
     pub fn submit(&self, proposal: Proposal) -> BoxFuture<'_, Pending> {
-        Box::pin(self.0.node.queue.submit(proposal))
+        Box::pin(self.0.node.queue.submit(proposal, self.0.node.reader.feature_level()))
     }
 
     /// Like [`submit`](Self::submit), but never waits. `None`: nothing was enqueued.
@@ -260,9 +260,10 @@ impl Node {
     }
 
     /// Begins a restore that replaces all keys by entries passed in parts, for data that is too large to be held in
-    /// memory twice. Waits until no other such restore is being prepared.
-    pub fn begin_restore(&self) -> BoxFuture<'_, RestoreSession> {
-        Box::pin(async move { self.0.node.queue.begin_restore().await })
+    /// memory twice. `entry_count` is the number of entries in all parts. Waits until no other such restore is being
+    /// prepared.
+    pub fn begin_restore(&self, entry_count: u64) -> BoxFuture<'_, RestoreSession> {
+        Box::pin(self.0.node.queue.begin_restore(entry_count, self.0.node.reader.feature_level()))
     }
 
     /// A view for a read that begins now.

@@ -114,6 +114,7 @@ pub(crate) enum Change {
         restore: u64,
         part: u32,
         entries: Arc<Vec<RestoreEntry<'static>>>,
+        remaining: u32,
     },
     RestoreCommit {
         restore: u64,
@@ -189,10 +190,11 @@ impl Change {
                 let Author { user, token, message } = &**author;
                 Op::Attributed { user, token, message, op: Box::new(change.op()) }
             }
-            Self::RestorePart { restore, part, entries } => Op::RestorePart {
+            Self::RestorePart { restore, part, entries, remaining } => Op::RestorePart {
                 restore: *restore,
                 part: *part,
                 entries: entries.iter().map(borrow_entry).collect(),
+                remaining: *remaining,
             },
             &Self::RestoreCommit { restore, parts, ref leases } => match leases {
                 Some(leases) => Op::ImportCommit { restore, parts, leases: Cow::Borrowed(leases) },

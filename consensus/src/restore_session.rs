@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Duration, Instant};
 use tracing::Span;
+use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::op::import::ImportedLeases;
 
@@ -29,6 +30,8 @@ pub struct RestoreSession {
     restore: u64,
     /// The number of parts that were added, including those in flight.
     parts: u32,
+    /// The number of entries that are still to be added; 0 if the cluster cannot order the keys yet.
+    remaining: u32,
     /// Oldest first.
     in_flight: VecDeque<SentPart>,
     window: SendWindow,
@@ -36,20 +39,33 @@ pub struct RestoreSession {
     _guard: OwnedMutexGuard<()>,
 }
 
-struct SentPart {
-    part: u32,
+/// The arguments of [`Change::RestorePart`].
+struct Part {
+    number: u32,
     entries: Arc<Vec<RestoreEntry<'static>>>,
+    remaining: u32,
+}
+
+struct SentPart {
+    part: Part,
     sent_at: Instant,
     answer: Pending,
 }
 
 impl RestoreSession {
-    /// `guard` excludes other restores.
-    pub(crate) fn new(queue: Arc<Queue>, guard: OwnedMutexGuard<()>) -> Self {
+    /// A restore of `entry_count` entries into a cluster at `level`. `guard` excludes other restores.
+    pub(crate) fn new(
+        queue: Arc<Queue>,
+        guard: OwnedMutexGuard<()>,
+        entry_count: u64,
+        level: FeatureLevel,
+    ) -> Self {
+        let remaining = if level >= FeatureLevel::CREATION_ORDER { entry_count } else { 0 };
         Self {
             restore: queue.next_restore_id(),
             queue,
             parts: 0,
+            remaining: u32::try_from(remaining).unwrap_or(u32::MAX),
             in_flight: VecDeque::new(),
             window: SendWindow::default(),
             leases: None,
@@ -65,8 +81,11 @@ impl RestoreSession {
     /// [`ProposeError`], of these entries or of earlier ones; the restore cannot be committed then.
     pub fn add(&mut self, entries: Vec<RestoreEntry<'static>>) -> BoxFuture<'_, Result<(), ProposeError>> {
         Box::pin(async move {
-            self.send(self.parts, Arc::new(entries)).await;
+            let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+            self.send(Part { number: self.parts, entries: Arc::new(entries), remaining: self.remaining })
+                .await;
             self.parts += 1;
+            self.remaining = self.remaining.saturating_sub(count);
             while !self.window.has_room(self.in_flight.len()) {
                 self.settle_oldest().await?;
             }
@@ -87,14 +106,19 @@ impl RestoreSession {
         })
     }
 
-    async fn send(&mut self, part: u32, entries: Arc<Vec<RestoreEntry<'static>>>) {
-        let change = Change::RestorePart { restore: self.restore, part, entries: Arc::clone(&entries) };
+    async fn send(&mut self, part: Part) {
+        let change = Change::RestorePart {
+            restore: self.restore,
+            part: part.number,
+            entries: Arc::clone(&part.entries),
+            remaining: part.remaining,
+        };
         let answer = self.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await;
-        self.in_flight.push_back(SentPart { part, entries, sent_at: Instant::now(), answer });
+        self.in_flight.push_back(SentPart { part, sent_at: Instant::now(), answer });
     }
 
     async fn settle_oldest(&mut self) -> Result<(), ProposeError> {
-        let Some(SentPart { part, entries, sent_at, answer }) = self.in_flight.pop_front() else {
+        let Some(SentPart { part, sent_at, answer }) = self.in_flight.pop_front() else {
             return Ok(());
         };
         match answer.await {
@@ -103,9 +127,9 @@ impl RestoreSession {
             // The state refuses the parts that follow it, so they are sent again too.
             Err(ProposeError::Stale) => {
                 let later = std::mem::take(&mut self.in_flight);
-                self.send(part, entries).await;
-                for SentPart { part, entries, .. } in later {
-                    self.send(part, entries).await;
+                self.send(part).await;
+                for SentPart { part, .. } in later {
+                    self.send(part).await;
                 }
             }
             Err(error) => return Err(error),
@@ -153,7 +177,7 @@ impl RestoreSession {
             }
             // The first part of a new restore replaces all staged entries, so an empty part frees them.
             let restore = self.queue.next_restore_id();
-            let change = Change::RestorePart { restore, part: 0, entries: Arc::default() };
+            let change = Change::RestorePart { restore, part: 0, entries: Arc::default(), remaining: 0 };
             self.queue.commit(change).await.map(|_| ())
         })
     }

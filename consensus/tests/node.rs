@@ -421,7 +421,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
     life(async {
         let node = start(config(&temp)).await;
         node.propose(proposal(set("old", "1"))).await.unwrap();
-        let mut session = node.begin_restore().await;
+        let mut session = node.begin_restore(20).await;
         session.add(part(0..10)).await.unwrap();
         node.propose(proposal(set("between", "1"))).await.unwrap();
         session.add(part(5..15)).await.unwrap();
@@ -435,9 +435,9 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         drop(session);
 
         // One is prepared at a time, and one that is given up is as if it had never been.
-        let mut abandoned = node.begin_restore().await;
+        let mut abandoned = node.begin_restore(1).await;
         abandoned.add(part(0..1)).await.unwrap();
-        let mut next = std::pin::pin!(node.begin_restore());
+        let mut next = std::pin::pin!(node.begin_restore(3));
         assert!(now_or_never(next.as_mut()).await.is_none());
         abandoned.abandon().await.unwrap();
         let mut next = next.await;
@@ -446,7 +446,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         assert_eq!(next.commit(0, None).await.map(|committed| committed.reply), Ok(Reply::Count(3)));
         drop(next);
 
-        let mut interrupted = node.begin_restore().await;
+        let mut interrupted = node.begin_restore(7).await;
         interrupted.add(part(0..7)).await.unwrap();
         interrupted.flush().await.unwrap();
     });
@@ -454,7 +454,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
     life(async {
         let node = start(config(&temp)).await;
         assert_eq!(node.local().reader.root().len(), 3);
-        let mut session = node.begin_restore().await;
+        let mut session = node.begin_restore(0).await;
         session.add(Vec::new()).await.unwrap();
         assert_eq!(session.commit(0, None).await.map(|committed| committed.reply), Ok(Reply::Count(0)));
         assert!(node.local().reader.root().is_empty());

@@ -14,6 +14,7 @@
 //! | 5 | 6 | 6 | 4 | keys that are not UTF-8; `CLEAR` and restores end etcd's leases; leases and large revisions in the history of keys; stamps; quotas; patterns of secrets that ignore case; one author's share of a history; budgets count bytes and sorting; revisions below 10^14; deeper transactions of etcd |
 //! | 6 | 7 | 6 | 4 | a restore continues above the revision of its backup |
 //! | 7 | 7 | 6 | 4 | a margin above each quota, for locks and small updates; issuers, trust rules, people, and a limit on API tokens |
+//! | 8 | 9 | 6 | 4 | restored keys have distinct creation revisions |
 
 use std::fmt;
 
@@ -73,8 +74,10 @@ impl FeatureLevel {
     pub const QUOTA_MARGIN: Self = Self(7);
     /// Issuers, trust rules, people, and the limit on the lifetime of API tokens.
     pub const IDENTITY: Self = Self(7);
+    /// Restored keys count as [created one after another](crate::op::Op::RestorePart), in the order of their entries.
+    pub const CREATION_ORDER: Self = Self(8);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self(7);
+    pub const LATEST: Self = Self(8);
 
     /// The level with this number. It may be above [`LATEST`](Self::LATEST).
     #[must_use]

@@ -263,6 +263,11 @@ pub enum Op<'a> {
         /// The entries, as in [`Op::Restore`].
         #[serde(borrow)]
         entries: Vec<RestoreEntry<'a>>,
+        /// The number of entries in this part and all later ones. The first entry counts as created that many
+        /// revisions before the restore, and each further one a revision later. With 0, all keys are created at the
+        /// revision of the restore.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        remaining: u32,
     },
     /// Replaces every key by the staged entries.
     #[serde(rename = "RC")]
@@ -793,6 +798,7 @@ impl<'a> Op<'a> {
             Op::GrantLease { .. } | Op::Lock { .. } | Op::Unlock { .. } => (Level::LEASES, Numbered, Few),
             Op::EndLeases { .. } => (Level::LEASES, Numbered, Many),
             Op::Sweep { .. } | Op::System { .. } | Op::Mark | Op::Check { .. } => (Level::BASE, Alone, Few),
+            Op::RestorePart { remaining: 1.., .. } => (Level::CREATION_ORDER, Alone, Many),
             Op::Restore { .. } | Op::RestorePart { .. } | Op::RestoreCommit { .. } => {
                 (Level::BASE, Alone, Many)
             }
@@ -844,7 +850,8 @@ impl<'a> Op<'a> {
     /// The feature level from which on it may be in the log.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
-        let own = if self.has_binary_key() { FeatureLevel::BINARY_KEYS } else { self.rules().level };
+        let of_keys = if self.has_binary_key() { FeatureLevel::BINARY_KEYS } else { FeatureLevel::BASE };
+        let own = self.rules().level.max(of_keys);
         self.inner().map(Op::feature_level).fold(own, FeatureLevel::max)
     }
 
@@ -975,6 +982,10 @@ impl<'a> Op<'a> {
         };
         content + OVERHEAD_BYTES + self.inner().map(Op::size_estimate_bytes).sum::<usize>()
     }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 impl RestoreEntry<'_> {

@@ -243,8 +243,8 @@ impl Backups {
         if !matches!(authorized.command, Command::Restore(_)) {
             return Ok(Reply::Count(checked.live_count));
         }
-        self.raise_revision(&mut authorized, checked.summary.header.source_revision).await?;
-        let mut restore = self.gateway.node.begin_restore().await;
+        self.raise_revision(&mut authorized, &checked.summary).await?;
+        let mut restore = self.gateway.node.begin_restore(checked.summary.entry_count).await;
         restore.set_leases(leases.clone());
         let restored = match self.stage_entries(&mut restore, path, backup).await {
             Ok(()) => self.commit_restore(&restore, &mut authorized, check_owners).await,

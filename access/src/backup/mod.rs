@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 use vaylix_consensus::{Consistency, Payload, ReadError, SnapshotError, View};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::backups::BackupDir;
-use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings};
+use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings, Summary};
 use vaylix_engine::state::StateView;
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
@@ -147,22 +147,23 @@ impl Backups {
     ) -> Result<Reply, ErrorReply> {
         memory::check_restore(&self.gateway, document.len() as u64).await?;
         let document = self.parse_for_restore(document).await?;
-        self.raise_revision(&mut authorized, document.summary().header.source_revision).await?;
+        self.raise_revision(&mut authorized, document.summary()).await?;
         let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.gateway.now_ms())));
         Ok(self.gateway.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
     }
 
-    /// Ensures that the next restore continues above `revision`, the backup's. A restore skips revisions by
+    /// Ensures that the next restore continues above the revision of its backup. A restore skips revisions by
     /// the clock, which is not enough if the source cluster has skipped revisions under release 0.12.
     async fn raise_revision(
         &self,
         authorized: &mut AuthorizedCommand,
-        revision: Option<u64>,
+        backup: &Summary,
     ) -> Result<(), ErrorReply> {
-        let Some(revision) = revision else { return Ok(()) };
+        let Some(revision) = backup.header.source_revision else { return Ok(()) };
         let mut jumped = self.gateway.root().await?;
         jumped.skip_revisions(self.gateway.now_ms());
-        if jumped.revision() > revision {
+        // The keys are created at the revisions before that of the restore, and those are fencing tokens.
+        if jumped.revision().saturating_sub(backup.entry_count) > revision {
             return Ok(());
         }
         if jumped.feature_level() < FeatureLevel::BACKUP_REVISIONS {

@@ -28,7 +28,7 @@ pub struct CheckedBackup {
 /// The result of checking a document, and the checksum of its bytes.
 pub(super) struct Check {
     pub(super) found: Checked,
-    checksum: u128,
+    pub(super) checksum: u128,
 }
 
 /// The latest check of any document in a directory. Clones share it.
@@ -37,12 +37,16 @@ pub(super) struct LastCheck(Arc<Mutex<Option<Arc<Check>>>>);
 
 impl LastCheck {
     /// Checks a document, and remembers the result.
-    pub(super) fn check(&self, document: impl Read, now_ms: u64) -> Result<Arc<Check>, DumpError> {
+    fn check(&self, document: impl Read, now_ms: u64) -> Result<Arc<Check>, DumpError> {
         let mut source = Checksummed::new(document);
         let found = dump::check(&mut source, now_ms)?;
-        let check = Arc::new(Check { found, checksum: source.hasher.finish_128() });
+        Ok(self.remember(Check { found, checksum: source.hasher.finish_128() }))
+    }
+
+    pub(super) fn remember(&self, check: Check) -> Arc<Check> {
+        let check = Arc::new(check);
         *self.0.lock() = Some(Arc::clone(&check));
-        Ok(check)
+        check
     }
 
     /// The remembered result if it holds for this document at `now_ms`, otherwise a new one.
@@ -123,7 +127,7 @@ pub(super) fn backup_error(error: DumpError, should_continue: ContinueCheck<'_>)
     }
 }
 
-fn checksum(document: impl Read) -> io::Result<u128> {
+pub(super) fn checksum(document: impl Read) -> io::Result<u128> {
     let mut source = Checksummed::new(document);
     io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, &mut source), &mut io::sink())?;
     Ok(source.hasher.finish_128())

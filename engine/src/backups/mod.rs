@@ -181,9 +181,8 @@ impl BackupDir {
     ) -> Result<Checked, BackupError> {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
-        let check = |document: &mut dyn io::Read| self.0.last_check.check(document, now_ms);
-        let check = upload::fill_checked(&mut writer, chunks.into_iter(), should_continue, check)?;
-        let checked = check.found.clone();
+        let check = upload::fill_checked(&mut writer, chunks.into_iter(), now_ms, should_continue)?;
+        let checked = self.0.last_check.remember(check).found.clone();
         if checked.summary.access.is_some() && !accepts_access {
             return Err(BackupError::HasAccess);
         }

@@ -1,39 +1,60 @@
-//! Checks an uploaded document while another thread writes and syncs it.
+//! Checks an uploaded document while one thread hashes it, and another writes and syncs it.
 
 use std::io::{self, Read, Write as _};
 use std::sync::mpsc;
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 
 use bytes::{Buf as _, Bytes};
+use vaylix_backup::{Measured, check_content};
 
-use super::checked::backup_error;
+use super::checked::{Check, backup_error, checksum};
 use super::writer::BackupWriter;
 use super::{BackupError, ContinueCheck, check_cancelled};
-use crate::dump::DumpError;
 
-/// Chunks that wait to be written, so that the check goes on during a sync.
+/// Chunks that wait for each of the two threads, so that the check goes on during a sync.
 const CHUNKS_WAITING_MAX: usize = 12;
 
-/// Writes `chunks` durably, and returns what `check` finds in them. The check takes most of the CPU time, so
-/// it runs on the thread that `should_continue` throttles.
-pub(super) fn fill_checked<T>(
+/// Writes `chunks` durably, and checks them at `now_ms`. The check runs on the thread that `should_continue`
+/// throttles, and the other threads get their chunks from it.
+pub(super) fn fill_checked(
     writer: &mut BackupWriter<'_>,
     chunks: impl Iterator<Item = Vec<u8>>,
+    now_ms: u64,
     should_continue: ContinueCheck<'_>,
-    check: impl FnOnce(&mut dyn Read) -> Result<T, DumpError>,
-) -> Result<T, BackupError> {
+) -> Result<Check, BackupError> {
     thread::scope(|scope| {
         let (unwritten, received) = mpsc::sync_channel::<Bytes>(CHUNKS_WAITING_MAX);
         let write = || {
             writer.fill(&|| true, |sink| received.into_iter().try_for_each(|chunk| sink.write_all(&chunk)))
         };
         let writing = thread::Builder::new().spawn_scoped(scope, write)?;
-        // A failed write ends the document early, so its error comes first.
-        let chunks = chunks.map(Bytes::from).take_while(move |chunk| unwritten.send(chunk.clone()).is_ok());
-        let checked = check(&mut ChunkReader { chunks, chunk: Bytes::new(), should_continue });
-        writing.join().map_err(|_panic| io::Error::other("writing the backup panicked"))??;
-        checked.map_err(|error| backup_error(error, should_continue))
+
+        let (unhashed, received) = mpsc::sync_channel::<Bytes>(CHUNKS_WAITING_MAX);
+        let hash = || {
+            let mut source = Measured::new(ChunkReader::new(received.into_iter(), &|| true));
+            checksum(&mut source).map(|checksum| (checksum, source.finish()))
+        };
+        let hashing = thread::Builder::new().spawn_scoped(scope, hash)?;
+
+        let pass_on = move |chunk: &Bytes| {
+            unwritten.send(chunk.clone()).is_ok() && unhashed.send(chunk.clone()).is_ok()
+        };
+        let chunks = chunks.map(Bytes::from).take_while(pass_on);
+        // Dropping the reader closes both channels.
+        let content = check_content(&mut ChunkReader::new(chunks, should_continue), now_ms);
+
+        // A failed thread ends the document early, so its error comes first.
+        let written = join(writing);
+        let hashed = join(hashing);
+        written??;
+        let (checksum, (byte_len, sha256)) = hashed??;
+        let content = content.map_err(|error| backup_error(error, should_continue))?;
+        Ok(Check { found: content.measured(byte_len, sha256), checksum })
     })
+}
+
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> io::Result<T> {
+    thread.join().map_err(|_panic| io::Error::other("receiving the backup panicked"))
 }
 
 /// The chunks of a document as one stream.
@@ -41,6 +62,12 @@ struct ChunkReader<'a, I> {
     chunks: I,
     chunk: Bytes,
     should_continue: ContinueCheck<'a>,
+}
+
+impl<'a, I> ChunkReader<'a, I> {
+    fn new(chunks: I, should_continue: ContinueCheck<'a>) -> Self {
+        Self { chunks, chunk: Bytes::new(), should_continue }
+    }
 }
 
 impl<I: Iterator<Item = Bytes>> Read for ChunkReader<'_, I> {

@@ -62,7 +62,7 @@ fn every_op() -> Batch<'static> {
                     SystemChange::Delete { key: "n".into() },
                 ],
             },
-            Op::RestorePart { restore: 5, part: 0, entries: vec![] },
+            Op::RestorePart { restore: 5, part: 0, entries: vec![], remaining: 0 },
             Op::RestoreCommit { restore: 5, parts: 1 },
             Op::ExecWithin { steps: vec![Op::List], answer_bytes_max: 9 },
         ],
@@ -276,7 +276,7 @@ fn transactions_do_not_nest() {
         Op::ExecWithin { steps: vec![], answer_bytes_max: 0 },
         Op::Sweep { limit: 1 },
         Op::Restore { entries: vec![] },
-        Op::RestorePart { restore: 0, part: 0, entries: vec![] },
+        Op::RestorePart { restore: 0, part: 0, entries: vec![], remaining: 0 },
         Op::RestoreCommit { restore: 0, parts: 0 },
         Op::System { expect_revision: 0, changes: vec![] },
     ] {

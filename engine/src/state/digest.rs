@@ -14,6 +14,7 @@
 //!
 //! ```text
 //! entry    XXH3-128 of "k", key length u32, version u64, deadline u64 (0: none), XXH3-128 of key and value
+//!          for a restored entry with an age: XXH3-128 of "R", the same, age u32
 //!          for an entry with a revision:
 //!          XXH3-128 of "K", the same, created u64, modified u64
 //!          with a lease: XXH3-128 of "L", the same, lease u64
@@ -139,6 +140,11 @@ pub(super) fn hash_of_entry(entry: &Entry) -> u128 {
     head[5..13].copy_from_slice(&entry.version().to_le_bytes());
     head[13..21].copy_from_slice(&entry.expires_at_ms().unwrap_or(0).to_le_bytes());
     head[21..37].copy_from_slice(&XxHash3_128::oneshot(entry.key_and_value()).to_le_bytes());
+    if entry.age_at_base() > 0 {
+        head[0] = b'R';
+        head[37..41].copy_from_slice(&entry.age_at_base().to_le_bytes());
+        return XxHash3_128::oneshot(&head[..41]);
+    }
     if entry.modified() == 0 {
         return XxHash3_128::oneshot(&head[..37]);
     }

@@ -28,7 +28,8 @@ pub(super) struct Attributes {
     /// An entry has no deadline if it has a lease.
     pub(super) deadline: Option<NonZeroU64>,
     pub(super) lease: Option<NonZeroU64>,
-    /// The revisions at which the key was created and last modified; 0 is the [base revision] of its keyspace.
+    /// The revisions at which the key was created and last modified; 0 stands for the [base revision] of its
+    /// keyspace. [`Entry::revisions`] resolves it.
     ///
     /// [base revision]: super::keyspace::Keyspace::base_revision
     pub(super) created: u64,
@@ -38,7 +39,7 @@ pub(super) struct Attributes {
 /// What precedes the bytes of the optional attributes, the key and the value.
 struct Head {
     modified: u64,
-    /// How many revisions passed from the creation to the last modification.
+    /// How many revisions passed from the creation to the last modification, which may be the base revision.
     age: u32,
     version: u16,
     /// The length of the key and, in the upper bits, which optional attributes precede it.
@@ -63,6 +64,17 @@ pub(super) const KEY_BYTES_MAX: u32 = (1 << 29) - 1;
 impl Entry {
     /// A key with a value. A deadline of 0 has always passed, so it cannot be represented: such a key is not stored.
     pub(super) fn new(key: &[u8], value: &[u8], attributes: Attributes) -> Self {
+        Self::with_age_at_base(key, value, attributes, 0)
+    }
+
+    /// As [`new`](Self::new). A key without revisions of its own counts as created `age_at_base` revisions before the
+    /// base revision. A restore can thus order its keys before it knows its own revision.
+    pub(super) fn with_age_at_base(
+        key: &[u8],
+        value: &[u8],
+        attributes: Attributes,
+        age_at_base: u32,
+    ) -> Self {
         let Attributes { version, deadline, lease, created, modified } = attributes;
         assert!(deadline.is_none() || lease.is_none(), "a key with a deadline and a lease");
         assert!(key.len() <= KEY_BYTES_MAX as usize, "a key of {} bytes", key.len());
@@ -83,6 +95,7 @@ impl Entry {
             put(HAS_CREATED, created);
             0
         });
+        let age = if modified == 0 { age_at_base } else { age };
         let version = u16::try_from(version).unwrap_or_else(|_| {
             put(HAS_VERSION, version);
             0
@@ -188,7 +201,17 @@ impl Entry {
 
     /// The revisions of the creation and of the last modification, in a keyspace with this base revision.
     pub(super) fn revisions(&self, base_revision: u64) -> (u64, u64) {
-        (self.created().max(base_revision), self.modified().max(base_revision))
+        let created = match self.created() {
+            0 => base_revision.saturating_sub(self.age_at_base().into()),
+            own => own,
+        };
+        (created, self.modified().max(base_revision))
+    }
+
+    /// See [`with_age_at_base`](Self::with_age_at_base). 0 for a key with revisions of its own.
+    pub(super) fn age_at_base(&self) -> u32 {
+        let head = &self.0.header.header;
+        if head.modified == 0 { head.age } else { 0 }
     }
 
     /// The revision of the last modification; 0: see [`Attributes`].
@@ -199,7 +222,7 @@ impl Entry {
     /// The revision of the creation; 0: see [`Attributes`].
     pub(super) fn created(&self) -> u64 {
         let head = &self.0.header.header;
-        self.optional(HAS_CREATED).unwrap_or_else(|| head.modified - u64::from(head.age))
+        self.optional(HAS_CREATED).unwrap_or_else(|| head.modified.saturating_sub(head.age.into()))
     }
 
     pub(super) fn deadline(&self) -> Option<NonZeroU64> {

@@ -84,11 +84,14 @@ impl OpContext<'_> {
         for (key, lease) in &imported.keys {
             let Some(held) = self.view.keys.get(key) else { continue };
             let revision = self.next_revision();
+            // Below feature level 8 the restore has not ordered the keys, so the list of leased keys does.
+            let is_ordered = held.age_at_base() > 0;
+            let created = if is_ordered { self.view.revisions_of(held).0 } else { revision };
             let attributes = Attributes {
                 version: held.version(),
                 deadline: None,
                 lease: Some(*lease),
-                created: revision,
+                created,
                 modified: revision,
             };
             let entry = Entry::new(key, held.value(), attributes);

@@ -418,16 +418,16 @@ impl<'a> WriteSet<'a> {
     /// Whether a condition of a transaction holds.
     pub(super) fn holds(&self, compare: &Compare<'_>) -> bool {
         let held = self.live(compare.key);
-        let revision = |of: fn(&Entry) -> u64| held.map_or(0, |held| of(held).max(self.keys.base_revision()));
+        let (created, modified) = held.map_or((0, 0), |held| held.revisions(self.keys.base_revision()));
         let order = match compare.operand {
             Operand::Exists(exists) => held.is_some().cmp(&exists),
             Operand::Value(value) => held.map(Entry::value).cmp(&Some(value)),
             Operand::Version(version) => held.map_or(0, Entry::version).cmp(&version),
-            Operand::Created(created) => revision(Entry::created).cmp(&created),
-            Operand::Modified(modified) => revision(Entry::modified).cmp(&modified),
+            Operand::Created(revision) => created.cmp(&revision),
+            Operand::Modified(revision) => modified.cmp(&revision),
             Operand::Lock(token) => {
                 let is_held = held.is_some_and(|held| held.lease().is_some());
-                (is_held && revision(Entry::created) == token).cmp(&true)
+                (is_held && created == token).cmp(&true)
             }
         };
         compare.relation.holds(order)
@@ -483,7 +483,7 @@ impl<'a> WriteSet<'a> {
     /// The revision at which the key of `held` was created, or is created now.
     fn created(&self, held: Option<&Entry>) -> u64 {
         match held {
-            Some(held) if self.revision > 0 => held.created().max(self.keys.base_revision()),
+            Some(held) if self.revision > 0 => held.revisions(self.keys.base_revision()).0,
             _ => self.revision,
         }
     }

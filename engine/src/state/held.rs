@@ -130,7 +130,8 @@ impl StateView {
         self.revision += 1;
         let mut changes = Changes::default();
         for entry in entries {
-            let (created, _) = later.revisions_of(entry);
+            // Release 0.17 reads an earlier revision as the base revision, and must compute the same state.
+            let created = later.revisions_of(entry).0.max(self.keys.base_revision());
             let lease = NonZeroU64::new(lease);
             let attributes = Attributes { lease, created, modified: self.revision, ..entry.attributes() };
             let kept = entry.with_attributes(attributes);

@@ -164,7 +164,7 @@ fn cause(previous: Option<&Entry>, current: Option<&Entry>, origin: Origin) -> C
         (Some(previous), None) if previous.is_live(now_ms) => Cause::Deleted,
         (Some(_), None) => Cause::Expired,
         (Some(previous), Some(current)) => {
-            let is_same_key = previous.created().max(base_revision) == current.created();
+            let is_same_key = previous.revisions(base_revision).0 == current.created();
             match (is_same_key, previous.version() == current.version()) {
                 (true, true) => Cause::ExpiryChanged,
                 (true, false) => Cause::Updated,

@@ -22,6 +22,8 @@
 //! history    floor u64, floor of the records u64, event count u64, events
 //! event      revision u64, cause u8, flag u8: 1 and the previous entry as a key, or 0, key length u32, key
 //! ```
+//! From feature level 8 on, `created` of a key whose `modified` is 0 counts back from the base revision.
+//!
 //! Numbers are little-endian, lengths are in bytes, names and keys are strictly ascending, and a version is
 //! at least 1. Names are UTF-8, and below feature level 5 so are keys. The format follows from the [feature level](crate::feature_level). Equal states have equal
 //! bytes, but for the [history](super::past), which the digest leaves out. The [digest](super::digest) is the
@@ -310,6 +312,9 @@ impl<R: Read> Image<R> {
         let lease = if self.format >= FORMAT_5 { NonZeroU64::new(self.u64()?) } else { None };
         reject_if(lease.is_some() && expires_at_ms > 0, "a key has a deadline and a lease")?;
         reject_if(key_len > KEY_BYTES_MAX, "a key is too long")?;
+        let has_age = modified == 0 && self.level >= FeatureLevel::CREATION_ORDER;
+        let (created, age) = if has_age { (0, created) } else { (created, 0) };
+        let age = u32::try_from(age).map_err(|_| DecodeError::Malformed("a restored key is too old"))?;
         reject_if(created > modified, "a key was modified before it was created")?;
         let must_be_text = self.level < FeatureLevel::BINARY_KEYS;
         let bytes = self.bytes(u64::from(key_len) + u64::from(value_len))?;
@@ -317,7 +322,12 @@ impl<R: Read> Image<R> {
         reject_if(must_be_text && is_binary(key), NO_TEXT)?;
         reject_if(version == 0, "a version is 0")?;
         let deadline = NonZeroU64::new(expires_at_ms);
-        Ok(Entry::new(key, value, Attributes { version, deadline, lease, created, modified }))
+        Ok(Entry::with_age_at_base(
+            key,
+            value,
+            Attributes { version, deadline, lease, created, modified },
+            age,
+        ))
     }
 
     fn writers(&mut self, writers: &mut Writers) -> Result<(), DecodeError> {
@@ -501,7 +511,8 @@ fn write_entry(sink: &mut impl Write, entry: &Entry, format: u8) -> io::Result<(
     write_len(sink, entry.value().len())?;
     write_numbers(sink, [entry.version(), entry.expires_at_ms().unwrap_or(0)])?;
     if format >= FORMAT_4 {
-        write_numbers(sink, [entry.created(), entry.modified()])?;
+        let created = if entry.modified() == 0 { entry.age_at_base().into() } else { entry.created() };
+        write_numbers(sink, [created, entry.modified()])?;
     }
     if format >= FORMAT_5 {
         write_numbers(sink, [entry.lease().map_or(0, NonZeroU64::get)])?;

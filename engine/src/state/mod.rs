@@ -521,12 +521,15 @@ impl OpContext<'_> {
             }
             Op::Restore { entries } => {
                 let mut restored = StagedRestore::new(0, now_ms);
-                restored.add(entries, now_ms);
+                let is_ordered = self.view.level >= FeatureLevel::CREATION_ORDER;
+                let remaining = if is_ordered { entries.len() } else { 0 };
+                restored.add(entries, u32::try_from(remaining).unwrap_or(u32::MAX), now_ms);
                 self.replace_keys(restored.keys);
                 Ok(Reply::Count(restored.counted))
             }
-            Op::RestorePart { restore, part, entries } => {
-                restore::add_part(&mut self.view.staged, (*restore, *part), entries, now_ms).map(Reply::Count)
+            Op::RestorePart { restore, part, entries, remaining } => {
+                restore::add_part(&mut self.view.staged, (*restore, *part), entries, *remaining, now_ms)
+                    .map(Reply::Count)
             }
             Op::RestoreCommit { restore, parts } => self.commit_restore(*restore, *parts),
             Op::ImportCommit { restore, parts, leases } => {
@@ -593,6 +596,8 @@ impl OpContext<'_> {
 
     /// Replaces every key.
     fn replace_keys(&mut self, keys: Keyspace) {
+        // The creation revisions of the keys must be new ones too.
+        self.view.revision += keys.iter().map(Entry::age_at_base).max().map_or(0, u64::from);
         self.write_set().replace(keys);
         self.view.skip_revisions(self.view.time_ms());
         self.view.set_base_revision();

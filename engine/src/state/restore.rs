@@ -2,6 +2,9 @@
 //!
 //! A logical backup can be far larger than a log entry may be. Its parts are replicated like everything else and
 //! staged; once all have arrived, they replace the keys in one step.
+//!
+//! All restored keys are modified at the revision of that step. From feature level 8 on, they count as created at the
+//! revisions just before it, in the order of their entries, so that a listing can page by creation revision.
 
 use std::num::NonZeroU64;
 
@@ -40,14 +43,18 @@ impl StagedRestore {
     }
 
     /// Adds the next part. Entries that have expired are left out and not counted; of entries with the same key the
-    /// last one is used.
-    pub(super) fn add(&mut self, entries: &[RestoreEntry<'_>], now_ms: u64) {
-        for entry in entries.iter().filter(|entry| entry.expires_at_ms.is_none_or(|at| at > now_ms)) {
+    /// last one is used. `remaining` is that of [`Op::RestorePart`](crate::op::Op::RestorePart).
+    pub(super) fn add(&mut self, entries: &[RestoreEntry<'_>], remaining: u32, now_ms: u64) {
+        let ages = std::iter::successors(Some(remaining), |age| Some(age.saturating_sub(1)));
+        for (entry, age) in entries.iter().zip(ages) {
+            if entry.expires_at_ms.is_some_and(|at| at <= now_ms) {
+                continue;
+            }
             let deadline = entry.expires_at_ms.and_then(NonZeroU64::new);
             let version = entry.version.max(FIRST_VERSION);
             // Without revisions: that of the restore is not known yet.
             let attributes = Attributes { version, deadline, ..Attributes::default() };
-            self.keys.put(Entry::new(&entry.key, &entry.value, attributes));
+            self.keys.put(Entry::with_age_at_base(&entry.key, &entry.value, attributes, age));
             self.counted = self.counted.saturating_add(1);
         }
         self.parts = self.parts.saturating_add(1);
@@ -79,6 +86,7 @@ pub(super) fn add_part(
     staged: &mut Option<Box<StagedRestore>>,
     (restore, part): (u64, u32),
     entries: &[RestoreEntry<'_>],
+    remaining: u32,
     now_ms: u64,
 ) -> Result<u64, ApplyError> {
     if part == 0 {
@@ -86,6 +94,6 @@ pub(super) fn add_part(
     }
     let current = staged.as_mut().filter(|staged| staged.has_parts(restore, part));
     let current = current.ok_or(ApplyError::RestoreInterrupted)?;
-    current.add(entries, now_ms);
+    current.add(entries, remaining, now_ms);
     Ok(current.counted)
 }

@@ -56,7 +56,7 @@ pub use access::Access;
 pub use error::{DumpError, Purpose};
 pub use manifest::{Manifest, ManifestError};
 pub use prefixes::{Prefix, Quota};
-pub use read::{Checked, check, entries};
+pub use read::{Checked, CheckedContent, check, check_content, entries};
 pub use source::Measured;
 pub use write::{estimated_byte_len, write};
 

@@ -42,14 +42,34 @@ pub struct Checked {
 ///
 /// # Errors
 /// [`DumpError`], whose code depends on what the document was read for.
-pub fn check(mut source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
-    check_document(Measured::new(&mut source), now_ms)
+pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
+    let mut source = Measured::new(source);
+    let content = check_content(&mut source, now_ms)?;
+    let (byte_len, sha256) = source.finish();
+    Ok(content.measured(byte_len, sha256))
 }
 
-fn check_document(mut source: Measured<&mut dyn Read>, now_ms: u64) -> Result<Checked, DumpError> {
+/// A document that has passed [`check_content`], and whose length and hash are not known yet.
+#[derive(Debug)]
+pub struct CheckedContent(Checked);
+
+impl CheckedContent {
+    /// Completes the check with what [`Measured`] has found in the same bytes.
+    #[must_use]
+    pub fn measured(self, byte_len: u64, sha256: String) -> Checked {
+        Checked { summary: Summary { byte_len, sha256, ..self.0.summary }, ..self.0 }
+    }
+}
+
+/// As [`check`], for a caller that computes the hash on another thread. Without SHA instructions in the CPU, the hash
+/// takes as long as the rest of the check.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_content(source: &mut dyn Read, now_ms: u64) -> Result<CheckedContent, DumpError> {
     let (mut v1, mut v2) = (Findings::default(), Findings::default());
     let mut entry_count = 0;
-    let members = read(&mut source, &mut |element, known| {
+    let members = read(source, &mut |element, known| {
         entry_count += 1;
         // By the rules of both versions, while the version is unknown.
         for (version, findings) in [(1, &mut v1), (2, &mut v2)] {
@@ -85,12 +105,11 @@ fn check_document(mut source: Measured<&mut dyn Read>, now_ms: u64) -> Result<Ch
     {
         return Err(DumpError::DeadlineInSeconds { position, expires_at_ms });
     }
-    let (byte_len, sha256) = source.finish();
     let summary = Summary {
         header,
         entry_count,
-        byte_len,
-        sha256,
+        byte_len: 0,
+        sha256: String::new(),
         access: members
             .access
             .map(|access| Access { identity: members.identity.unwrap_or_default(), ..access }),
@@ -99,7 +118,7 @@ fn check_document(mut source: Measured<&mut dyn Read>, now_ms: u64) -> Result<Ch
         etcd_leases: members.etcd_leases.map(Into::into),
     };
     let live_count_holds_ms = now_ms..count.next_deadline_ms.unwrap_or(u64::MAX);
-    Ok(Checked { summary, live_count: count.live, live_count_holds_ms })
+    Ok(CheckedContent(Checked { summary, live_count: count.live, live_count_holds_ms }))
 }
 
 /// Passes the entries of a checked document to `each`, in their order, expired ones included, until it returns false.

@@ -13,6 +13,7 @@ use tonic::{Code, Status, Streaming};
 use vaylix_etcd_proto::etcdserverpb::*;
 use vaylix_etcd_proto::health::health_check_response::ServingStatus;
 use vaylix_etcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use vaylix_etcd_proto::mvccpb::KeyValue;
 use vaylix_etcd_snapshot::Snapshot;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_testkit::ctl::run;
@@ -234,6 +235,7 @@ async fn the_import_takes_a_snapshot_and_no_damaged_one() {
 async fn the_import_brings_leases_in_the_same_step_or_nothing() {
     let source = Node::start(&["--disable-auth"]);
     let mut old = source.client("").await;
+    old.put("plain/z", "1", 0).await;
     for (id, key) in [(9, "job/9"), (-3, "job/fffffffffffffffd"), (5, "job/5")] {
         old.grant(id).await;
         old.put(key, "first", id).await;
@@ -253,12 +255,12 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
     target.server.kill().unwrap();
     target.server.restart().unwrap();
     target.address = target.server.etcd_address();
-    let mut keys = target.admin().await.range(everything()).await.kvs;
-    keys.sort_by_key(|key| key.create_revision);
+    let keys = listed_by_creation(&mut target.admin().await).await;
     assert_eq!(
         Vec::from_iter(keys.iter().map(|key| (key.lease, key.version))),
-        [(0, 1), (9, 2), (-3, 2), (5, 2)]
+        [(0, 1), (9, 2), (-3, 2), (5, 2), (0, 1)]
     );
+    assert_eq!(keys[0].key, "plain/z");
     target.ctl("key put plain/k 2").ok();
     target.ctl(&format!("--yes key rollback --prefix plain/ --to {}", keys[0].mod_revision)).ok();
     assert_eq!(target.ctl("key get plain/k --raw").ok(), "1");
@@ -269,7 +271,28 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
         .call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", revoke)
         .await
         .unwrap();
-    assert_eq!(target.admin().await.range(everything()).await.count, 3);
+    assert_eq!(target.admin().await.range(everything()).await.count, 4);
+
+    target.ctl("backup create all.json").ok();
+    target.ctl("--yes backup restore all.json").ok();
+    let keys = listed_by_creation(&mut target.admin().await).await;
+    assert_eq!(Vec::from_iter(keys.iter().map(|key| &key.key)), ["plain/k", "plain/z"]);
+}
+
+/// Lists one key at a time, with the last creation revision as the cursor, as Dapr does.
+async fn listed_by_creation(client: &mut Client) -> Vec<KeyValue> {
+    let mut keys: Vec<KeyValue> = Vec::new();
+    loop {
+        let request = RangeRequest {
+            sort_target: range_request::SortTarget::Create.into(),
+            sort_order: range_request::SortOrder::Ascend.into(),
+            min_create_revision: keys.last().map_or(0, |last| last.create_revision) + 1,
+            limit: 1,
+            ..everything()
+        };
+        let Some(key) = client.range(request).await.kvs.pop() else { return keys };
+        keys.push(key);
+    }
 }
 
 #[tokio::test]

@@ -190,9 +190,9 @@ fn no_snapshot_is_due_for_the_log_of_a_restore_until_that_has_ended() {
     let value = [0; 2000];
     let staged = || {
         let entry = RestoreEntry { key: "k".into(), value: (&value).into(), expires_at_ms: None, version: 1 };
-        Op::RestorePart { restore: 1, part: 0, entries: vec![entry] }
+        Op::RestorePart { restore: 1, part: 0, entries: vec![entry], remaining: 0 }
     };
-    let abandon = Op::RestorePart { restore: 2, part: 0, entries: Vec::new() };
+    let abandon = Op::RestorePart { restore: 2, part: 0, entries: Vec::new(), remaining: 0 };
     for end in [Op::RestoreCommit { restore: 1, parts: 1 }, abandon] {
         let mut node = TestNode::new();
         node.applied_state.log_bytes_max = 1000;

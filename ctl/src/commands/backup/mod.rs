@@ -595,7 +595,7 @@ async fn receive(
 }
 
 /// What is uploaded: its name in messages, its bytes, and their number; 0 if that is unknown.
-type Upload<'a> = (&'a Path, Box<dyn Read>, u64);
+pub(super) type Upload<'a> = (&'a Path, Box<dyn Read>, u64);
 
 fn local(file: &Path) -> Result<Upload<'_>, Error> {
     refuse_compressed(file)?;

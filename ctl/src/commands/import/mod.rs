@@ -1,9 +1,10 @@
 //! `import etcd`: copies the keys and leases of a running etcd, or of a [snapshot], into an empty cluster.
 //!
 //! One restore brings all keys and [leases], so an import is complete or has changed nothing. It keeps the
-//! versions, and lifts the revision far above etcd's: a client with a revision of etcd gets "compacted", never
+//! versions and the order of creation, and lifts the revision far above etcd's: a client with a revision of etcd gets "compacted", never
 //! wrong data. Below feature level 6, the leases follow [step by step](stepwise).
 
+mod document;
 mod etcd;
 mod leases;
 mod snapshot;
@@ -12,23 +13,22 @@ mod stepwise;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::fs::File;
-use std::io::Seek as _;
 
 use vaylix_admin_proto::v1::*;
 use vaylix_backup::leases::Leases;
 use vaylix_settings::{Secret, Unit};
 use vaylix_tls::ClientFiles;
 
+use self::document::Document;
 use self::etcd::Etcd;
 use self::leases::Owner;
 use self::source::{Leased, LeftOut, Limits, Report};
 use self::stepwise::Writer;
 use super::Session;
 use super::access::unless_denied;
-use super::backup::{counted, execute_restore, temporary_name, upload};
+use super::backup::{Upload, counted, execute_restore, temporary_name, upload};
 use crate::connection::{self, Kind};
-use crate::error::{Error, file_error};
+use crate::error::Error;
 use crate::interruption;
 use crate::options::EtcdImport;
 use crate::output::print_status;
@@ -47,6 +47,9 @@ const ETCD_FEATURE_LEVEL: u32 = 4;
 
 /// The feature level from which a restore brings leases.
 const LEASES_FEATURE_LEVEL: u32 = 6;
+
+/// The feature level from which a restore creates keys in the order of its entries.
+const ORDER_FEATURE_LEVEL: u32 = 8;
 
 const SOURCE_ADVICE: &str = "check the URL and its scheme (http:// or https://), as well as --from-ca-cert, --from-cert and --from-key";
 
@@ -76,8 +79,7 @@ pub(super) async fn run(
             .unwrap_or_default()
             .quotas,
     };
-    // It has no name, so no secret of etcd stays on the disk, however this program ends.
-    let mut backup = tempfile::tempfile().map_err(file_error(&std::env::temp_dir()))?;
+    let mut backup = Document::new()?;
     let (mut report, leased, running) = match (etcd, &import.snapshot) {
         (Some(mut etcd), _) => {
             if etcd.is_vaylix().await {
@@ -109,7 +111,7 @@ pub(super) async fn run(
     if report.lease_count > 0 && level < LEASES_FEATURE_LEVEL {
         writer = Some(Writer::connect(&session, import.to.as_deref(), &settings, &leased, &owners).await?);
     }
-    let plan = describe(&report, &users);
+    let plan = describe(&report, &users, level);
     if import.plan {
         check_rights(&mut session, &leased, &owners).await?;
         return session.show_plan(&report, &plan);
@@ -125,8 +127,8 @@ pub(super) async fn run(
         Some(_) => Leases { leases: Vec::new(), keys: Vec::new() },
         None => leases::for_restore(&leased, &owners),
     };
-    source::end_backup(&mut backup, report.revision, &restored_leases)?;
-    write(&mut session, login, backup, writer).await?;
+    let (content, total) = backup.finish(report.revision, &restored_leases)?;
+    write(&mut session, login, ("etcd keys".as_ref(), content, total), writer).await?;
     report.done = true;
     warn_of_earlier_revision(&mut session, &report).await?;
     if let Some((mut etcd, extent)) = running {
@@ -148,7 +150,7 @@ pub(super) async fn run(
 async fn write(
     session: &mut Session,
     login: Option<&Login>,
-    backup: File,
+    backup: Upload<'_>,
     mut writer: Option<Writer<'_>>,
 ) -> Result<(), Error> {
     let name = temporary_name();
@@ -191,10 +193,8 @@ async fn write(
     written
 }
 
-async fn restore(session: &mut Session, mut backup: File, name: &str) -> Result<(), Error> {
-    let total = backup.stream_position()?;
-    backup.rewind()?;
-    let uploaded = upload(&mut session.client, ("etcd keys".as_ref(), Box::new(backup), total), name).await?;
+async fn restore(session: &mut Session, backup: Upload<'_>, name: &str) -> Result<(), Error> {
+    let uploaded = upload(&mut session.client, backup, name).await?;
     check_empty(session).await?;
     let request = RestoreBackupRequest { name: name.to_owned(), ..Default::default() };
     let entry_count = uploaded.backup.map_or(0, |backup| backup.live_count);
@@ -378,13 +378,16 @@ fn changed(report: &Report) -> String {
     )
 }
 
-fn describe(report: &Report, owners: &BTreeSet<Owner<'_>>) -> String {
-    let mut text = format!(
-        "this will import {}\nusers, roles, earlier revisions and the creation order of keys without a \
-         lease are not imported",
-        contents(report)
-    );
+fn describe(report: &Report, owners: &BTreeSet<Owner<'_>>, level: u32) -> String {
+    let mut text =
+        format!("this will import {}\nusers, roles and earlier revisions are not imported", contents(report));
     let mut line = |line: std::fmt::Arguments<'_>| write!(text, "\n{line}").expect("a string takes all");
+    if level < ORDER_FEATURE_LEVEL {
+        line(format_args!(
+            "warning: keys without a lease lose their creation order; to keep it, upgrade all nodes and run \
+             `vaylixctl upgrade finalize` first"
+        ));
+    }
     if report.lease_count > 0 {
         let names =
             owners.iter().map(|owner| owner.unwrap_or("you (use --lease-owner to choose another user)"));

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Write;
 use std::ops::Range;
 use std::path::Path;
 
 use vaylix_etcd_snapshot::Snapshot;
 
+use super::document::Document;
 use super::source::{Leased, Limits, Report, Sorter, distinct, no_such_prefix, warn_of_corruption};
 use crate::error::{Error, file_error};
 use crate::output::Progress;
@@ -17,13 +17,13 @@ use crate::render::time;
 /// low bits, and so are none of them.
 const STAND_IN_IDS: Range<i64> = 1 << 61..(1 << 61) + (1 << 16);
 
-/// Writes the keys to `backup`, and returns those with a lease. The caller ends the backup.
+/// Adds the keys to `backup`, and returns those with a lease.
 pub(super) fn read(
     path: &Path,
     skips_hash_check: bool,
     prefixes: &[String],
     limits: Limits,
-    backup: impl Write,
+    backup: &mut Document,
 ) -> Result<(Report, Leased), Error> {
     let unreadable = |error| Error::Local(format!("cannot import {}: {error}", path.display()));
     let mut snapshot = Snapshot::open(open(path)?).map_err(unreadable)?;
@@ -43,7 +43,7 @@ pub(super) fn read(
         }
     }
     let mut progress = Progress::new("reading the snapshot".to_owned(), total);
-    let mut sorter = Sorter::begin(limits, backup)?;
+    let mut sorter = Sorter::new(limits, backup);
     if snapshot.is_corrupt() {
         warn_of_corruption()?;
     }

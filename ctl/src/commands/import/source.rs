@@ -1,25 +1,22 @@
-//! Reads the keys of an etcd at one revision, into a backup file and a list of leases.
+//! Reads the keys of an etcd at one revision, into a [document](super::document) and a list of leases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use prost::bytes::Bytes;
 use serde::Serialize;
-use serde_json::json;
 use vaylix_admin_proto::v1::PrefixUsage;
-use vaylix_backup::leases::Leases;
 use vaylix_etcd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
+use super::document::Document;
 use super::etcd::Etcd;
 use crate::error::Error;
 use crate::output::{Progress, print_status};
-use crate::render::{bytes, escaped, time};
+use crate::render::{bytes, escaped};
 
 /// Keys of one page. With values of 1.5 MiB it stays below the 2 GiB of a message.
 const PAGE_KEYS: i64 = 500;
@@ -110,12 +107,12 @@ fn ranges(prefixes: &[String]) -> Vec<RangeRequest> {
     distinct(prefixes).into_iter().map(range).collect()
 }
 
-/// Writes the keys to `backup`, and returns those with a lease. The caller ends the backup.
+/// Adds the keys to `backup`, and returns those with a lease.
 pub(super) async fn read(
     etcd: &mut Etcd,
     prefixes: &[String],
     limits: Limits,
-    backup: impl Write,
+    backup: &mut Document,
 ) -> Result<(Report, Leased, Extent), Error> {
     // A proxy, or a user without the right, gets no list of alarms.
     if let Ok(listed) = etcd.call(AlarmRequest::default()).await
@@ -137,7 +134,7 @@ pub(super) async fn read(
         total += counted.count.unsigned_abs();
     }
     let mut progress = Progress::new("reading etcd".to_owned(), total);
-    let mut sorter = Sorter::begin(limits, backup)?;
+    let mut sorter = Sorter::new(limits, backup);
     let mut keys_by_lease = BTreeMap::new();
     for range in &ranges {
         let mut request = RangeRequest { revision, limit: PAGE_KEYS, ..range.clone() };
@@ -181,16 +178,16 @@ pub(super) fn warn_of_corruption() -> io::Result<()> {
 }
 
 /// Divides keys into those of the backup, those with a lease, and those that cannot come along.
-pub(super) struct Sorter<W: Write> {
+pub(super) struct Sorter<'a> {
     limits: Limits,
-    backup: Backup<W>,
+    backup: &'a mut Document,
     leased: Vec<KeyValue>,
     report: Report,
 }
 
-impl<W: Write> Sorter<W> {
-    pub(super) fn begin(limits: Limits, backup: W) -> io::Result<Self> {
-        Ok(Self { limits, backup: Backup::begin(backup)?, leased: Vec::new(), report: Report::default() })
+impl<'a> Sorter<'a> {
+    pub(super) fn new(limits: Limits, backup: &'a mut Document) -> Self {
+        Self { limits, backup, leased: Vec::new(), report: Report::default() }
     }
 
     pub(super) fn add(&mut self, entry: KeyValue) -> io::Result<()> {
@@ -230,7 +227,7 @@ impl<W: Write> Sorter<W> {
 
     /// Writes the keys with a lease. `ttls` has the leases that come along: the others have ended.
     pub(super) fn end(self, revision: i64, ttls: BTreeMap<i64, i64>) -> Result<(Report, Leased), Error> {
-        let Self { mut backup, leased: mut keys, mut report, limits } = self;
+        let Self { backup, leased: mut keys, mut report, limits } = self;
         if let Some(quota) = limits.quotas.iter().find(|quota| quota.used_bytes > quota.quota_bytes) {
             return Err(Error::Local(format!(
                 "the keys under {} would use {}, but the quota is {}; raise the quota",
@@ -246,7 +243,6 @@ impl<W: Write> Sorter<W> {
         if limits.restores_leases {
             keys.iter().try_for_each(|entry| backup.add(entry, None))?;
         }
-        backup.sink.flush()?;
         report.lease_count = ttls.len() as u64;
         report.leased_key_count = keys.len() as u64;
         report.size_bytes += keys.iter().map(size).sum::<u64>();
@@ -307,51 +303,6 @@ fn check(entry: &KeyValue, limits: &Limits) -> Result<(), String> {
         ));
     }
     Ok(())
-}
-
-/// A backup of version 2 that is being written.
-struct Backup<W: Write> {
-    sink: BufWriter<W>,
-    separator: &'static str,
-}
-
-impl<W: Write> Backup<W> {
-    fn begin(sink: W) -> io::Result<Self> {
-        let (mut sink, now_ms) = (BufWriter::new(sink), time::now_ms());
-        write!(
-            sink,
-            r#"{{"version":2,"created_at_ms":{now_ms},"source_engine_version":3,"source_sequence":0,"entries":["#
-        )?;
-        Ok(Self { sink, separator: "" })
-    }
-
-    fn add(&mut self, entry: &KeyValue, expires_at_ms: Option<u64>) -> io::Result<()> {
-        let (member, key) = match str::from_utf8(&entry.key) {
-            Ok(text) => ("key", text.to_owned()),
-            Err(_) => ("key_base64", STANDARD.encode(&entry.key)),
-        };
-        let mut entry =
-            json!({ member: key, "value_base64": STANDARD.encode(&entry.value), "version": entry.version });
-        if let Some(expires_at_ms) = expires_at_ms {
-            entry["expires_at_ms"] = expires_at_ms.into();
-        }
-        write!(self.sink, "{}{entry}", std::mem::replace(&mut self.separator, ","))
-    }
-}
-
-/// Writes what follows the keys of a backup. The restore continues above `revision`, which is that of etcd.
-pub(super) fn end_backup(backup: impl Write, revision: i64, leases: &Leases) -> io::Result<()> {
-    let mut sink = BufWriter::new(backup);
-    sink.write_all(b"]")?;
-    if let Some(revision) = vaylix_backup::source_revision(revision.unsigned_abs(), time::now_ms()) {
-        write!(sink, r#","source_revision":{revision}"#)?;
-    }
-    if !leases.leases.is_empty() {
-        sink.write_all(br#","etcd_leases":"#)?;
-        serde_json::to_writer(&mut sink, leases)?;
-    }
-    sink.write_all(b"}")?;
-    sink.flush()
 }
 
 #[cfg(test)]

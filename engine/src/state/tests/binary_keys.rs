@@ -59,7 +59,7 @@ fn only_an_operation_with_such_a_key_needs_the_new_level() {
             op(put(key, 0)),
             Op::Attributed { user: "ann", token: "", message: "", op: Box::new(op(put(key, 0))) },
             Op::Restore { entries: vec![restored.clone()] },
-            Op::RestorePart { restore: 1, part: 0, entries: vec![restored] },
+            Op::RestorePart { restore: 1, part: 0, entries: vec![restored], remaining: 0 },
             Op::Apply { guard: Guard::Keys { revision: 1 }, writes: vec![planned] },
             Op::Forget { key: key.into() },
         ]

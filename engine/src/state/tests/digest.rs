@@ -29,6 +29,7 @@ fn keys<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> Vec<u8> {
         let (version, deadline) = (entry.version(), entry.expires_at_ms().unwrap_or(0));
         let lease = entry.lease().map(|lease| lease.get().to_le_bytes().to_vec()).unwrap_or_default();
         let kind = match (entry.modified(), entry.lease()) {
+            (0, _) if entry.age_at_base() > 0 => b"R",
             (0, _) => b"k",
             (_, None) => b"K",
             (_, Some(_)) => b"L",
@@ -36,7 +37,11 @@ fn keys<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> Vec<u8> {
         let head = [&kind[..], &len(entry.key_bytes())[..], &version.to_le_bytes(), &deadline.to_le_bytes()];
         let revisions =
             [&entry.created().to_le_bytes()[..], &entry.modified().to_le_bytes(), &lease].concat();
-        let revisions = if entry.modified() == 0 { Vec::new() } else { revisions };
+        let revisions = match kind {
+            b"k" => Vec::new(),
+            b"R" => entry.age_at_base().to_le_bytes().to_vec(),
+            _ => revisions,
+        };
         (head.concat(), [entry.key_bytes(), entry.value()].concat(), revisions)
     };
     [number(entries.clone().count()).to_vec(), sum(entries.map(hashed))].concat()
@@ -158,7 +163,7 @@ impl Other {
             Self::Delete(name) => system(SystemChange::Delete { key: format!("record/{name}").into() }),
             Self::Restore(entries) => Op::Restore { entries: restored(entries) },
             Self::Part(part, entries) => {
-                Op::RestorePart { restore: 1, part: *part, entries: restored(entries) }
+                Op::RestorePart { restore: 1, part: *part, entries: restored(entries), remaining: 0 }
             }
             Self::Commit(parts) => Op::RestoreCommit { restore: 1, parts: *parts },
         }

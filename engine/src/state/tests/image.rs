@@ -18,7 +18,7 @@ fn sample() -> Fixture {
     }]);
     let entries =
         vec![RestoreEntry { key: "p".into(), value: b"q"[..].into(), expires_at_ms: None, version: 2 }];
-    fixture.apply(vec![Op::RestorePart { restore: 7, part: 0, entries }]);
+    fixture.apply(vec![Op::RestorePart { restore: 7, part: 0, entries, remaining: 0 }]);
     fixture.now_ms += 5;
     fixture.apply(vec![]);
     fixture

@@ -14,7 +14,7 @@ impl Fixture {
         self.apply(vec![Op::System { expect_revision: self.state.access_revision(), changes }]);
     }
 
-    fn reloaded(&self) -> Self {
+    pub(super) fn reloaded(&self) -> Self {
         let mut image = Vec::new();
         self.state.root().encode(&mut image).unwrap();
         Self::from_view(StateView::decode(&mut &image[..]).unwrap())

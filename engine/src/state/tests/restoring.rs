@@ -10,7 +10,7 @@ fn entry(key: &'static str, expires_at_ms: Option<u64>) -> RestoreEntry<'static>
 }
 
 fn part<'a>(restore: u64, part: u32, entries: Vec<RestoreEntry<'a>>) -> Op<'a> {
-    Op::RestorePart { restore, part, entries }
+    Op::RestorePart { restore, part, entries, remaining: 0 }
 }
 
 fn commit(restore: u64, parts: u32) -> Op<'static> {

@@ -111,7 +111,7 @@ fn a_restore_gives_all_keys_a_revision_beyond_the_abandoned_ones() {
     let entries = |key: &'static str| {
         vec![RestoreEntry { key: key.into(), value: b"v"[..].into(), expires_at_ms: None, version: 3 }]
     };
-    let mut fixture = Fixture::latest();
+    let mut fixture = Fixture::activated(FeatureLevel::IDENTITY);
     fixture.run(&set("old", "1"));
     fixture.apply(vec![Op::Restore { entries: entries("a") }]);
     let restored = fixture.now_ms;
@@ -121,10 +121,47 @@ fn a_restore_gives_all_keys_a_revision_beyond_the_abandoned_ones() {
     assert_eq!((fixture.revisions("n").0, fixture.revisions("a")), (restored + 1, (restored, restored + 2)));
     // In parts, and within the same millisecond.
     fixture.apply(vec![
-        Op::RestorePart { restore: 1, part: 0, entries: entries("b") },
+        Op::RestorePart { restore: 1, part: 0, entries: entries("b"), remaining: 0 },
         Op::RestoreCommit { restore: 1, parts: 1 },
     ]);
     assert_eq!(fixture.revisions("b"), (restored + 3, restored + 3));
+}
+
+#[test]
+fn restored_keys_are_created_in_the_order_of_their_entries_from_level_eight_on() {
+    let entries = |keys: &[&'static str]| {
+        let entry = |key: &&'static str| RestoreEntry {
+            key: (*key).into(),
+            value: b"1"[..].into(),
+            expires_at_ms: (*key == "expired").then_some(1),
+            version: 1,
+        };
+        keys.iter().map(entry).collect()
+    };
+    let mut fixture = Fixture::activated(FeatureLevel::CREATION_ORDER);
+    fixture.apply(vec![Op::Restore { entries: entries(&["z", "a"]) }]);
+    let first = fixture.now_ms;
+    assert_eq!([fixture.revisions("z"), fixture.revisions("a")], [(first - 2, first), (first - 1, first)]);
+
+    // In parts, with a snapshot between them. The clock has not moved, and still no revision is used twice.
+    let part =
+        |part, keys, remaining| Op::RestorePart { restore: 1, part, entries: entries(keys), remaining };
+    fixture.apply(vec![part(0, &["c", "expired"], 4)]);
+    let mut fixture = fixture.reloaded();
+    fixture.apply(vec![part(1, &["a", "b"], 2), Op::RestoreCommit { restore: 1, parts: 2 }]);
+    let mut fixture = fixture.reloaded();
+    let second = first + 5;
+    assert_eq!(
+        ["c", "a", "b"].map(|key| fixture.revisions(key)),
+        [(first + 1, second), (first + 3, second), (first + 4, second)]
+    );
+
+    fixture.run(&incr("c"));
+    fixture.run(&Command::Expire { key: text("a"), seconds: 9 });
+    assert_eq!(
+        ["c", "a"].map(|key| fixture.reloaded().revisions(key)),
+        [(first + 1, second + 1), (first + 3, second + 2)]
+    );
 }
 
 #[test]

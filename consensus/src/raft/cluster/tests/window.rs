@@ -92,7 +92,7 @@ async fn the_parts_of_a_restore_overlap_and_outlast_a_change_of_the_access_rules
     let part = |key: &'static str| {
         vec![RestoreEntry { key: key.into(), value: b"v".into(), expires_at_ms: None, version: 1 }]
     };
-    let mut restore = trio.node(0).begin_restore().await;
+    let mut restore = trio.node(0).begin_restore(4).await;
     restore.add(part("a")).await.unwrap();
 
     // The next part is proposed, and so is a write after it, although no follower acknowledges the part.
