@@ -80,8 +80,22 @@ const EXERCISES: [(&str, &str); 8] = [
     ),
     (
         "lead",
-        r#"let work = async { assert_eq!(db.get("service/leader").await.unwrap().unwrap(), "10.0.0.7") };
-        assert!(lead(db, "10.0.0.7", work).await?);"#,
+        r#"let (sender, mut terms) = tokio::sync::mpsc::unbounded_channel();
+        let work = || async {
+            sender.send(()).unwrap();
+            std::future::pending::<()>().await
+        };
+        let deposing = async {
+            for _ in 0..2 {
+                terms.recv().await.unwrap();
+                assert_eq!(db.take("service/leader").await?.unwrap(), "10.0.0.7");
+            }
+            Ok(())
+        };
+        tokio::select! {
+            () = lead(db, "10.0.0.7", work) => panic!("the recipe has returned"),
+            deposed = deposing => deposed?,
+        }"#,
     ),
 ];
 
@@ -131,7 +145,7 @@ fn recipes() -> String {
     }
     source += "println!(\"done\");\nOk(())\n}\n";
     for (name, exercise) in EXERCISES {
-        let recipe = recipes.iter().find(|recipe| recipe.contains(&format!("fn {name}("))).unwrap();
+        let recipe = recipes.iter().find(|recipe| recipe.contains(&format!("fn {name}"))).unwrap();
         source += &format!(
             "mod {name} {{\n{recipe}\npub async fn exercise(db: &vaylix_client::Client) -> Result<(), vaylix_client::Error> {{\n{exercise}\n\
              Ok(())\n}}\n}}\n"

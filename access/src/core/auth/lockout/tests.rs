@@ -39,6 +39,23 @@ fn is_locked(failures: &Arc<Failures>, user: &str, peer: &str, now: Instant) -> 
     matches!(failures.begin(user, ip(peer), now), Begin::Locked(_))
 }
 
+/// Whether these failed logins from one address, in seconds, cause a lockout with the default settings.
+fn is_locked_by(times: impl IntoIterator<Item = u32>) -> bool {
+    let failures = Failures::new(Lockout::default());
+    let start = Instant::now();
+    times.into_iter().any(|at| fail(&failures, "ann", "10.0.0.1", start + at * SECOND))
+}
+
+#[test]
+fn the_retries_of_one_client_library_cause_no_lockout() {
+    let schedules = include_str!("../../../../../clients/conformance/login-retries.txt");
+    for line in schedules.lines().filter(|line| !line.starts_with('#')) {
+        let times = line.split_whitespace().map(|at| at.trim_end_matches(':').parse::<u32>().unwrap());
+        assert!(!is_locked_by(times.clone()), "{line}");
+        assert!(is_locked_by(times.flat_map(|at| [at, at])), "two clients at one address: {line}");
+    }
+}
+
 #[test]
 fn the_limit_locks_one_name_for_one_address_for_a_while() {
     let failures = Failures::new(settings());
