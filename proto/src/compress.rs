@@ -1,4 +1,10 @@
 //! zstd: bounded decompression, and compression that is used only where it makes a body smaller.
+//!
+//! Working memory belongs to the thread. It is about 200 KiB for a body of 10 KiB, which would be slow to allocate and
+//! costly to keep for each of thousands of connections.
+
+use std::cell::Cell;
+use std::thread::LocalKey;
 
 use bytes::Bytes;
 use zstd::zstd_safe::{self, CCtx, CParameter, DCtx, DParameter, InBuffer, OutBuffer, ResetDirective};
@@ -20,13 +26,40 @@ const RATIO_EXPECTED: usize = 4;
 /// The smallest step by which the output buffer grows.
 const OUTPUT_STEP_MIN: usize = 4096;
 
-/// Memory that is kept between frames. What a large frame needed beyond it is freed.
+/// Memory that a thread keeps between frames. What a large frame needed beyond it is freed.
 const RETAINED_SIZE_MAX: usize = 1024 * 1024;
 
 /// A body of this size is compressed only if a sample from its middle shrinks. zstd needs a millisecond or two to find
 /// that a mebibyte of encrypted or compressed values does not.
 const SAMPLED_SIZE_MIN: usize = 512 * 1024;
 const SAMPLE_SIZE: usize = 32 * 1024;
+
+thread_local! {
+    static COMPRESSOR: Cell<Compressor> = Cell::default();
+    static DECOMPRESSOR: Cell<Decompressor> = Cell::default();
+}
+
+/// Runs `work` with the compressor of this thread.
+pub(crate) fn with_compressor<R>(work: impl FnOnce(&mut Compressor) -> R) -> R {
+    lend(&COMPRESSOR, |compressor| {
+        let result = work(compressor);
+        compressor.shrink();
+        result
+    })
+}
+
+/// [`Decompressor::decompress`] with the decompressor of this thread.
+pub(crate) fn decompress(payload: &[u8], limit: usize) -> Result<Bytes> {
+    lend(&DECOMPRESSOR, |decompressor| decompressor.decompress(payload, limit))
+}
+
+/// A thread that is ending may have dropped its value. `work` then gets a temporary one.
+fn lend<T: Default, R>(key: &'static LocalKey<Cell<T>>, work: impl FnOnce(&mut T) -> R) -> R {
+    let mut value = key.try_with(Cell::take).unwrap_or_default();
+    let result = work(&mut value);
+    _ = key.try_with(|kept| kept.set(value));
+    result
+}
 
 /// Compresses bodies one at a time, reusing its working memory.
 #[derive(Default)]
@@ -61,7 +94,7 @@ impl Compressor {
     }
 
     /// Frees the memory that a large body needed.
-    pub(crate) fn shrink(&mut self) {
+    fn shrink(&mut self) {
         if self.output.len() > RETAINED_SIZE_MAX {
             self.output = Vec::new();
         }
@@ -71,14 +104,14 @@ impl Compressor {
 
 /// Decompresses payloads one at a time, reusing its working memory.
 #[derive(Default)]
-pub(crate) struct Decompressor {
+struct Decompressor {
     context: Option<DCtx<'static>>,
 }
 
 impl Decompressor {
     /// The content of `payload`, which is one or more whole zstd frames and nothing else. At most `limit` + 1 bytes are
     /// ever produced, and memory grows with the bytes produced, not with the announced size.
-    pub(crate) fn decompress(&mut self, payload: &[u8], limit: usize) -> Result<Bytes> {
+    fn decompress(&mut self, payload: &[u8], limit: usize) -> Result<Bytes> {
         if payload.is_empty() {
             return Err(WireError::CompressionFailure);
         }
@@ -150,7 +183,30 @@ fn as_u64(size: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bytes::{BufMut as _, BytesMut};
+
     use super::*;
+    use crate::frame::{Compression, FRAME_LEN_MAX, FrameDecoder, FrameEncoder, HEADER_LEN};
+
+    #[test]
+    fn connections_share_the_working_memory_of_their_thread_but_no_state() {
+        for (byte, len) in [(1, 20_000), (2, 2_000), (3, 5_000)] {
+            let body = vec![byte; len];
+            let mut frame = BytesMut::new();
+            let mut encoder = FrameEncoder::new(Compression::Zstd, 0, FRAME_LEN_MAX);
+            let put = |out: &mut BytesMut| {
+                out.put_slice(&body);
+                Ok(())
+            };
+            encoder.encode(&mut frame, put).unwrap();
+            assert!(with_compressor(|compressor| compressor.context.is_some()));
+
+            let (_, truncated) = frame.get(HEADER_LEN..).unwrap().split_last().unwrap();
+            assert!(decompress(truncated, len).is_err());
+            assert_eq!(FrameDecoder::new(FRAME_LEN_MAX).decode_exact(&frame).unwrap(), body);
+            assert!(lend(&DECOMPRESSOR, |decompressor| decompressor.context.is_some()));
+        }
+    }
 
     #[test]
     fn a_large_body_is_compressed_only_if_its_middle_shrinks() {

@@ -14,7 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::compress::{Compressor, Decompressor};
+use crate::compress::{decompress, with_compressor};
 use crate::error::{Result, WireError};
 
 /// Bytes of a frame before its payload.
@@ -97,7 +97,7 @@ fn check_size(bytes: usize, max: u32) -> Result<()> {
 
 /// Encodes bodies as frames.
 pub struct FrameEncoder {
-    compressor: Option<Compressor>,
+    compression: Compression,
     threshold_bytes: usize,
     max_frame_len: u32,
 }
@@ -107,8 +107,7 @@ impl FrameEncoder {
     /// rejects bodies above `max_frame_len` bytes.
     #[must_use]
     pub fn new(compression: Compression, threshold_bytes: usize, max_frame_len: u32) -> Self {
-        let compressor = (compression == Compression::Zstd).then(Compressor::default);
-        Self { compressor, threshold_bytes, max_frame_len: max_frame_len.min(FRAME_LEN_MAX) }
+        Self { compression, threshold_bytes, max_frame_len: max_frame_len.min(FRAME_LEN_MAX) }
     }
 
     /// Appends one frame to `out`. `body` appends the body to the buffer it is given and must not change its existing
@@ -127,19 +126,22 @@ impl FrameEncoder {
     }
 
     /// Compresses the body of the frame that begins at `start`, and fills in its header.
-    fn finish(&mut self, out: &mut BytesMut, start: usize) -> Result<()> {
+    fn finish(&self, out: &mut BytesMut, start: usize) -> Result<()> {
         let body_start = start.saturating_add(HEADER_LEN);
+        let plain_len = out.len().saturating_sub(body_start);
+        check_size(plain_len, self.max_frame_len)?;
+
         let mut flags = 0;
-        let plain = out.get(body_start..).unwrap_or_default();
-        check_size(plain.len(), self.max_frame_len)?;
-        if let Some(compressor) = self.compressor.as_mut().filter(|_| plain.len() >= self.threshold_bytes) {
-            if let Some(compressed) = compressor.compress(plain) {
-                out.truncate(body_start);
-                out.put_slice(compressed);
-                flags = FLAG_COMPRESSED;
-            }
-            compressor.shrink();
+        if self.compression == Compression::Zstd && plain_len >= self.threshold_bytes {
+            with_compressor(|compressor| {
+                if let Some(compressed) = compressor.compress(out.get(body_start..).unwrap_or_default()) {
+                    out.truncate(body_start);
+                    out.put_slice(compressed);
+                    flags = FLAG_COMPRESSED;
+                }
+            });
         }
+
         let frame = out.get_mut(start..).unwrap_or_default();
         if let Some((header, payload)) = frame.split_first_chunk_mut::<HEADER_LEN>() {
             let length = u32::try_from(payload.len()).map_err(|_| WireError::CorruptedPayload)?;
@@ -156,7 +158,6 @@ impl FrameEncoder {
 
 /// Decodes frames from a stream of bytes. It does no I/O and owns no buffer.
 pub struct FrameDecoder {
-    decompressor: Decompressor,
     max_frame_len: u32,
     needed: usize,
 }
@@ -166,7 +167,7 @@ impl FrameDecoder {
     #[must_use]
     pub fn new(max_frame_len: u32) -> Self {
         let max_frame_len = max_frame_len.min(FRAME_LEN_MAX);
-        Self { decompressor: Decompressor::default(), max_frame_len, needed: HEADER_LEN }
+        Self { max_frame_len, needed: HEADER_LEN }
     }
 
     /// Changes the limit from the next frame on, after the negotiation.
@@ -199,7 +200,7 @@ impl FrameDecoder {
         header.check(payload)?;
         self.needed = HEADER_LEN;
         if header.compressed {
-            let body = self.decompressor.decompress(payload, size(self.max_frame_len))?;
+            let body = decompress(payload, size(self.max_frame_len))?;
             input.advance(frame_len);
             return Ok(Some(body));
         }
