@@ -73,8 +73,9 @@ pub(crate) const LINGER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Connections of other nodes: a few for each of them, and those that are not yet known to be broken.
 pub(crate) const PEERS_MAX: usize = 256;
 
-/// Connections that the operating system may queue before the server accepts them.
-pub(crate) const ACCEPT_BACKLOG: u32 = 1024;
+/// Connections that the operating system may queue before the server accepts them. The system lowers this to its
+/// maximum. A client that finds the queue full waits a second, and after a restart all clients connect at once.
+pub(crate) const ACCEPT_BACKLOG: u32 = i32::MAX.cast_unsigned();
 
 /// File descriptors that connections leave to the log, snapshots and other files.
 pub(crate) const FILES_RESERVED: usize = 256;
