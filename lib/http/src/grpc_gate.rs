@@ -3,6 +3,7 @@
 //! A client of gRPC spreads its calls over all servers that have completed a connection, and repeats no write. So
 //! a server that would only refuse calls must not complete one. Such a client offers nothing but HTTP/2.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -12,17 +13,45 @@ use crate::service::Service;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The interval grows by this for each held connection, so that thousands of them leave the CPU to a node that is
+/// starting. Serving a new connection takes longer than this, so the last of them is not served later.
+const POLL_INTERVAL_PER_HELD: Duration = Duration::from_micros(200);
+
 /// Longer, because a gate is open for nearly all of a server's life.
 const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The beginning of HTTP/2's preface. No method of HTTP/1.1 begins like this.
 const PREFACE_START: &[u8] = b"PRI ";
 
+/// The connections that wait at any gate of the process.
+static HELD: AtomicU32 = AtomicU32::new(0);
+
+/// Counts in [`HELD`] until it is dropped.
+struct Held;
+
+impl Held {
+    fn new() -> Self {
+        HELD.fetch_add(1, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        HELD.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// Returns when the service takes connections of gRPC.
 pub(crate) async fn wait(service: &impl Service) {
+    let _held = Held::new();
     while !service.takes_grpc() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pause().await;
     }
+}
+
+async fn pause() {
+    tokio::time::sleep(POLL_INTERVAL.max(POLL_INTERVAL_PER_HELD * HELD.load(Ordering::Relaxed))).await;
 }
 
 /// Returns when the service has taken connections of gRPC, and takes none any more.
@@ -35,14 +64,24 @@ pub(crate) async fn closed(service: &impl Service) {
 
 /// Returns when a connection without TLS may be served. Reads nothing from it.
 pub(crate) async fn pass_plain(stream: &TcpStream, service: &impl Service) {
+    tokio::select! {
+        biased;
+        () = wait(service) => {}
+        () = other_protocol(stream) => {}
+    }
+}
+
+/// Returns when the first bytes are not those of HTTP/2, or the connection has ended without any.
+async fn other_protocol(stream: &TcpStream) {
     let mut start = [0; PREFACE_START.len()];
-    while !service.takes_grpc() {
-        if let Ok(peeked) = tokio::time::timeout(POLL_INTERVAL, stream.peek(&mut start)).await {
-            if !peeked.is_ok_and(|len| len > 0 && start[..len] == PREFACE_START[..len]) {
-                return;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    while let Ok(len @ 1..) = stream.peek(&mut start).await
+        && PREFACE_START.starts_with(&start[..len])
+    {
+        if len == PREFACE_START.len() {
+            return std::future::pending().await;
         }
+        // A peek does not wait while there are unread bytes.
+        pause().await;
     }
 }
 
@@ -55,7 +94,7 @@ pub(crate) fn offers_only_http2(hello: &ClientHello<'_>) -> bool {
 mod tests {
     use std::net::SocketAddr;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
 
     use axum::body::Body;
     use http::{Request, Response};
@@ -68,13 +107,18 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    struct Gated(Arc<AtomicBool>);
+    #[derive(Clone, Default)]
+    struct Gated {
+        is_open: Arc<AtomicBool>,
+        polls: Arc<AtomicU32>,
+    }
 
     impl Service for Gated {
         type Connection = ();
 
         fn takes_grpc(&self) -> bool {
-            self.0.load(Ordering::Relaxed)
+            self.polls.fetch_add(1, Ordering::Relaxed);
+            self.is_open.load(Ordering::Relaxed)
         }
 
         fn connect(&self, _: Client<'_>) {}
@@ -90,11 +134,12 @@ mod tests {
     fn listen(connections_max: usize) -> (SocketAddr, Arc<AtomicBool>) {
         let socket = Socket::bind("a test", "127.0.0.1", 0, "").unwrap();
         let address = socket.local_addr();
-        let is_open = Arc::new(AtomicBool::new(false));
+        let service = Gated::default();
+        let is_open = Arc::clone(&service.is_open);
         // Only the gate ends a connection before the test does.
         let limits = Limits { handshake_time_max: PATIENCE * 2, connections_max, ..Limits::DEFAULT };
         let settings = Settings { tls: None, limits, connection_id_base: 0 };
-        tokio::spawn(socket.serve(Gated(Arc::clone(&is_open)), settings, std::future::pending()));
+        tokio::spawn(socket.serve(service, settings, std::future::pending()));
         (address, is_open)
     }
 
@@ -143,6 +188,24 @@ mod tests {
         assert_eq!(grpc.try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
         is_open.store(true, Ordering::Relaxed);
         grpc.read_u8().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_held_connections_cause_no_more_polls() {
+        let service = Gated::default();
+        let mut held = tokio::task::JoinSet::new();
+        for _ in 0..2000 {
+            let service = service.clone();
+            held.spawn(async move { wait(&service).await });
+        }
+
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        let polls = service.polls.load(Ordering::Relaxed);
+        assert!(polls < 30_000, "{polls} polls; one every 20 ms for each connection makes 400,000");
+        assert!(held.try_join_next().is_none());
+
+        service.is_open.store(true, Ordering::Relaxed);
+        held.join_all().await;
     }
 
     #[test]
