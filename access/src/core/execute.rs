@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tracing::Span;
 use vaylix_consensus::{
     Arrival, BoxFuture, Committed, Consistency, Payload, Proposal, ProposeError, ReadError, View,
 };
@@ -20,7 +19,7 @@ use crate::core::limits::KEYS_INLINE_MAX;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
 use crate::core::write::WriteError;
-use crate::core::write::rules::op_of;
+use crate::core::write::pipeline::Pending;
 use crate::core::{
     AuditDetails, Authority, ClientContext, Draft, Effects, Gateway, Identity, Keys, Listener, Metric,
     RequestContext, errors, leases,
@@ -33,29 +32,6 @@ const EXEC_TAG_BYTES: usize = 1;
 /// How often a transaction that only reads may examine all keys, beyond the budget of one that writes. It
 /// delays no write, but other long reads wait for it.
 const READ_PASSES_MAX: usize = 4;
-
-/// A write in flight. Dropping it does not cancel the write.
-#[must_use = "the answer says whether the write happened"]
-pub struct Pending {
-    authorized: Box<AuthorizedCommand>,
-    /// None once the write is answered.
-    context: Option<RequestContext>,
-    stage: Stage,
-}
-
-enum Stage {
-    /// In the queue or in the log.
-    Proposed(vaylix_consensus::Pending),
-    /// The write is retried, because the access rules have changed since its admission.
-    Repeated(BoxFuture<'static, Result<Committed, ErrorReply>>),
-}
-
-impl Pending {
-    fn new(admitted: AuthorizedRequest, answer: vaylix_consensus::Pending) -> Self {
-        let AuthorizedRequest { authorized, context } = admitted;
-        Self { authorized, context: Some(context), stage: Stage::Proposed(answer) }
-    }
-}
 
 impl Gateway {
     /// Speeds up the client's next reads. It stops at a denied key, whose existence timing must not reveal.
@@ -183,21 +159,24 @@ impl Gateway {
 
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
     pub fn try_submit(&self, admitted: AuthorizedRequest) -> ControlFlow<Pending, AuthorizedRequest> {
-        let AuthorizedCommand { caller, revision, ref command, write, needs, .. } = *admitted.authorized;
-        if needs.sees_earlier_writes() || admitted.context.lacks_audit_slot() {
+        if admitted.authorized.needs.sees_earlier_writes() || admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
-        let node = &self.node;
-        let span = admitted.context.span();
-        let joined = if span.is_disabled() && !needs.author {
-            node.try_submit_small(caller, revision, command, write)
-        } else {
-            None
-        };
-        match joined.or_else(|| node.try_submit(proposal(&admitted.authorized, span))) {
+        match self.try_propose(&admitted) {
             Some(answer) => ControlFlow::Break(Pending::new(admitted, answer)),
             None => ControlFlow::Continue(admitted),
         }
+    }
+
+    /// Enqueues a write of a pipeline, unless the queue is full.
+    pub(super) fn try_propose(&self, admitted: &AuthorizedRequest) -> Option<vaylix_consensus::Pending> {
+        let AuthorizedCommand { caller, revision, ref command, write, needs, .. } = *admitted.authorized;
+        let joined = if admitted.context.span().is_disabled() && !needs.author {
+            self.node.try_submit_small(caller, revision, command, write)
+        } else {
+            None
+        };
+        joined.or_else(|| self.node.try_submit(admitted.proposal()))
     }
 
     /// Puts a write ([`AuthorizedRequest::is_write`]) in the queue, behind those submitted before; the answer comes
@@ -212,13 +191,11 @@ impl Gateway {
     ) -> BoxFuture<'_, ControlFlow<AuditedResponse, Pending>> {
         Box::pin(async move {
             if !admitted.may_follow_writes() {
-                let AuthorizedRequest { authorized, mut context } = admitted;
-                let outcome = Box::pin(self.write_command(*authorized, Some(&mut context))).await;
-                return ControlFlow::Break(answer_write(context, outcome));
+                return ControlFlow::Break(Box::pin(self.write_alone(admitted)).await);
             }
             let submit = async {
                 admitted.context.reserve_audit_slots().await?;
-                Ok(self.node.submit(proposal(&admitted.authorized, admitted.context.span())).await)
+                Ok(self.node.submit(admitted.proposal()).await)
             };
             let submitted = match deadline {
                 Some(deadline) => tokio::time::timeout_at(deadline.into(), submit)
@@ -233,40 +210,11 @@ impl Gateway {
         })
     }
 
-    /// Waits for the answer of a submitted write. Call it in the order of submission, until it has returned
-    /// once; a call that is dropped before can be repeated.
-    ///
-    /// A write whose access rules have changed is authorized again, a bounded number of times. The answer is `ENG-*`
-    /// when it failed as a command, `SRV-036` when its outcome is unknown.
-    ///
-    /// # Panics
-    /// If it has returned before.
-    pub async fn finish(&self, pending: &mut Pending) -> AuditedResponse {
-        let outcome = self.outcome(pending).await;
-        let mut context = pending.context.take().expect("a write is answered once");
-        if context.describes_changes()
-            && let (Ok(committed), Some(op)) = (&outcome, op_of(&pending.authorized.command))
-        {
-            context.name_executed(&Effects::executed(&op, committed));
-        }
+    /// Executes a write to its end, while its client has no other write in the queue or in the log.
+    pub(super) async fn write_alone(&self, admitted: AuthorizedRequest) -> AuditedResponse {
+        let AuthorizedRequest { authorized, mut context } = admitted;
+        let outcome = self.write_command(*authorized, Some(&mut context)).await;
         answer_write(context, outcome)
-    }
-
-    async fn outcome(&self, pending: &mut Pending) -> Result<Committed, ErrorReply> {
-        loop {
-            let answer = match &mut pending.stage {
-                Stage::Proposed(answer) => answer.await,
-                Stage::Repeated(answer) => return answer.await,
-            };
-            if !matches!(answer, Err(ProposeError::Stale)) {
-                let commands = std::slice::from_ref(&*pending.authorized);
-                return answer.map_err(|error| self.write_error(WriteError::Failed(error), commands));
-            }
-            let gateway = self.clone();
-            let authorized = pending.authorized.clone();
-            pending.stage =
-                Stage::Repeated(Box::pin(async move { gateway.write_command(*authorized, None).await }));
-        }
     }
 
     async fn write_command(
@@ -282,7 +230,7 @@ impl Gateway {
 
     /// The error of a write. A counter's value appears only if the user may read the key, and reads of the
     /// key are neither masked nor audited.
-    fn write_error(&self, error: WriteError, commands: &[AuthorizedCommand]) -> ErrorReply {
+    pub(super) fn write_error(&self, error: WriteError, commands: &[AuthorizedCommand]) -> ErrorReply {
         let WriteError::Failed(ProposeError::Failed(failure)) = error else { return error.into() };
         let Ok(policy) = self.policy() else {
             return proposal_error(ProposeError::Failed(failure.without_value()));
@@ -319,7 +267,7 @@ impl Gateway {
                 ExecutionKind::Read => context.answer(self.read(*authorized, arrival).await),
                 ExecutionKind::Write => {
                     match self.submit(AuthorizedRequest { authorized, context }, None).await {
-                        ControlFlow::Continue(mut pending) => self.finish(&mut pending).await,
+                        ControlFlow::Continue(pending) => self.finish(&mut pending.into()).await,
                         ControlFlow::Break(answer) => answer,
                     }
                 }
@@ -623,11 +571,19 @@ fn only_readable(mut page: ScanPage, identity: &Identity) -> ScanPage {
     page
 }
 
-/// The first attempt of a write in a pipeline.
-fn proposal(authorized: &AuthorizedCommand, span: Span) -> Proposal {
-    let AuthorizedCommand { caller, revision, write, .. } = *authorized;
-    let payload = payload(authorized);
-    Proposal { span, caller, access_revision: revision, payload, write, author: authorized.author() }
+impl AuthorizedRequest {
+    /// The proposal of a write in a pipeline.
+    pub(super) fn proposal(&self) -> Proposal {
+        let AuthorizedCommand { caller, revision, write, .. } = *self.authorized;
+        Proposal {
+            span: self.context.span(),
+            caller,
+            access_revision: revision,
+            payload: payload(&self.authorized),
+            write,
+            author: self.authorized.author(),
+        }
+    }
 }
 
 pub(crate) fn payload(authorized: &AuthorizedCommand) -> Payload {
@@ -643,7 +599,10 @@ pub(crate) fn payload(authorized: &AuthorizedCommand) -> Payload {
     }
 }
 
-fn answer_write(context: RequestContext, outcome: Result<Committed, ErrorReply>) -> AuditedResponse {
+pub(super) fn answer_write(
+    context: RequestContext,
+    outcome: Result<Committed, ErrorReply>,
+) -> AuditedResponse {
     let revision = outcome.as_ref().ok().map(|committed| committed.revision);
     context.answer(outcome.map(|committed| committed.reply)).at_revision(revision)
 }

@@ -1,5 +1,7 @@
 //! Every kind of write against every rule.
 
+mod repetition;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -113,12 +115,17 @@ struct Fixture {
 
 impl Fixture {
     async fn open() -> Self {
+        Self::open_with(|_| {}).await
+    }
+
+    async fn open_with(adjust: impl FnOnce(&mut crate::Settings)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::start(Config::new(dir.path())).await.unwrap();
         let mut settings = settings(&node, dir.path());
         settings.audit.commands = true;
         settings.limits.key_bytes_max = KEY_BYTES_MAX;
         settings.limits.value_bytes_max = VALUE_BYTES_MAX;
+        adjust(&mut settings);
         let access = crate::Access::open(node.clone(), settings).await.unwrap();
         let mut fixture = Self { access, node, lease: 0, dir };
         for (prefix, flags) in [("h/", None), ("f/", Some("shop"))] {

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use vaylix_access::{Admission, AuthorizedRequest, Limits, Pending, SessionState, Transaction};
-use vaylix_proto::{Code, Reply};
+use vaylix_access::{Admission, AuthorizedRequest, Limits, Pending, Pipeline, SessionState, Transaction};
+use vaylix_proto::{Code, Command, Reply, WriteId};
 
 use crate::support::{Server, parse, required, root, run};
 
@@ -137,15 +137,15 @@ fn pipelined_writes_keep_their_order_when_the_rules_change_between_them() {
         }
         assert!(admitted.iter().all(vaylix_access::AuthorizedRequest::is_write));
         assert_eq!(main.line("create role other").await, "OK");
-        let mut pending = Vec::new();
+        let mut pipeline = Pipeline::default();
         for write in admitted {
-            pending.push(submit(&server, write).await);
+            pipeline.push(submit(&server, write).await);
         }
         // A third one must not overtake them.
         let third = bob.admit_as(IN_FLIGHT, parse("set k third")).unwrap();
         let Admission::AfterWrites(third) = third else { panic!("{third:?}") };
-        for pending in &mut pending {
-            assert_eq!(server.gateway.finish(pending).await.complete(), Ok(Reply::Ok));
+        while !pipeline.is_empty() {
+            assert_eq!(server.gateway.finish(&mut pipeline).await.complete(), Ok(Reply::Ok));
         }
         assert_eq!(main.line("get k").await, "second");
         assert_eq!(bob.call(third.command.clone()).await, Ok(Reply::Ok));
@@ -153,19 +153,43 @@ fn pipelined_writes_keep_their_order_when_the_rules_change_between_them() {
     });
 }
 
-#[test]
-fn a_write_in_flight_is_refused_when_its_permission_is_revoked() {
-    run(async |dir| {
-        let server = Server::start(&dir, required(root(true))).await;
-        let mut main = server.login("root", "rootpw").await;
-        let mut bob = server.user_with(&mut main, "bob", &[("write", "*")]).await;
-        let Admission::Run(write) = bob.admit(parse("set k v")).unwrap() else { panic!() };
-        assert_eq!(main.line("drop role bob-role").await, "OK");
-        let mut pending = submit(&server, write).await;
-        let refusal = server.gateway.finish(&mut pending).await.complete().unwrap_err();
+/// With one thread, the worker takes all writes that were submitted without a wait into one log entry.
+#[tokio::test]
+async fn stale_writes_are_repeated_in_one_entry_unless_their_permission_is_revoked() {
+    const ROUNDS: i64 = 50;
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), required(root(true))).await;
+    let mut main = server.login("root", "rootpw").await;
+    let mut bob = server.user_with(&mut main, "bob", &[("write", "kept"), ("write", "lost")]).await;
+    bob.call(Command::RegisterWriter { writer: 7 }).await.unwrap();
+    let numbered = |number| Some(WriteId { writer: 7, number, confirmed_below: 1 });
+
+    let mut admitted = Vec::new();
+    for (line, number) in (0..ROUNDS).flat_map(|_| ["incr kept", "incr lost"]).zip(1..) {
+        let Admission::Run(write) = bob.admit(parse(line)).unwrap() else { panic!("{line}") };
+        admitted.push(write.for_client(numbered(number), 1 << 20));
+    }
+    assert_eq!(main.line("revoke permission write on lost from bob-role").await, "OK");
+    let entries = server.node.status().batches.batches;
+    let mut pipeline = Pipeline::default();
+    for write in admitted {
+        pipeline.push(submit(&server, write).await);
+    }
+
+    for count in 1..=ROUNDS {
+        assert_eq!(server.gateway.finish(&mut pipeline).await.complete(), Ok(Reply::Integer(count)));
+        let refusal = server.gateway.finish(&mut pipeline).await.complete().unwrap_err();
         assert_eq!(refusal.known_code(), Some(Code::PermissionDenied));
-        assert_eq!(main.line("get k").await, "NOT_FOUND");
-    });
+    }
+    assert_eq!(server.node.status().batches.batches, entries + 1);
+
+    // A repeated write keeps its number, so the client's own retry gets the first answer.
+    let Admission::Run(retry) = bob.admit(parse("incr kept")).unwrap() else { panic!() };
+    let answer = server.gateway.execute(retry.for_client(numbered(1), 1 << 20)).await;
+    assert_eq!(answer.complete(), Ok(Reply::Integer(1)));
+    assert_eq!(main.line("get kept").await, ROUNDS.to_string());
+    assert_eq!(main.line("get lost").await, "NOT_FOUND");
+    server.stop().await;
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use vaylix_access::{Admission, Limits, Metric, Pending};
+use vaylix_access::{Admission, Limits, Metric, Pipeline};
 use vaylix_consensus::{Payload, Proposal};
 use vaylix_proto::watch::Push;
 use vaylix_proto::{Command, ErrorReply, Reply, WriteId};
@@ -23,10 +23,10 @@ fn assert_names(answer: &str, option: &str) {
 }
 
 /// Puts a write in the queue of the log.
-async fn submit(session: &mut Session, line: &str, write: Option<WriteId>) -> Result<Pending, ErrorReply> {
+async fn submit(session: &mut Session, line: &str, write: Option<WriteId>) -> Result<Pipeline, ErrorReply> {
     let Admission::Run(admitted) = session.admit(parse(line))? else { panic!("{line}") };
     match session.gateway.submit(admitted.for_client(write, 1 << 20), None).await {
-        ControlFlow::Continue(pending) => Ok(pending),
+        ControlFlow::Continue(pending) => Ok(pending.into()),
         ControlFlow::Break(answer) => Err(answer.complete().unwrap_err()),
     }
 }

@@ -677,8 +677,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Waits until every write in progress has been answered.
     async fn drain_writes(&mut self) -> Result<(), End> {
-        while let (Some(write), outbox) = self.replies.parts() {
-            let answer = flush_while(self.stream, outbox, self.server.gateway.finish(write)).await;
+        while let (Some(writes), outbox) = self.replies.parts() {
+            let answer = flush_while(self.stream, outbox, self.server.gateway.finish(writes)).await;
             self.replies.finish_write(answer)?;
         }
         Ok(())
@@ -689,11 +689,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     async fn collect(&mut self) -> Result<(), End> {
         let gateway = &self.server.gateway;
         let mut has_yielded = false;
-        while let (Some(write), outbox) = self.replies.parts() {
+        while let (Some(writes), outbox) = self.replies.parts() {
             if outbox.has_backlog() {
                 break;
             }
-            match poll_fn(|context| Poll::Ready(pin!(gateway.finish(write)).poll(context))).await {
+            match poll_fn(|context| Poll::Ready(pin!(gateway.finish(writes)).poll(context))).await {
                 Poll::Ready(answer) => self.replies.finish_write(answer)?,
                 Poll::Pending if has_yielded => break,
                 Poll::Pending => {
@@ -711,11 +711,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let is_open = self.ending.is_none();
         let reads_first = std::mem::take(&mut self.reads_first);
         let Self { stream, input, ahead, read_bytes, replies, slot, server, clock, watches, .. } = self;
-        let (write, outbox) = replies.parts();
-        let write = write.filter(|_| !outbox.has_backlog());
+        let (writes, outbox) = replies.parts();
+        let writes = writes.filter(|_| !outbox.has_backlog());
         let mut finish = pin!(async {
-            match write {
-                Some(write) => server.gateway.finish(write).await,
+            match writes {
+                Some(writes) => server.gateway.finish(writes).await,
                 None => pending().await,
             }
         });

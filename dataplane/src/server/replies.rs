@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncWrite;
-use vaylix_access::{AuditedResponse, Pending};
+use vaylix_access::{AuditedResponse, Pending, Pipeline};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, Compression, FrameEncoder};
 use vaylix_proto::response::encode_reply_at;
@@ -28,15 +28,16 @@ use super::room::{Room, Taken};
 /// Replies ready to be sent, and those still to come.
 pub(crate) struct Replies {
     outbox: Outbox,
+    writes: Pipeline,
+    /// One for each of `writes`, in their order.
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
 }
 
-/// A write in progress, and the known answers that come after its own.
+/// The known answers that come after that of a write in progress.
 struct Waiting {
-    write: Pending,
     behind: Vec<AuditedResponse>,
-    /// Memory held for all of this, about.
+    /// Memory held for the write and these answers, about.
     bytes: usize,
 }
 
@@ -82,7 +83,7 @@ impl Replies {
             is_unflushed: false,
             stalled_since: None,
         };
-        Self { outbox, waiting: VecDeque::new(), waiting_bytes: 0 }
+        Self { outbox, writes: Pipeline::default(), waiting: VecDeque::new(), waiting_bytes: 0 }
     }
 
     /// Answers the latest request.
@@ -101,13 +102,15 @@ impl Replies {
     /// Answers the latest request with the result of a write, which holds about `bytes` bytes until then.
     pub(crate) fn answer_later(&mut self, write: Pending, bytes: usize) {
         let bytes = ANSWER_OVERHEAD_BYTES + bytes;
-        self.waiting.push_back(Waiting { write, behind: Vec::new(), bytes });
+        self.writes.push(write);
+        self.waiting.push_back(Waiting { behind: Vec::new(), bytes });
         self.waiting_bytes += bytes;
     }
 
-    /// The write that is to be answered next, and the outbox for its answer.
-    pub(crate) fn parts(&mut self) -> (Option<&mut Pending>, &mut Outbox) {
-        (self.waiting.front_mut().map(|next| &mut next.write), &mut self.outbox)
+    /// The writes in progress, if there are any, and the outbox for their answers.
+    pub(crate) fn parts(&mut self) -> (Option<&mut Pipeline>, &mut Outbox) {
+        let writes = if self.writes.is_empty() { None } else { Some(&mut self.writes) };
+        (writes, &mut self.outbox)
     }
 
     /// Encodes the answer of the write that was next, and the known ones after it.

@@ -4,24 +4,32 @@ use std::time::Duration;
 
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, Link, Stall, wait};
 
+use crate::counting::Counting;
+use crate::rules::RuleChanges;
 use crate::trial::{FAST_ELECTIONS, TIMEOUT, Trial, call, entries, rounds};
 
 /// Each round breaks what `fault` breaks about the leader, expects another leader and writes, repairs it, and expects
-/// everything to work again.
+/// everything to work again. Meanwhile the access rules change, under single writes and under a pipeline.
 fn lose_the_leader<T>(
     trial: &mut Trial,
     fault: impl Fn(&mut Cluster, usize) -> T,
     repair: impl Fn(&mut Cluster, usize, T),
 ) {
+    let changes = RuleChanges::start(&trial.cluster);
+    let counting = Counting::start(&trial.cluster, DEFAULT_LOGIN);
+
     for _ in 0..rounds() {
         let leader = trial.leader();
         let broken = replace_the_leader(trial, leader, |cluster| fault(cluster, leader));
         repair(&mut trial.cluster, leader, broken);
         trial.wait_until_recovered();
     }
+
+    changes.finish();
+    counting.finish_and_check(&trial.cluster);
 }
 
 /// Injects a fault, and returns when another node leads and has taken a write.

@@ -33,6 +33,7 @@
 //! | A lease ends neither before its TTL nor later than documented | [`locks`], judged by [`lease_times`] |
 //! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`], [`previous_release`] |
 //! | Distant nodes with a full window lose nothing while rights, members and leaders change | [`window`] |
+//! | Writes in flight keep their order and happen once while the access rules change | [`leader`] and [`etcd`], with [`rules`] and [`counting`] |
 //! | Five nodes report unknown outcomes after the loss of three | [`members`]`::five_nodes_…` |
 //!
 //! `tests/simulation` has the faults that overlap, losses of power, and links that fail in one direction.
@@ -53,6 +54,7 @@ mod client;
 mod clocks;
 mod content;
 mod cost;
+mod counting;
 mod damage;
 mod etcd;
 mod history;
@@ -65,6 +67,7 @@ mod planned;
 mod previous_release;
 mod retries;
 mod revisions;
+mod rules;
 mod single_node;
 mod trial;
 mod upgrade;

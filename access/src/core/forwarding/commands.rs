@@ -16,8 +16,8 @@ use vaylix_proto::{Command, ErrorReply, Metadata, Reply, Request, RequestId, Wri
 use super::CatchUp;
 use super::format::{Format, WireError, corrupted};
 use super::login::ForwardedLogin;
-use crate::core::execute::Pending;
 use crate::core::request::caller::ErrorDetail;
+use crate::core::write::pipeline::Pipeline;
 use crate::core::{CallError, Caller, ClientContext, Gateway, Listener, errors};
 
 /// How a command is to be executed.
@@ -264,10 +264,10 @@ async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, Erro
 }
 
 /// As in a session, consecutive writes share a log entry. Any other command waits for earlier writes.
-async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
+pub(crate) async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
     let gateway = caller.gateway.clone();
     let mut outcomes = Vec::new();
-    let mut writes = Vec::new();
+    let mut writes = Pipeline::default();
     let mut access_revision = 0;
     for Forwarded { id, command, execution } in commands {
         caller.request_id = id;
@@ -302,8 +302,8 @@ async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<O
     outcomes
 }
 
-async fn finish(caller: &Caller, writes: &mut Vec<Pending>, outcomes: &mut Vec<Outcome>) {
-    for mut write in writes.drain(..) {
-        outcomes.push(caller.outcome(caller.gateway.finish(&mut write).await).await);
+async fn finish(caller: &Caller, writes: &mut Pipeline, outcomes: &mut Vec<Outcome>) {
+    while !writes.is_empty() {
+        outcomes.push(caller.outcome(caller.gateway.finish(writes).await).await);
     }
 }

@@ -19,6 +19,7 @@ use super::operation::OperationRefusal;
 use crate::core::auth::claimed_name;
 use crate::core::auth::session::{self, SessionChoice};
 use crate::core::write::rules::op_of;
+use crate::core::write::turns::Turns;
 use crate::core::{
     AuditDetails, ClientContext, Effects, Gateway, Keys, Metric, Operation, Policy, RequestContext, errors,
     leases, size_limits,
@@ -32,6 +33,8 @@ pub(crate) struct AccessRules {
     reload_lock: Mutex<()>,
     /// Held while this node changes access rules: its concurrent changes would invalidate each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
+    /// Orders changes of the rules and the writes that they have made stale.
+    pub(crate) turns: Turns,
     /// The last rules under which this node has ended the leases with keys that their user may not write.
     pub(crate) leases_checked: Mutex<Option<Arc<Policy>>>,
 }
@@ -93,17 +96,10 @@ impl Gateway {
             return refuse(context, errors::login_required());
         }
         let has_audited_keys = !policy.audited.is_empty();
-        if (has_audited_keys || context.names_changes())
-            && let Some(op) = op_of(&command)
-        {
-            context.name_changes(&policy.audited, &Effects::of(&op));
-        }
-        if has_audited_keys {
-            context.name_reads(&policy.audited, Keys::read_by(&command));
-            // Writes in flight hold slots until they are answered, so the session must not wait for more.
-            if !context.try_reserve_audit_slots() && session.writes_in_flight {
-                return Admission::AfterWrites(DeferredCommand { command, context });
-            }
+        name_keys(&mut context, &command, &policy);
+        // Writes in flight hold slots until they are answered, so the session must not wait for more.
+        if has_audited_keys && !context.try_reserve_audit_slots() && session.writes_in_flight {
+            return Admission::AfterWrites(DeferredCommand { command, context });
         }
         let queued = check!(self.check_transaction_time(session.transaction));
         // A refusal that rests on the state of this node may have to wait for the newest state.
@@ -167,11 +163,8 @@ impl Gateway {
             check!(leases::check_command(self, &mut command, identity));
         }
         let mut needs = check!(self.check_command(&command, client.listener(), identity, &policy));
-        if has_audited_keys && let Command::DropLease { lease } = command {
-            // The lease of a released lock is empty, and its end need not hold up the session's other writes.
-            needs.keys_of_lease =
-                client.has_changed_audited_keys || !leases::is_known_to_be_empty(self, lease);
-        }
+        needs.keys_of_lease =
+            has_audited_keys && self.may_end_keys_of_lease(&command, client.has_changed_audited_keys);
         if self.memory.reserve.is_in_use()
             && let Some((identity, op)) = identity.zip(op_of(&command))
         {
@@ -199,6 +192,36 @@ impl Gateway {
         client.has_changed_audited_keys |= has_audited_keys && context.changes_audited_keys();
         let admitted = AuthorizedRequest { authorized: Box::new(authorized), context };
         if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
+    }
+
+    /// Checks a stale write of a pipeline against `policy`, as [`admit`](Self::admit) has checked it against the
+    /// earlier rules. `has_changed_audited_keys` covers the writes of the pipeline up to this one.
+    ///
+    /// # Errors
+    /// As [`reauthorize`](Self::reauthorize) and [`check_write`](Self::check_write).
+    pub(crate) fn readmit(
+        &self,
+        AuthorizedRequest { authorized, context }: &mut AuthorizedRequest,
+        policy: &Policy,
+        has_changed_audited_keys: &mut bool,
+    ) -> Result<(), ErrorReply> {
+        name_keys(context, &authorized.command, policy);
+        self.reauthorize(authorized)?;
+        // If the rules have changed once more, this write must be stale again like those before it.
+        authorized.revision = policy.revision();
+
+        let AuthorizedCommand { command, listener, identity, needs, .. } = &mut **authorized;
+        *needs = self.check_command(command, *listener, identity.as_ref(), policy)?;
+        needs.keys_of_lease =
+            !policy.audited.is_empty() && self.may_end_keys_of_lease(command, *has_changed_audited_keys);
+        *has_changed_audited_keys |= context.changes_audited_keys();
+        Ok(())
+    }
+
+    /// The lease of a released lock is empty, and its end need not hold up the session's other writes.
+    fn may_end_keys_of_lease(&self, command: &Command, has_changed_audited_keys: bool) -> bool {
+        let Command::DropLease { lease } = *command else { return false };
+        has_changed_audited_keys || !leases::is_known_to_be_empty(self, lease)
     }
 
     /// Whether a request needs the newest state, and this node may lack it. Linearizable reads need that
@@ -362,6 +385,19 @@ impl Gateway {
     /// `SRV-026` when the access records are unreadable.
     pub fn managed_prefixes(&self) -> Result<ManagedPrefixes, ErrorReply> {
         Ok(self.policy()?.prefixes.clone())
+    }
+}
+
+/// Tells the audit events of a request which keys its command changes and reads.
+fn name_keys(context: &mut RequestContext, command: &Command, policy: &Policy) {
+    let has_audited_keys = !policy.audited.is_empty();
+    if (has_audited_keys || context.names_changes())
+        && let Some(op) = op_of(command)
+    {
+        context.name_changes(&policy.audited, &Effects::of(&op));
+    }
+    if has_audited_keys {
+        context.name_reads(&policy.audited, Keys::read_by(command));
     }
 }
 

@@ -4,11 +4,13 @@
 //! audit events, sets its author and proposes it. The state refuses a write that was authorized under earlier
 //! access rules, and then all these steps are repeated.
 //!
-//! Commands in a pipeline take a short cut for their first attempt: [`Gateway::admit`] checks the same rules,
-//! and [`Gateway::try_submit`] proposes them without waiting. A repetition comes here.
+//! Commands in a [pipeline] take a short cut: [`Gateway::admit`] checks the same rules, and
+//! [`Gateway::try_submit`] proposes them without waiting.
 
 pub(crate) mod effects;
+pub(crate) mod pipeline;
 pub(crate) mod rules;
+pub(crate) mod turns;
 
 use std::sync::Arc;
 
@@ -76,6 +78,10 @@ impl Draft<'_> {
             Self::Restore(_) => Some(Op::Clear),
         }
     }
+
+    fn changes_rules(&self) -> bool {
+        matches!(self, Self::Propose(Payload::System { .. }) | Self::Guarded(Payload::System { .. }))
+    }
 }
 
 /// Why a write has no result.
@@ -117,9 +123,16 @@ impl Gateway {
     where
         F: Future<Output = Result<(T, Option<Draft<'d>>), ErrorReply>>,
     {
+        let mut last_revision = None;
         for _ in 0..ADMISSIONS_MAX {
+            let mut turn = None;
+            if last_revision.is_some_and(|last| last != self.reader.access_revision()) {
+                turn = Some(Box::pin(self.rules.turns.for_repetition()).await);
+            }
             let attempt = authority.authorize(self)?;
             let revision = attempt.policy.revision();
+            last_revision = Some(revision);
+
             let drafted = draft(attempt.clone()).await;
             // No log entry will confirm this answer, so the rules that it rests on must be the newest.
             if !matches!(drafted, Ok((_, Some(_)))) {
@@ -147,6 +160,13 @@ impl Gateway {
                 }
                 (Draft::Propose(payload), _) if leaves_leases => Some(payload.clone()),
                 _ => None,
+            };
+            let _change_turn = if drafted.changes_rules() {
+                // A repeated change would wait for itself.
+                drop(turn);
+                Box::pin(self.rules.turns.for_change()).await
+            } else {
+                None
             };
             let committed = match self.propose(attempt, drafted, request.as_deref_mut()).await {
                 Err(WriteError::Failed(ProposeError::Stale)) => continue,
@@ -225,6 +245,8 @@ impl Gateway {
             Some(identity) if needs.author => Some(author(identity, attempt.message.as_ref())),
             _ => None,
         };
+        // A change of the rules must not wait behind the writes of its connection.
+        let caller = if draft.changes_rules() { NODE_ITSELF } else { attempt.caller };
         let payload = match draft {
             Draft::Propose(payload) | Draft::Guarded(payload) => payload,
             Draft::Restore(restore) => {
@@ -237,8 +259,6 @@ impl Gateway {
             }
             false => Vec::new(),
         };
-        // A change of the rules must not wait behind the writes of its connection.
-        let caller = if matches!(payload, Payload::System { .. }) { NODE_ITSELF } else { attempt.caller };
         let span = request.map_or_else(Span::none, |request| request.span());
         let proposal = Proposal { span, caller, access_revision, payload, write: attempt.write, author };
         let answer = self.node.submit(proposal).await;

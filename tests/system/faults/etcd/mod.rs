@@ -1,5 +1,5 @@
 //! Clients of etcd's API beside native ones, on the same keys, while nodes are killed, frozen and cut off.
-//! `vaylix_checker::etcd` judges their calls and the guarantees of their watches.
+//! The access rules change meanwhile. `vaylix_checker::etcd` judges their calls and the guarantees of their watches.
 
 mod caller;
 mod connection;
@@ -17,6 +17,7 @@ use vaylix_testkit::wire::set_command;
 use vaylix_testkit::{Cluster, Link, wait};
 
 use self::connection::Connection;
+use crate::rules::RuleChanges;
 use crate::trial::{Client, FAST_ELECTIONS, TIMEOUT, assert_same_state, rounds};
 
 const NODES: usize = 3;
@@ -142,10 +143,12 @@ fn etcd_clients_and_their_watches_agree_with_native_clients() {
     let mut clients: Vec<_> = (0..NODES).map(call_at).collect();
     clients.push(runtime.spawn(native::run(Arc::clone(&shared), cluster.addresses())));
 
+    let changes = RuleChanges::start(&cluster);
     await_answers(&shared, &clients, None);
     for _ in 0..rounds() {
         break_things(&mut cluster, |broken| await_answers(&shared, &clients, broken));
     }
+    changes.finish();
     shared.stop.store(true, Ordering::Relaxed);
     let mut record = Record::default();
     for client in clients {
