@@ -217,7 +217,8 @@ fn read_script(session: &mut Session, input: Input, exit_on_error: bool) -> Resu
     let mut input = io::BufReader::new(input);
     let mut joiner = Joiner::default();
     loop {
-        if !joiner.is_open() {
+        // The server would execute and audit reads that come after the line at which the script stops.
+        if !joiner.is_open() && !exit_on_error {
             session.send_reads_ahead(input.buffer());
         }
         let event = input::next_line(&mut input)?;

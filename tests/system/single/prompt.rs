@@ -4,7 +4,7 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::process::Stdio;
 
 use serde_json::json;
-use vaylix_testkit::{Server, session, skip};
+use vaylix_testkit::{Server, control, session, skip};
 
 use crate::support::{at_terminal, get, run};
 
@@ -101,6 +101,23 @@ fn client(server: &Server, words: &str, input: &[u8]) -> (String, i32) {
     program.stdin(file);
     let (output, status) = run(program);
     (output, status.unwrap())
+}
+
+#[test]
+fn a_script_that_stops_at_an_error_has_sent_no_later_read() {
+    let server = Server::start(&[]).unwrap();
+    let setup = "create user ann password horse-battery-7\ncreate role reader\n\
+                 grant permission read on open/* to reader\ngrant role reader to ann\n";
+    assert_eq!(client(&server, "--exit-on-error", setup.as_bytes()).1, 0);
+
+    let script = format!("get open/a\n{}", "get closed/a\n".repeat(5));
+    let (output, status) =
+        client(&server, "--user ann --password horse-battery-7 --exit-on-error", script.as_bytes());
+    assert_eq!((status, output.matches("SRV-017").count()), (1, 1), "{output}");
+
+    let filter = json!({ "filter": { "user": "ann", "key": "closed/a" } });
+    let (_, audited) = control::call(&server, "POST", "/v1/audit/list", &filter.to_string());
+    assert_eq!(audited["events"].as_array().map(Vec::len), Some(1), "{audited}");
 }
 
 #[test]
