@@ -52,6 +52,7 @@ recordings! {
     an_archive_of_level_5: "0.13-archive",
     an_archive_of_level_6: "0.14-archive",
     an_archive_of_level_7: "0.15-archive",
+    a_recovery_that_is_finished_requested_interrupted_or_undone: "0.17-recovered",
     an_import_with_leases_and_a_raised_revision: "0.14-imported",
     backups_of_level_0: "0.10-backups",
     backups_of_level_3: "0.11-backups",
