@@ -37,17 +37,18 @@ fn root() -> PathBuf {
 }
 
 fn pages() -> Vec<Page> {
-    let named =
-        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(PathBuf::from);
-    let docs = ["docs", "docs/reference"].into_iter().flat_map(|folder| {
+    let entries = |folder: &'static str| {
         let entries = fs::read_dir(root().join(folder)).unwrap();
         entries.map(move |entry| Path::new(folder).join(entry.unwrap().file_name()))
-    });
-    let mut paths: Vec<_> = named
-        .into_iter()
-        .chain(docs)
-        .filter(|path| path.extension().is_some_and(|end| end == "md"))
-        .collect();
+    };
+    let named =
+        ["README", "ARCHITECTURE", "CHANGELOG", "COMPATIBILITY", "CONTRIBUTING", "RELEASING", "SECURITY"];
+    let mut paths = named.map(|name| PathBuf::from(format!("{name}.md"))).to_vec();
+
+    let in_folders = ["docs", "docs/reference", "tests"].into_iter().flat_map(entries);
+    paths.extend(in_folders.filter(|path| path.extension().is_some_and(|end| end == "md")));
+    let suites = entries("tests").chain(["bench".into()]);
+    paths.extend(suites.map(|suite| suite.join("README.md")).filter(|path| root().join(path).exists()));
     paths.sort();
     assert!(paths.len() > 15, "{paths:?}");
     let read = |path: PathBuf| Page { text: fs::read_to_string(root().join(&path)).unwrap(), path };
