@@ -152,6 +152,7 @@ pub(crate) struct Client {
     node: Option<ConnectedNode>,
     /// Shared by clones, so that a command warns once.
     has_warned_of_stale_data: Arc<AtomicBool>,
+    refuses_stale_data: bool,
 }
 
 impl Client {
@@ -166,6 +167,7 @@ impl Client {
             timeout: settings.timeout,
             node: None,
             has_warned_of_stale_data: Arc::default(),
+            refuses_stale_data: false,
         })
     }
 
@@ -196,11 +198,15 @@ impl Client {
         self.login.as_ref().map(|login| &*login.user)
     }
 
+    /// The password, API token or JWT that authenticates the requests.
+    pub(crate) fn secret(&self) -> Option<&str> {
+        self.login.as_ref().map(|login| &*login.password).or_else(|| self.token())
+    }
+
     fn credential(&self) -> Credential {
-        let password = self.login.as_ref().map(|login| &*login.password).or_else(|| self.token());
         if self.password_file.as_ref().is_some_and(PasswordFile::is_from_single_sign_on) {
             Credential::SingleSignOn
-        } else if password.is_some_and(is_jwt) {
+        } else if self.secret().is_some_and(is_jwt) {
             Credential::Jwt
         } else {
             Credential::Other
@@ -425,12 +431,24 @@ impl Client {
             }
         }
         if let Some((node, answer)) = stale {
+            if self.refuses_stale_data {
+                return Err(Error::Local(format!(
+                    "the node at {} could not confirm this read with a leader, so its data may be out of \
+                     date; try again, or use another endpoint",
+                    node.address
+                )));
+            }
             self.node = Some(node);
             self.warn_of_stale_data("could not confirm this read with a leader")?;
             return answer;
         }
         // The error of a server that answered says more than those of unreachable ones.
         Err(refused.map_or(Error::Unreachable(failures), Error::Refused))
+    }
+
+    /// Makes a read fail if no leader confirms it.
+    pub(crate) fn refuse_stale_data(&mut self) {
+        self.refuses_stale_data = true;
     }
 
     /// Warns once that the node's data may be stale. `reason` continues "the node at ADDRESS".

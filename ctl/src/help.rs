@@ -16,7 +16,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Status", &["status", "health", "top", "members", "settings"]),
     ("Cluster", &["member", "leader", "drain", "maintenance", "upgrade", "snapshot", "storage"]),
     ("Recovery", &["backup", "archive", "import"]),
-    ("Access", &["app", "token", "user", "role", "grant", "whoami", "session", "audit"]),
+    ("Access", &["access", "app", "token", "user", "role", "grant", "whoami", "session", "audit"]),
     ("Single sign-on", &["login", "logout", "issuer", "trust"]),
     ("Setup", &["context", "completions", "man"]),
 ];

@@ -1,5 +1,6 @@
 //! `vaylixctl`: the command line client of the control plane.
 
+mod access;
 mod commands;
 mod connect;
 mod connection;

@@ -208,6 +208,9 @@ pub(crate) enum Command {
     /// Import keys from another store into an empty cluster
     #[command(subcommand)]
     Import(ImportVerb),
+    /// Manage roles, users, trust rules and prefix settings with files
+    #[command(subcommand)]
+    Access(crate::commands::AccessVerb),
     /// Create credentials and permissions for an application
     #[command(subcommand)]
     App(AppVerb),

@@ -1,6 +1,7 @@
 //! The commands, in a module for each group.
 
 mod access;
+mod access_files;
 mod archive;
 mod audit;
 mod audit_types;
@@ -41,6 +42,7 @@ use vaylix_admin_proto::v1::{GetSessionRequest, GetStatusRequest};
 use vaylix_proto::Code;
 use vaylix_settings::{Contexts, file_in_force};
 
+pub(crate) use self::access_files::AccessVerb;
 pub(crate) use self::archive::ArchiveVerb;
 use self::configuration::PrefixVerb;
 pub(crate) use self::identity::{IssuerVerb, TrustVerb};
@@ -118,6 +120,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
         }
         Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => return backup::verify_file(file, ui),
         Command::Key(KeyVerb::Configuration(verb)) => return configuration::run(verb, &options.global, ui),
+        Command::Access(verb) => return access_files::run(verb, &options.global, ui),
         command => check_preconditions(command, ui)?,
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -317,6 +320,8 @@ async fn dispatch(
         Command::Audit(verb) => audit::run(session, verb).await,
         Command::Top { once } => top::run(session, login, *once).await,
         Command::Context(ContextVerb::Export) => context_transfer::export(session, settings).await,
+        // It reads its files before it opens a session.
+        Command::Access(_) => Ok(()),
         // Handled without a server.
         Command::Completions { .. } | Command::Man { .. } | Command::Context(_) => Ok(()),
     }

@@ -221,6 +221,14 @@ impl<'a> Target<'a> {
         Ok(remarks)
     }
 
+    /// Writes a finished document that holds no secret.
+    pub(crate) fn write_text(&self, text: &str) -> Result<(), Error> {
+        if is_standard_stream(self.path) {
+            return crate::output::write(text);
+        }
+        self.write_file(text.as_bytes(), 0o777).map_err(|error| Error::file(self.path, error))
+    }
+
     fn write_file(&self, content: &[u8], mask: u32) -> io::Result<()> {
         // The rename would replace a symbolic link.
         let path = self.path.canonicalize().or_else(|_| std::path::absolute(self.path))?;

@@ -16,9 +16,9 @@ pub(crate) mod passwords;
 mod properties;
 mod statement;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod toml;
-mod tree;
+pub(crate) mod tree;
 mod yaml;
 
 use std::collections::BTreeMap;
@@ -197,7 +197,7 @@ pub(crate) struct Input {
 pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result<Input, Error> {
     let mut input = Input::default();
     for path in paths {
-        let shown = if is_standard_stream(path) { "standard input".into() } else { path.to_string_lossy() };
+        let shown = shown_path(path);
         let in_file = |text: String| escaped(&format!("{shown}: {text}"));
         let mut found = Found::new(prefix, reading);
         read_one(path, &mut found).map_err(|problem| Error::Usage(in_file(problem)))?;
@@ -233,6 +233,26 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
         )));
     }
     Ok(input)
+}
+
+/// The documents of a YAML or JSON file that are not empty; `-` is standard input.
+pub(crate) fn read_trees(path: &Path) -> Result<Vec<tree::Node>, String> {
+    if path.is_dir() {
+        return Err("this is a directory; list its files instead".to_owned());
+    }
+    let format = if Format::of_name(path) == Some(Format::Json) { Format::Json } else { Format::Yaml };
+    parse_trees(format, &format.decode(&read_bytes(path)?)?)
+}
+
+/// The documents of a text that are not empty.
+pub(crate) fn parse_trees(format: Format, text: &str) -> Result<Vec<tree::Node>, String> {
+    let roots = format.parse(text)?.into_iter().map(|document| document.root);
+    roots.filter(|root| !matches!(root, Ok(tree::Node::Null(_)))).collect()
+}
+
+/// How messages name a file that is read.
+pub(crate) fn shown_path(path: &Path) -> String {
+    if is_standard_stream(path) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
 /// Whether a path stands for standard input or standard output.

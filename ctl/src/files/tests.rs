@@ -557,7 +557,7 @@ fn any_values() -> impl Strategy<Value = Values> {
 }
 
 /// `PROPTEST_RNG_SEED` gives another seed.
-pub(super) fn fixed_seed() -> ProptestConfig {
+pub(crate) fn fixed_seed() -> ProptestConfig {
     let rng_seed = match ProptestConfig::default().rng_seed {
         prop::test_runner::RngSeed::Random => prop::test_runner::RngSeed::Fixed(1),
         chosen => chosen,

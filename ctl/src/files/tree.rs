@@ -13,7 +13,7 @@ pub(super) const NESTING_MAX: usize = 64;
 
 /// A part of a document. Clones share their content, so an alias of YAML takes no memory.
 #[derive(Clone, Debug)]
-pub(super) enum Node {
+pub(crate) enum Node {
     /// With its text, which counts where it is a name.
     Null(Rc<str>),
     Text(Rc<str>),
@@ -28,11 +28,11 @@ pub(super) enum Node {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Member {
-    pub(super) name: Rc<str>,
+pub(crate) struct Member {
+    pub(crate) name: Rc<str>,
     /// The line of the name, from 1.
-    pub(super) line: usize,
-    pub(super) value: Node,
+    pub(crate) line: usize,
+    pub(crate) value: Node,
 }
 
 /// Nodes are equal if a program reads the same. The order of members and the spelling of null do not count.
@@ -78,11 +78,11 @@ impl Node {
     }
 
     /// The members of a map; none of anything else.
-    pub(super) fn members(&self) -> &[Member] {
+    pub(crate) fn members(&self) -> &[Member] {
         if let Self::Map(members) = self { members } else { &[] }
     }
 
-    pub(super) fn member(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
         self.members().iter().find(|member| &*member.name == name)
     }
 
@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// The text of a string, a number or a truth value.
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         if let Self::Text(text) | Self::Literal(text) | Self::Typed(text) = self { Some(text) } else { None }
     }
 }
@@ -165,7 +165,7 @@ fn add_members(
 }
 
 /// Refuses a name that a map has twice.
-pub(super) fn check_names(members: &[Member], path: &str) -> Result<(), String> {
+pub(crate) fn check_names(members: &[Member], path: &str) -> Result<(), String> {
     let mut lines = HashMap::new();
     for member in members {
         if let Some(earlier) = lines.insert(&*member.name, member.line) {

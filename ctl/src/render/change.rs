@@ -42,7 +42,7 @@ impl Style {
     }
 
     /// A line with its sign in front, in the colour of the sign.
-    fn signed(self, sign: char, text: &str) -> String {
+    pub(crate) fn signed(self, sign: char, text: &str) -> String {
         let line = format!("{sign} {text}");
         match sign {
             '+' => self.painted("32", &line),

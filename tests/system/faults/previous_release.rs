@@ -6,7 +6,7 @@ use vaylix_testkit::cluster::Cluster;
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::isolated;
 use vaylix_testkit::server::PROGRAM;
-use vaylix_testkit::{ctl, scratch};
+use vaylix_testkit::{Server, ctl, scratch};
 
 use crate::trial::{SLOW_ELECTIONS, TIMEOUT, Trial};
 
@@ -67,6 +67,23 @@ fn a_rolling_upgrade_with_a_downgrade_loses_no_write() {
     assert_eq!(finalized["featureLevel"], finalized["nextFeatureLevel"], "{finalized}");
     trial.wait_until_recovered();
     trial.finish_and_check();
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn access_files_work_with_its_server() {
+    let server = Server::start(&[&format!("{PROGRAM}{}", programs().join("vaylix").display())]).unwrap();
+    let access = |password: &str, words: &[&str]| {
+        let mut command = ctl::program(&ctl::admin_address(&server), &["access"]);
+        command.args(words).args(["platform.yaml", "shop.yaml"]).env("VAYLIX_PASSWORD", password);
+        command.current_dir(Path::new(vaylix_testkit::workspace::ROOT).join("examples/teams"));
+        outcome(command)
+    };
+    access("vaylix", &["apply", "--prune", "--yes"]).ok();
+    access("vaylix", &["diff"]).ok();
+
+    let reviewer = ctl::run(&server, "token create platform-plan").ok();
+    access(reviewer.trim(), &["diff"]).failed(2, "servers before release 0.18");
 }
 
 fn lead(trial: &Trial, node: usize) {

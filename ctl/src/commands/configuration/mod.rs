@@ -7,7 +7,7 @@ mod older_leader;
 mod options;
 mod passwords;
 mod plan;
-pub(super) mod prefixes;
+pub(crate) mod prefixes;
 mod snapshot;
 mod source;
 
@@ -28,11 +28,8 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
     let open = |global: &Global| Ok::<_, Error>(open_session(global, ui, &runtime, true)?.0);
     let open_for = |execution: &Execution| {
         // With the id of a plan, the user has seen the changes already.
-        if !execution.plan && execution.expect.is_none() && ui.asks() && !can_ask() {
-            return Err(Error::usage(
-                "the changes require confirmation, but standard input or standard error is not a \
-                 terminal; review them with --plan and then pass --expect ID, or use --yes",
-            ));
+        if !execution.plan && execution.expect.is_none() {
+            check_can_confirm_plan(ui)?;
         }
         open(global)
     };
@@ -73,13 +70,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
             };
             runtime.block_on(plan::take_back(open_for(&rollback.execution)?, request, &rollback.execution))
         }
-        ConfigurationVerb::Diff(diff) => match differs(diff, global, &runtime, open) {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(Error::Negative),
-            // The status 1 says that the keys differ, as with diff(1).
-            Err(error) if error.exit_status() == 1 => Err(Error::usage(error)),
-            Err(error) => Err(error),
-        },
+        ConfigurationVerb::Diff(diff) => status_of_comparison(differs(diff, global, &runtime, open)),
         ConfigurationVerb::Export(choice) => {
             if !ui.is_table() {
                 return Err(Error::usage("--output does not apply to an export: use --format"));
@@ -94,6 +85,27 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
             }
             runtime.block_on(history::forget(open(global)?, key, *escaped, *plan))
         }
+    }
+}
+
+/// Fails if a plan needs a confirmation and there is no terminal to ask for it.
+pub(super) fn check_can_confirm_plan(ui: Ui) -> Result<(), Error> {
+    if ui.asks() && !can_ask() {
+        return Err(Error::usage(
+            "the changes require confirmation, but standard input or standard error is not a \
+             terminal; review them with --plan and then pass --expect ID, or use --yes",
+        ));
+    }
+    Ok(())
+}
+
+/// Reserves the exit status 1 for a difference, as diff(1) does.
+pub(super) fn status_of_comparison(differs: Result<bool, Error>) -> Result<(), Error> {
+    match differs {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(Error::Negative),
+        Err(error) if error.exit_status() == 1 => Err(Error::usage(error)),
+        Err(error) => Err(error),
     }
 }
 

@@ -307,7 +307,7 @@ fn secrets_cell(managed: &ManagedPrefix) -> String {
 }
 
 /// A duration in the largest unit that divides it.
-pub(in crate::commands) fn duration(ms: u64) -> String {
+pub(crate) fn duration(ms: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
     let (size, unit) = UNITS.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));
     format!("{}{unit}", ms / size)

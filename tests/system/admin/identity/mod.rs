@@ -1,5 +1,6 @@
 //! Single sign-on and workload identity, against a mock provider.
 
+mod access_files;
 mod every_path;
 mod failover;
 mod people;

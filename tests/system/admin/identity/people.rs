@@ -42,7 +42,7 @@ fn authorize(server: &Server, provider: &Provider, person: &Value) -> Value {
 }
 
 /// The response to a login that succeeds.
-fn log_in(server: &Server, provider: &Provider, person: &Value) -> Value {
+pub(super) fn log_in(server: &Server, provider: &Provider, person: &Value) -> Value {
     let answer = post(server, "/v1/login/finish", &authorize(server, provider, person));
     assert_eq!(answer["user"], person["email"], "{answer}");
     answer

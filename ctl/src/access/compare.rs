@@ -1,0 +1,207 @@
+//! Decides what a cluster has after an apply, and which differences remain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::file::{Files, Place};
+use super::model::{ADMIN_ROLE, Access, Link, Object, State};
+use super::pattern;
+use super::plan::Pruning;
+
+const NEEDS_PRUNE: &str = "not in the files; --prune removes it";
+const IS_ADMINISTRATOR: &str = "not in the files; an apply never removes an administrator";
+
+/// The result of [`compare`].
+pub(super) struct Comparison {
+    pub(super) after: Access,
+    /// The differences that an apply leaves.
+    pub(super) drift: Vec<String>,
+    /// Why the files must not prune.
+    pub(super) obstacles: Vec<String>,
+    /// Whether `--prune` removes anything.
+    pub(super) prunes: bool,
+}
+
+pub(super) fn compare(files: &Files, state: &State, pruning: Pruning) -> Comparison {
+    let mut comparer = Comparer {
+        files,
+        state,
+        pruning,
+        result: Comparison {
+            after: state.access.clone(),
+            drift: Vec::new(),
+            obstacles: Vec::new(),
+            prunes: false,
+        },
+    };
+    let unlisted = comparer.objects();
+    comparer.links(&unlisted);
+    comparer.prefixes();
+
+    let mut result = comparer.result;
+    result.obstacles.sort();
+    result.obstacles.dedup();
+    result
+}
+
+/// Whether the files say who holds the built-in role. A team's file does not.
+pub(super) fn lists_administrators(files: &Files) -> bool {
+    files.access.objects.iter().any(Object::is_admin_role)
+        || files.access.links.iter().any(Link::gives_admin_role)
+}
+
+struct Comparer<'a> {
+    files: &'a Files,
+    state: &'a State,
+    pruning: Pruning,
+    result: Comparison,
+}
+
+impl<'a> Comparer<'a> {
+    /// Returns the owned objects that the files do not list.
+    fn objects(&mut self) -> BTreeSet<&'a Object> {
+        let (files, before) = (self.files, &self.state.access);
+        let mut ownership = Ownership::new(&files.owned_names, files.access.objects.iter().map(Object::name));
+        let mut unlisted = BTreeSet::new();
+
+        for object in before.objects.difference(&files.access.objects) {
+            if object.is_admin_role() || !ownership.owns(object.name()) {
+                continue;
+            }
+            unlisted.insert(object);
+
+            let holds_admin = |user: &String| {
+                before.links.contains(&Link::Holder { user: user.clone(), role: ADMIN_ROLE.into() })
+            };
+            if matches!(object, Object::User(user) if holds_admin(user)) {
+                // `links` reports it.
+                continue;
+            }
+            if self.prune(object) {
+                self.check_not_empty(&mut ownership, object.name());
+                self.result.after.objects.remove(object);
+            }
+        }
+
+        self.result.after.objects.extend(files.access.objects.iter().cloned());
+        unlisted
+    }
+
+    fn links(&mut self, unlisted: &BTreeSet<&Object>) {
+        let (files, before) = (self.files, &self.state.access);
+        let lists_administrators = lists_administrators(files);
+        let is_listed = |object: &Object| files.access.objects.contains(object);
+
+        for link in before.links.difference(&files.access.links) {
+            let subject = link.subject();
+            let is_gone =
+                |object: &Object| !self.result.after.objects.contains(object) && unlisted.contains(object);
+
+            let is_removed = match link {
+                _ if link.gives_admin_role() => {
+                    if lists_administrators || is_listed(&subject) || unlisted.contains(&subject) {
+                        self.result.drift.push(format!("{link} ({IS_ADMINISTRATOR})"));
+                    }
+                    false
+                }
+                _ if subject.is_admin_role() => false,
+                _ if is_listed(&subject) || is_gone(&subject) => true,
+                Link::Holder { role, .. } => {
+                    let role = Object::Role(role.clone());
+                    is_gone(&role) || is_listed(&role) && self.prune(link)
+                }
+                Link::Grant { .. } | Link::Trust { .. } => false,
+            };
+            if is_removed {
+                self.result.after.links.remove(link);
+            }
+        }
+
+        self.result.after.links.extend(files.access.links.iter().cloned());
+    }
+
+    fn prefixes(&mut self) {
+        let (files, before) = (self.files, &self.state.access);
+        let mut ownership =
+            Ownership::new(&files.owned_prefixes, files.prefix_places.keys().map(String::as_str));
+
+        for prefix in before.prefixes() {
+            if files.prefix_places.contains_key(prefix) {
+                self.result.after.quotas.remove(prefix);
+                // Ending the management of a prefix erases its history, which no omission may do by itself.
+                let is_unmanaged =
+                    before.settings.contains_key(prefix) && !files.access.settings.contains_key(prefix);
+                if is_unmanaged && self.prune_prefix(&format!("the settings of prefix {prefix}"), prefix) {
+                    self.result.after.settings.remove(prefix);
+                }
+            } else if ownership.owns(prefix) && self.prune_prefix(&format!("prefix {prefix}"), prefix) {
+                self.check_not_empty(&mut ownership, prefix);
+                self.result.after.settings.remove(prefix);
+                self.result.after.quotas.remove(prefix);
+            }
+        }
+
+        self.result.after.settings.extend(files.access.settings.clone());
+        self.result.after.quotas.extend(files.access.quotas.clone());
+    }
+
+    /// Returns whether something that the files do not list is removed. Otherwise it is drift.
+    fn prune(&mut self, what: &impl std::fmt::Display) -> bool {
+        if self.pruning.prune {
+            self.result.prunes = true;
+        } else {
+            self.result.drift.push(format!("{what} ({NEEDS_PRUNE})"));
+        }
+        self.pruning.prune
+    }
+
+    fn prune_prefix(&mut self, what: &str, prefix: &str) -> bool {
+        if self.pruning.prune && self.state.empty_prefixes.contains(prefix) {
+            return self.prune(&what);
+        }
+        self.result.drift.push(format!("{what} ({NEEDS_PRUNE} once the prefix has no keys)"));
+        false
+    }
+
+    /// A file that lists nothing of what it owns may be cut off, or may be a copy with another team's `owns`.
+    fn check_not_empty(&mut self, ownership: &mut Ownership<'_>, name: &str) {
+        if !self.pruning.allow_empty
+            && let Some((pattern, place)) = ownership.unused_owner(name)
+        {
+            self.result.obstacles.push(format!(
+                "{place}: the files own {pattern} but list nothing that matches it; to remove all of it, \
+                 add --allow-empty"
+            ));
+        }
+    }
+}
+
+/// The patterns of `owns` for one kind of name.
+struct Ownership<'a> {
+    patterns: &'a BTreeMap<String, Place>,
+    listed: Vec<&'a str>,
+    /// Whether a pattern matches a listed name. Filled on demand, because few plans prune.
+    is_used: BTreeMap<&'a str, bool>,
+}
+
+impl<'a> Ownership<'a> {
+    fn new(patterns: &'a BTreeMap<String, Place>, listed: impl Iterator<Item = &'a str>) -> Self {
+        Self { patterns, listed: listed.collect(), is_used: BTreeMap::new() }
+    }
+
+    fn owns(&self, name: &str) -> bool {
+        self.patterns.keys().any(|owned| pattern::matches(owned, name))
+    }
+
+    /// A pattern that owns the name, unless one of those that do also matches a listed name.
+    fn unused_owner(&mut self, name: &str) -> Option<(&'a String, &'a Place)> {
+        let mut unused = None;
+        for (owned, place) in self.patterns.iter().filter(|(owned, _)| pattern::matches(owned, name)) {
+            let matches_listed = || self.listed.iter().any(|listed| pattern::matches(owned, listed));
+            if *self.is_used.entry(owned).or_insert_with(matches_listed) {
+                return None;
+            }
+            unused = Some((owned, place));
+        }
+        unused
+    }
+}

@@ -1,0 +1,467 @@
+//! Reads access files.
+//!
+//! No message quotes a value, because a file that was named by mistake may hold secrets. An entry without a value
+//! is an error, because that is how a file looks when it is cut off.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
+
+use vaylix_proto::Permission;
+use vaylix_proto::api_token::redact;
+use vaylix_proto::text::grant_warning;
+use vaylix_settings::Unit;
+
+use super::model::{ADMIN_ROLE, Access, Condition, FlagSet, Grant, History, Link, Object, Rule, Settings};
+use super::pattern;
+use crate::commands::configuration::prefixes::{NO_SEPARATOR, lacks_separator};
+use crate::error::Error;
+use crate::files::passwords::usual_patterns;
+use crate::files::tree::{Member, Node, check_names};
+use crate::files::{read_trees, shown_path};
+use crate::render::escaped;
+
+/// In a list of secrets, this word stands for the patterns of `--usual-secrets`.
+pub(super) const USUAL: &str = "usual";
+
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    file: String,
+    line: usize,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: line {}", self.file, self.line)
+    }
+}
+
+/// What a set of files says.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    pub(super) access: Access,
+    pub(super) object_places: BTreeMap<Object, Place>,
+    pub(super) link_places: BTreeMap<Link, Place>,
+    /// Also has the prefixes that are listed without a setting.
+    pub(super) prefix_places: BTreeMap<String, Place>,
+    pub(super) apps: BTreeSet<String>,
+    /// Patterns of the names of roles and users.
+    pub(super) owned_names: BTreeMap<String, Place>,
+    /// Patterns that match the owned prefixes.
+    pub(super) owned_prefixes: BTreeMap<String, Place>,
+    /// The files without `owns`.
+    unowning: Vec<String>,
+    /// The files in which `owns` is not the last section, so that they would own as much if they were cut off.
+    pub(super) open_ended: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Files {
+    /// Reads files; `-` is standard input.
+    pub(crate) fn read(paths: &[PathBuf]) -> Result<Self, Error> {
+        let mut files = Self::default();
+        for path in paths {
+            let name = shown_path(path);
+            let added = read_trees(path).and_then(|roots| files.add(&name, &roots));
+            added.map_err(|problem| Error::Usage(escaped(&redact(&format!("{name}: {problem}")))))?;
+        }
+        Ok(files)
+    }
+
+    /// Adds the documents of one file.
+    pub(crate) fn add(&mut self, file: &str, roots: &[Node]) -> Result<(), String> {
+        if roots.is_empty() {
+            return Err("the file is empty".to_owned());
+        }
+        roots.iter().try_for_each(|root| Reader { files: self, file }.document(root))
+    }
+
+    /// Refuses files that may have lost their end. Whatever they had listed there would be pruned.
+    pub(crate) fn check_can_prune(&self) -> Result<(), Error> {
+        let Some(file) = self.unowning.first() else { return Ok(()) };
+        Err(Error::Usage(escaped(&format!(
+            "{file}: --prune requires an `owns` section in every file; if the file is complete and owns \
+             nothing else, end it with `owns: {{}}`"
+        ))))
+    }
+
+    /// The file and line of a link, for a message.
+    pub(crate) fn place_of_link(&self, link: &Link) -> String {
+        self.link_places.get(link).map_or_else(|| link.subject().to_string(), Place::to_string)
+    }
+
+    /// The file and line of a prefix, for a message.
+    pub(crate) fn place_of_prefix(&self, prefix: &str) -> String {
+        self.prefix_places.get(prefix).map_or_else(|| format!("prefix {prefix}"), Place::to_string)
+    }
+}
+
+/// Adds one document to the files.
+struct Reader<'a> {
+    files: &'a mut Files,
+    file: &'a str,
+}
+
+impl Reader<'_> {
+    fn document(&mut self, root: &Node) -> Result<(), String> {
+        const SECTIONS: &str = "roles, apps, users, prefixes or owns";
+
+        let sections = root.members();
+        let Some(last) = sections.last() else {
+            return Err(format!("line 1: this is not an access file: expected a map with {SECTIONS}"));
+        };
+        check_names(sections, "")?;
+
+        for section in sections {
+            let add = match &*section.name {
+                "roles" => Self::role,
+                "apps" => Self::app,
+                "users" => Self::user,
+                "prefixes" => Self::prefix,
+                "owns" => Self::owned,
+                _ => return Err(unknown(section, SECTIONS)),
+            };
+            map(section)?.iter().try_for_each(|entry| add(self, entry))?;
+        }
+
+        if root.member("owns").is_none() {
+            self.files.unowning.push(self.file.to_owned());
+        } else if &*last.name != "owns" {
+            self.files.open_ended.push(self.file.to_owned());
+        }
+        Ok(())
+    }
+
+    fn role(&mut self, entry: &Member) -> Result<(), String> {
+        let role = self.object(Object::Role, entry)?;
+        for field in map(entry)? {
+            match permission(field) {
+                Some(_) if role.is_admin_role() => {
+                    return Err(at(
+                        field,
+                        "the permissions of the role admin are built in; list only `trust`",
+                    ));
+                }
+                Some(permission) => self.grants(role.name(), permission, field)?,
+                None if &*field.name == "trust" => self.trust(&role, field)?,
+                None => return Err(unknown(field, "trust, or a permission such as read or write")),
+            }
+        }
+        Ok(())
+    }
+
+    fn app(&mut self, entry: &Member) -> Result<(), String> {
+        if &*entry.name == ADMIN_ROLE {
+            return Err(at(entry, "an application cannot be named admin"));
+        }
+        self.object(Object::Role, entry)?;
+        let user = self.object(Object::User, entry)?;
+        let name = user.name().to_owned();
+        self.link(Link::Holder { user: name.clone(), role: name.clone() }, entry);
+
+        for field in map(entry)? {
+            match permission(field) {
+                Some(Permission::Admin) => {
+                    return Err(at(field, "an application cannot have `admin`; list it under `users`"));
+                }
+                Some(permission) => self.grants(&name, permission, field)?,
+                None if &*field.name == "trust" => self.trust(&user, field)?,
+                None => return Err(unknown(field, "trust, or a permission such as read or write")),
+            }
+        }
+        self.files.apps.insert(name);
+        Ok(())
+    }
+
+    fn user(&mut self, entry: &Member) -> Result<(), String> {
+        let user = self.object(Object::User, entry)?;
+        for field in map(entry)? {
+            match &*field.name {
+                "roles" => {
+                    for role in texts(field)? {
+                        self.link(Link::Holder { user: user.name().to_owned(), role }, field);
+                    }
+                }
+                "trust" => self.trust(&user, field)?,
+                _ => return Err(unknown(field, "roles or trust")),
+            }
+        }
+        Ok(())
+    }
+
+    fn grants(&mut self, role: &str, permission: Permission, field: &Member) -> Result<(), String> {
+        for pattern in texts(field)? {
+            if let Some(warning) = grant_warning(permission.name(), &pattern) {
+                self.warn(field, &warning);
+            }
+            self.link(Link::Grant { role: role.to_owned(), grant: Grant::new(permission, &pattern) }, field);
+        }
+        Ok(())
+    }
+
+    fn trust(&mut self, target: &Object, field: &Member) -> Result<(), String> {
+        for item in list(field)? {
+            let [issuer, when] = pair(item, ["issuer", "when"], field)?;
+            let conditions = list(when)?.iter().map(|item| condition(item, when));
+            let rule = Rule {
+                issuer: text(&issuer.value, issuer)?,
+                conditions: conditions.collect::<Result<_, _>>()?,
+            };
+
+            if rule.conditions.iter().any(|Condition { value, .. }| value.trim_end_matches('*').contains('*'))
+            {
+                self.warn(when, "only a final * is a wildcard; any other matches a literal *");
+            }
+            self.link(Link::Trust { target: target.clone(), rule }, issuer);
+        }
+        Ok(())
+    }
+
+    fn prefix(&mut self, entry: &Member) -> Result<(), String> {
+        const FIELDS: [&str; 7] =
+            ["quota", "history", "history_bytes", "secrets", "flags", "bucketing", "audit"];
+
+        let prefix = name(entry)?;
+        self.check_prefix(&prefix, entry)?;
+        if let Some(earlier) = self.files.prefix_places.insert(prefix.clone(), self.place(entry)) {
+            return Err(twice(entry, &format!("prefix {prefix}"), &earlier));
+        }
+        let fields = map(entry)?;
+        if let Some(field) = fields.iter().find(|field| !FIELDS.contains(&&*field.name)) {
+            return Err(unknown(field, &FIELDS.join(", ")));
+        }
+
+        if let Some(quota) = entry.value.member("quota") {
+            self.files.access.quotas.insert(prefix.clone(), number(quota, Unit::Bytes)?);
+        }
+        if fields.iter().any(|field| &*field.name != "quota") {
+            let settings = settings(&prefix, &entry.value)?;
+            self.files.access.settings.insert(prefix, settings);
+        }
+        Ok(())
+    }
+
+    fn owned(&mut self, field: &Member) -> Result<(), String> {
+        let place = self.place(field);
+        match &*field.name {
+            "names" => {
+                self.files.owned_names.extend(texts(field)?.into_iter().map(|name| (name, place.clone())));
+            }
+            "prefixes" => {
+                for prefix in texts(field)? {
+                    if prefix != pattern::ALL {
+                        self.check_prefix(&prefix, field)?;
+                    }
+                    self.files.owned_prefixes.insert(pattern_under(&prefix), place.clone());
+                }
+            }
+            _ => return Err(unknown(field, "names or prefixes")),
+        }
+        Ok(())
+    }
+
+    fn check_prefix(&mut self, prefix: &str, member: &Member) -> Result<(), String> {
+        if pattern::has_wildcard(prefix) {
+            return Err(at(member, "a prefix is literal text, and cannot contain * or ?"));
+        }
+        if lacks_separator(prefix) {
+            self.warn(member, NO_SEPARATOR);
+        }
+        Ok(())
+    }
+
+    fn object(&mut self, kind: fn(String) -> Object, entry: &Member) -> Result<Object, String> {
+        let object = kind(name(entry)?);
+        if let Some(earlier) = self.files.object_places.insert(object.clone(), self.place(entry)) {
+            return Err(twice(entry, &object.to_string(), &earlier));
+        }
+        self.files.access.objects.insert(object.clone());
+        Ok(object)
+    }
+
+    fn link(&mut self, link: Link, member: &Member) {
+        self.files.link_places.insert(link.clone(), self.place(member));
+        self.files.access.links.insert(link);
+    }
+
+    fn warn(&mut self, member: &Member, warning: &str) {
+        self.files.warnings.push(format!("{}: {warning}", self.place(member)));
+    }
+
+    fn place(&self, member: &Member) -> Place {
+        Place { file: self.file.to_owned(), line: member.line }
+    }
+}
+
+/// The pattern for an entry of `owns.prefixes`.
+pub(super) fn pattern_under(prefix: &str) -> String {
+    format!("{}*", prefix.trim_end_matches('*'))
+}
+
+fn settings(prefix: &str, fields: &Node) -> Result<Settings, String> {
+    let mut settings = Settings { history: history(fields)?, ..Settings::default() };
+
+    if let Some(field) = fields.member("secrets") {
+        for item in list(field)? {
+            match item.members() {
+                [] if item.text() == Some(USUAL) => settings.secrets.extend(usual_patterns(prefix)),
+                [literal] if &*literal.name == "pattern" => {
+                    settings.secrets.insert(text(&literal.value, literal)?);
+                }
+                _ => {
+                    settings.secrets.insert(text(item, field)?);
+                }
+            }
+        }
+    }
+
+    if let Some(field) = fields.member("flags") {
+        if settings.history.is_none() {
+            return Err(at(field, "a flag set requires history"));
+        }
+        let bucketing = FlagSet::BUCKETING_DEFAULT.to_owned();
+        settings.flags = Some(FlagSet { name: text(&field.value, field)?, bucketing });
+    }
+    if let Some(field) = fields.member("bucketing") {
+        let Some(set) = &mut settings.flags else { return Err(at(field, "`bucketing` requires `flags`")) };
+        set.bucketing = text(&field.value, field)?;
+        if !["v2", "v3"].contains(&&*set.bucketing) {
+            return Err(at(field, "`bucketing` must be v2 or v3"));
+        }
+    }
+
+    if let Some(field) = fields.member("audit") {
+        settings.audit = switch(field).ok_or_else(|| at(field, "`audit` must be true or false"))?;
+    }
+    Ok(settings)
+}
+
+fn history(fields: &Node) -> Result<Option<History>, String> {
+    let mut history = History::DEFAULT;
+    let size = fields.member("history_bytes");
+
+    if let Some(field) = fields.member("history") {
+        match (switch(field), size) {
+            (Some(false), Some(size)) => return Err(at(size, "`history_bytes` requires history")),
+            (Some(false), None) => return Ok(None),
+            (Some(true), _) => {}
+            // A number alone could mean seconds or days.
+            (None, _) if !text(&field.value, field)?.ends_with(char::is_alphabetic) => {
+                return Err(at(field, "`history` must be on, off, or a duration with a unit, such as 90d"));
+            }
+            (None, _) => history.age_ms = number(field, Unit::Milliseconds)?,
+        }
+    }
+
+    if let Some(size) = size {
+        history.bytes = number(size, Unit::Bytes)?;
+    }
+    Ok(Some(history))
+}
+
+/// `CLAIM=VALUE`, or a map for a claim whose name contains `=`.
+fn condition(item: &Node, when: &Member) -> Result<Condition, String> {
+    if let Node::Map(_) = item {
+        let [claim, value] = pair(item, ["claim", "value"], when)?;
+        return Ok(Condition { claim: text(&claim.value, claim)?, value: text(&value.value, value)? });
+    }
+    match text(item, when)?.split_once('=') {
+        Some((claim, value)) if !claim.is_empty() && !value.is_empty() => {
+            Ok(Condition { claim: claim.to_owned(), value: value.to_owned() })
+        }
+        _ => Err(at(when, "a condition must be CLAIM=VALUE, such as groups=shop-devs")),
+    }
+}
+
+/// The fields of an item of the list `field`, which must have exactly these two.
+fn pair<'n>(item: &'n Node, names: [&str; 2], field: &Member) -> Result<[&'n Member; 2], String> {
+    let expected = names.join(" and ");
+    check_names(item.members(), "")?;
+    if let Some(other) = item.members().iter().find(|member| !names.contains(&&*member.name)) {
+        return Err(unknown(other, &expected));
+    }
+    match names.map(|name| item.member(name)) {
+        [Some(first), Some(second)] => Ok([first, second]),
+        _ => Err(at(item.members().first().unwrap_or(field), &format!("expected a map with {expected}"))),
+    }
+}
+
+/// Only the exact spelling counts, so that a map has each permission once.
+fn permission(field: &Member) -> Option<Permission> {
+    Permission::ALL.iter().copied().find(|permission| permission.name() == &*field.name)
+}
+
+fn map(member: &Member) -> Result<&[Member], String> {
+    match &member.value {
+        Node::Map(members) => check_names(members, "").map(|()| &**members),
+        Node::Null(_) => Err(lacks_value(member, "{}")),
+        _ => Err(at(member, &format!("`{}` must be a map", member.name))),
+    }
+}
+
+fn list(member: &Member) -> Result<&[Node], String> {
+    match &member.value {
+        Node::List(items) => Ok(items),
+        Node::Null(_) => Err(lacks_value(member, "[]")),
+        _ => Err(at(member, &format!("`{}` must be a list; put its items in [ ]", member.name))),
+    }
+}
+
+fn texts(member: &Member) -> Result<Vec<String>, String> {
+    list(member)?.iter().map(|item| text(item, member)).collect()
+}
+
+/// The text of `member`, or of one of its items.
+fn text(node: &Node, member: &Member) -> Result<String, String> {
+    match node.text() {
+        Some(text) if !text.is_empty() => without_token(text, member),
+        _ => Err(at(member, &format!("`{}` has a value that is empty or is not text", member.name))),
+    }
+}
+
+fn name(entry: &Member) -> Result<String, String> {
+    if entry.name.is_empty() {
+        return Err(at(entry, "a name must not be empty"));
+    }
+    without_token(&entry.name, entry)
+}
+
+/// Plans repeat the text of a file, and end up in pull requests.
+fn without_token(text: &str, member: &Member) -> Result<String, String> {
+    if redact(text) != text {
+        return Err(at(member, "an access file must not contain an API token or a JWT"));
+    }
+    Ok(text.to_owned())
+}
+
+fn number(field: &Member, unit: Unit) -> Result<u64, String> {
+    match vaylix_settings::number(&text(&field.value, field)?, unit) {
+        Ok(0) => Err(at(field, &format!("`{}` must not be zero", field.name))),
+        Ok(number) => Ok(number),
+        Err(problem) => Err(at(field, &format!("`{}`: {problem}", field.name))),
+    }
+}
+
+fn switch(field: &Member) -> Option<bool> {
+    match &*field.value.text()?.to_ascii_lowercase() {
+        "true" | "on" | "yes" => Some(true),
+        "false" | "off" | "no" => Some(false),
+        _ => None,
+    }
+}
+
+fn at(member: &Member, problem: &str) -> String {
+    format!("line {}: {problem}", member.line)
+}
+
+fn unknown(member: &Member, expected: &str) -> String {
+    at(member, &format!("unknown field `{}`; expected {expected}", member.name))
+}
+
+fn lacks_value(member: &Member, empty: &str) -> String {
+    at(member, &format!("`{}` has no value; if the file is complete, write {empty}", member.name))
+}
+
+fn twice(member: &Member, what: &str, earlier: &Place) -> String {
+    at(member, &format!("{what} is already defined in {}, line {}", earlier.file, earlier.line))
+}

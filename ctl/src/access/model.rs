@@ -1,0 +1,250 @@
+//! What access files and clusters have in common: objects, the links between them, and the settings of prefixes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::Serialize;
+use vaylix_proto::Permission;
+
+use super::pattern;
+
+/// The built-in role. Files can name its holders, but no plan changes its grants or takes it from anyone.
+pub(crate) const ADMIN_ROLE: &str = "admin";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Object {
+    Role(String),
+    /// Never a person from single sign-on.
+    User(String),
+}
+
+impl Object {
+    pub(crate) fn name(&self) -> &str {
+        let (Self::Role(name) | Self::User(name)) = self;
+        name
+    }
+
+    pub(super) fn is_admin_role(&self) -> bool {
+        matches!(self, Self::Role(name) if name == ADMIN_ROLE)
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Role(name) => write!(f, "role {name}"),
+            Self::User(name) => write!(f, "user {name}"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(crate) struct Grant {
+    pub(crate) permission: String,
+    pub(crate) pattern: String,
+}
+
+impl Grant {
+    pub(crate) fn new(permission: Permission, pattern: &str) -> Self {
+        Self { permission: permission.name().to_owned(), pattern: pattern.to_owned() }
+    }
+
+    pub(crate) fn is(&self, permission: Permission) -> bool {
+        self.permission == permission.name()
+    }
+
+    /// Whether the grant allows everything.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.is(Permission::Admin) && self.pattern == pattern::ALL
+    }
+
+    /// Whether this grant certainly allows all that the other one does.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        self.is_admin() || self.implies(other) && pattern::includes(&self.pattern, &other.pattern)
+    }
+
+    /// False only if there is nothing that both grants allow.
+    pub(super) fn may_overlap(&self, other: &Self) -> bool {
+        let is_related = self.implies(other) || other.implies(self);
+        self.is_admin()
+            || other.is_admin()
+            || is_related && pattern::may_overlap(&self.pattern, &other.pattern)
+    }
+
+    /// Compares only the permissions.
+    fn implies(&self, other: &Self) -> bool {
+        self.permission == other.permission || self.is(Permission::Read) && other.is(Permission::Evaluate)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(crate) struct Condition {
+    pub(crate) claim: String,
+    pub(crate) value: String,
+}
+
+/// The tokens that a trust rule accepts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(crate) struct Rule {
+    pub(crate) issuer: String,
+    pub(crate) conditions: BTreeSet<Condition>,
+}
+
+/// What one request adds or removes. Every right of a login is a chain of links.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(untagged)]
+pub(crate) enum Link {
+    Grant {
+        role: String,
+        grant: Grant,
+    },
+    Holder {
+        user: String,
+        role: String,
+    },
+    Trust {
+        #[serde(flatten)]
+        target: Object,
+        #[serde(rename = "trust")]
+        rule: Rule,
+    },
+}
+
+impl Link {
+    /// The object under which a file lists the link.
+    pub(super) fn subject(&self) -> Object {
+        match self {
+            Self::Grant { role, .. } => Object::Role(role.clone()),
+            Self::Holder { user, .. } => Object::User(user.clone()),
+            Self::Trust { target, .. } => target.clone(),
+        }
+    }
+
+    /// Whether the link gives someone the built-in role.
+    pub(super) fn gives_admin_role(&self) -> bool {
+        match self {
+            Self::Grant { .. } => false,
+            Self::Holder { role, .. } => role == ADMIN_ROLE,
+            Self::Trust { target, .. } => target.is_admin_role(),
+        }
+    }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: ", self.subject())?;
+        match self {
+            Self::Grant { grant, .. } => write!(f, "{} on {}", grant.permission, grant.pattern),
+            Self::Holder { role, .. } => write!(f, "role {role}"),
+            Self::Trust { rule, .. } => {
+                write!(f, "trust {}", rule.issuer)?;
+                rule.conditions
+                    .iter()
+                    .try_for_each(|Condition { claim, value }| write!(f, " {claim}={value}"))
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct History {
+    pub(crate) age_ms: u64,
+    pub(crate) bytes: u64,
+}
+
+impl History {
+    /// Part of the file format: a server with other defaults must not change what a file means.
+    pub(super) const DEFAULT: Self = Self { age_ms: 365 * 24 * 60 * 60 * 1000, bytes: 16 << 20 };
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct FlagSet {
+    pub(crate) name: String,
+    pub(crate) bucketing: String,
+}
+
+impl FlagSet {
+    pub(super) const BUCKETING_DEFAULT: &str = "v3";
+}
+
+/// The settings of a managed prefix.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Settings {
+    pub(crate) history: Option<History>,
+    pub(crate) secrets: BTreeSet<String>,
+    pub(crate) flags: Option<FlagSet>,
+    pub(crate) audit: bool,
+}
+
+/// All that files can describe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Access {
+    pub(crate) objects: BTreeSet<Object>,
+    pub(crate) links: BTreeSet<Link>,
+    /// By prefix.
+    pub(crate) settings: BTreeMap<String, Settings>,
+    /// In bytes, by prefix.
+    pub(crate) quotas: BTreeMap<String, u64>,
+}
+
+impl Access {
+    /// The grants that each user has through roles.
+    pub(crate) fn grants_by_user(&self) -> BTreeMap<&str, Vec<&Grant>> {
+        let by_role = self.grants_by_role();
+        let mut by_user = BTreeMap::<_, Vec<_>>::new();
+        for link in &self.links {
+            if let Link::Holder { user, role } = link {
+                by_user.entry(&**user).or_default().extend(by_role.get(&**role).into_iter().flatten());
+            }
+        }
+        by_user
+    }
+
+    pub(super) fn grants_by_role(&self) -> BTreeMap<&str, Vec<&Grant>> {
+        let mut by_role = BTreeMap::<_, Vec<_>>::new();
+        for link in &self.links {
+            if let Link::Grant { role, grant } = link {
+                by_role.entry(&**role).or_default().push(grant);
+            }
+        }
+        by_role
+    }
+
+    /// The prefixes with settings or a quota.
+    pub(crate) fn prefixes(&self) -> BTreeSet<&str> {
+        self.settings.keys().chain(self.quotas.keys()).map(String::as_str).collect()
+    }
+}
+
+/// The roles with the `admin` permission on any pattern, and their holders. Only an administrator may change them.
+pub(super) fn privileged<'a>(links: impl Iterator<Item = &'a Link> + Clone) -> BTreeSet<Object> {
+    let mut objects = BTreeSet::from([Object::Role(ADMIN_ROLE.to_owned())]);
+    for link in links.clone() {
+        if matches!(link, Link::Grant { grant, .. } if grant.is(Permission::Admin)) {
+            objects.insert(link.subject());
+        }
+    }
+    for link in links {
+        if matches!(link, Link::Holder { role, .. } if objects.contains(&Object::Role(role.clone()))) {
+            objects.insert(link.subject());
+        }
+    }
+    objects
+}
+
+/// A cluster, as far as plans depend on it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct State {
+    pub(crate) cluster_id: String,
+    pub(crate) access: Access,
+    /// The users from single sign-on. Their roles follow from trust rules, so they are not in `access`.
+    pub(crate) people: BTreeSet<String>,
+    /// The users who can log in with a password.
+    pub(crate) password_users: BTreeSet<String>,
+    /// The prefixes that are known to have no keys.
+    pub(crate) empty_prefixes: BTreeSet<String>,
+    /// The ids of the trust rules.
+    pub(crate) rule_ids: BTreeMap<Link, String>,
+}

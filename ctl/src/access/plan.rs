@@ -1,0 +1,105 @@
+//! The plan that makes a cluster match its files.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use sha2::{Digest as _, Sha256};
+
+use super::compare::{Comparison, compare, lists_administrators};
+use super::file::Files;
+use super::model::{Access, Link, State};
+use super::order::{Order, order};
+use super::prefixes::PrefixSteps;
+use super::step::Step;
+use super::{checks, prefixes};
+
+const ID_BYTES: usize = 16;
+
+/// What becomes of the objects that files own but do not list.
+#[derive(Clone, Copy, Debug, Default, Args)]
+#[group(id = "AccessPruning")]
+pub(crate) struct Pruning {
+    /// Remove what the files own but do not list, and revoke listed roles from other users. Administrators
+    /// and prefixes that have keys are never removed
+    #[arg(long)]
+    pub(crate) prune: bool,
+    /// Prune even if the files list nothing that matches an entry of `owns`, as when you remove a team
+    #[arg(long, requires = "prune")]
+    pub(crate) allow_empty: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    /// Depends on the cluster, the listed objects, the steps and the drift, but not on other objects.
+    pub(crate) id: String,
+    /// In the order of execution.
+    pub(crate) steps: Vec<Step>,
+    /// The differences that the steps leave.
+    pub(crate) drift: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+    /// Why the steps must not be executed. They still show the differences.
+    pub(crate) obstacles: Vec<String>,
+    /// The cluster after the steps.
+    pub(crate) after: Access,
+}
+
+impl Plan {
+    pub(crate) fn new(files: &Files, state: &State, pruning: Pruning) -> Self {
+        let before = &state.access;
+        let Comparison { after, drift, mut obstacles, prunes } = compare(files, state, pruning);
+        let PrefixSteps { first, last, meanwhile } = prefixes::steps(before, &after);
+        let Order { steps: ordered, blocked } = order(&before.links, &after.links);
+
+        obstacles.extend(checks::obstacles(files, state, &meanwhile, &after));
+        if !blocked.is_empty() {
+            obstacles.push(no_order(&blocked));
+        }
+
+        let mut steps = first;
+        steps.extend(after.objects.difference(&before.objects).cloned().map(Step::Create));
+        steps.extend(ordered);
+        steps.extend(blocked);
+        steps.extend(before.objects.difference(&after.objects).cloned().map(Step::Drop));
+        steps.extend(last);
+
+        let mut warnings = files.warnings.clone();
+        warnings.extend(prefixes::warnings(before, &after));
+        if steps.iter().any(|step| matches!(step, Step::Remove(Link::Trust { .. }))) {
+            warnings.push(
+                "removing a trust rule ends the access of its logins; those that another rule accepts must \
+                 log in again"
+                    .to_owned(),
+            );
+        }
+        if prunes {
+            warnings.extend(files.open_ended.iter().map(|file| {
+                format!("{file}: if this file were cut off, the plan would prune the rest; make `owns` its last section")
+            }));
+        }
+
+        Self { id: id(files, state, &steps, &drift), steps, drift, warnings, obstacles, after }
+    }
+}
+
+/// The users and trust rules with the built-in role, if the files do not say who should have it.
+pub(crate) fn unchecked_administrators<'a>(files: &Files, state: &'a State) -> BTreeSet<&'a Link> {
+    if lists_administrators(files) {
+        return BTreeSet::new();
+    }
+    state.access.links.iter().filter(|link| link.gives_admin_role()).collect()
+}
+
+fn no_order(blocked: &[Step]) -> String {
+    let lines: Vec<_> = blocked.iter().map(|step| format!("{} {step}", step.sign())).collect();
+    format!(
+        "found no order for these changes in which nobody gains or loses a right in between; change grants, \
+         holders and trust rules in separate applies: {}",
+        lines.join("; ")
+    )
+}
+
+fn id(files: &Files, state: &State, steps: &[Step], drift: &[String]) -> String {
+    let content = (&state.cluster_id, &files.access, steps, drift);
+    let encoded = serde_json::to_vec(&content).expect("every map has text for its keys");
+    Sha256::digest(encoded)[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,173 @@
+//! Single plans: their order, their drift, and why they are refused.
+
+use super::{KEEP, PRUNE, cluster, new_cluster, read};
+use crate::access::caller::{Caller, Login};
+use crate::access::model::State;
+use crate::access::plan::{Plan, Pruning};
+
+fn lines(plan: &Plan) -> Vec<String> {
+    assert_eq!(plan.obstacles, [""; 0]);
+    plan.steps.iter().map(|step| format!("{} {step}", step.sign())).collect()
+}
+
+fn obstacles(text: &str, state: &State, pruning: Pruning) -> String {
+    Plan::new(&read(text), state, pruning).obstacles.join("\n")
+}
+
+#[test]
+fn a_role_is_narrowed_before_it_gets_a_holder_and_widened_after_it_loses_one() {
+    let state = cluster("roles: {r: {read: [a/*]}}\nusers: {old: {roles: [r]}, new: {}}");
+    let files = read("roles: {r: {read: [a/x/*, b/*]}}\nusers: {old: {}, new: {roles: [r]}}");
+    let expected = [
+        "+ role r: read on a/x/*",
+        "- user old: role r",
+        "+ role r: read on b/*",
+        "- role r: read on a/*",
+        "+ user new: role r",
+    ];
+    assert_eq!(lines(&Plan::new(&files, &state, KEEP)), expected);
+}
+
+#[test]
+fn a_trust_rule_is_replaced_without_a_gap() {
+    let app = |pattern, subject| {
+        format!("apps: {{a: {{read: [{pattern}], trust: [{{issuer: k, when: [sub={subject}]}}]}}}}")
+    };
+    let plan = Plan::new(&read(&app("b/*", "new")), &cluster(&app("a/*", "old")), KEEP);
+    let expected = [
+        "- role a: read on a/*",
+        "+ user a: trust k sub=new",
+        "- user a: trust k sub=old",
+        "+ role a: read on b/*",
+    ];
+    assert_eq!(lines(&plan), expected);
+}
+
+#[test]
+fn a_plan_without_a_safe_order_asks_for_two_applies() {
+    // Both users keep their rights, but each grant can move only after the other user has.
+    let state = cluster("roles: {r: {read: [a]}, s: {read: [b]}}\nusers: {u: {roles: [r]}, v: {roles: [s]}}");
+    let swapped = "roles: {r: {read: [b]}, s: {read: [a]}}\nusers: {u: {roles: [s]}, v: {roles: [r]}}";
+    assert!(obstacles(swapped, &state, KEEP).contains("in separate applies"));
+}
+
+#[test]
+fn only_pruning_removes_what_is_not_listed() {
+    let mut state = cluster(
+        "roles: {a-old: {read: [a]}, a-new: {}, other: {}}
+users: {guest: {roles: [a-new, other]}, a-boss: {roles: [admin]}}
+prefixes: {a/: {history: 1d}, a/empty/: {history: 1d}, a/used/: {quota: 1MiB}, b/: {quota: 1MiB}}",
+    );
+    state.empty_prefixes.extend(["a/empty/".to_owned(), "b/".to_owned()]);
+    let files = read("roles: {a-new: {}}\nprefixes: {a/: {}}\nowns: {names: [a*], prefixes: [a/]}");
+    let subjects = |plan: Plan| {
+        Vec::from_iter(plan.drift.iter().map(|line| line.split(" (").next().unwrap().to_owned()))
+    };
+
+    let plan = Plan::new(&files, &state, KEEP);
+    assert_eq!(plan.steps, []);
+    assert_eq!(plan.drift.len(), 6, "{plan:?}");
+
+    let plan = Plan::new(&files, &state, PRUNE);
+    assert_eq!(
+        lines(&plan),
+        ["- user guest: role a-new", "- role a-old: read on a", "- role a-old", "- prefix a/empty/"]
+    );
+    assert_eq!(subjects(plan), ["user a-boss: role admin", "the settings of prefix a/", "prefix a/used/"]);
+}
+
+#[test]
+fn a_copy_with_the_ownership_of_another_team_does_not_prune() {
+    let state = cluster("roles: {shop-devs: {}}");
+    let copy = "roles: {billing-devs: {}}\nowns: {names: [shop-*]}";
+    assert!(
+        obstacles(copy, &state, PRUNE)
+            .starts_with("team.yaml: line 2: the files own shop-* but list nothing")
+    );
+    assert_eq!(obstacles(copy, &state, Pruning { allow_empty: true, ..PRUNE }), "");
+}
+
+#[test]
+fn what_a_server_would_refuse_halfway_is_refused_first() {
+    let mut state = cluster("prefixes: {old/: {flags: shop}}\nusers: {bob: {}}");
+    state.password_users.insert("bob".to_owned());
+    state.people.insert("ann".to_owned());
+    let many: Vec<_> = (0..256).map(|number| format!("{number}/: {{history: off}}")).collect();
+
+    for (text, expected) in [
+        ("apps: {ann: {}}", "line 1: ann logs in through single sign-on"),
+        ("apps: {bob: {}}", "line 1: bob is a person"),
+        ("apps: {root: {}}", "line 1: root is an administrator"),
+        ("users: {anonymous: {}}", "line 1: the name anonymous is reserved"),
+        ("roles: {'a ': {}}", "line 1: a name can have"),
+        ("users:\n  u: {roles: [typo]}", "line 2: the files do not list the role typo"),
+        ("apps: {a: {trust: [{issuer: k, when: [sub=*]}]}}", "line 1: a trust rule needs"),
+        ("apps: {a: {trust: [{issuer: k, when: []}]}}", "line 1: a trust rule needs"),
+        ("prefixes: {new/: {flags: shop}}", "line 1: the flag set shop cannot be under both"),
+        ("prefixes: {a/: {secrets: [usual, a, b, c, d, e]}}", "line 1: a prefix can have at most 32"),
+        (&format!("prefixes: {{{}}}", many.join(", ")), "needs 257 managed prefixes"),
+    ] {
+        let found = obstacles(text, &state, KEEP);
+        assert!(found.contains(expected), "{text}: {found}");
+    }
+}
+
+#[test]
+fn a_plan_warns_of_lost_history_masking_auditing_and_flags() {
+    let state = cluster("prefixes: {a/: {history: 90d, secrets: [x], audit: true, flags: a}}");
+    let files = read("prefixes: {a/: {history: 1d}, a/b/: {history: off}}");
+    let expected = [
+        "prefix a/: changes older than 1d are erased from the history",
+        "prefix a/: secret patterns are removed, which can unmask keys and their history",
+        "prefix a/: auditing is turned off",
+        "prefix a/: the flag set a is no longer served",
+        "prefix a/b/: its history is erased",
+    ];
+    assert_eq!(Plan::new(&files, &state, KEEP).warnings, expected);
+}
+
+#[test]
+fn the_id_changes_with_the_cluster_and_the_owned_objects_only() {
+    let files = read("roles: {a: {read: [x]}}");
+    let id = |state: &State| Plan::new(&files, state, KEEP).id;
+    let first = id(&cluster("roles: {a: {}}"));
+
+    assert_eq!(first, id(&cluster("roles: {a: {}, other: {}}")));
+    assert_ne!(first, id(&cluster("roles: {a: {}}\nusers: {u: {roles: [a]}}")));
+    assert_ne!(first, id(&new_cluster()));
+    assert_ne!(first, id(&State { cluster_id: "staging".to_owned(), ..cluster("roles: {a: {}}") }));
+}
+
+#[test]
+fn a_caller_must_be_able_to_finish() {
+    const TRUST: &str = "trust: [{issuer: k, when: [a=b]}]";
+    let state = cluster(&format!(
+        "roles: {{ops: {{admin: ['*'], {TRUST}}}}}\nusers: {{ci: {{roles: [ops], {TRUST}}}}}"
+    ));
+    let new_rule = format!("apps: {{a: {{{TRUST}}}}}");
+    let admin = &["admin"][..];
+    let delegate = &["inspect", "role_admin"][..];
+
+    for (text, login, permissions, expected) in [
+        (&*new_rule, Login::Lasting, admin, ""),
+        (&new_rule, Login::SingleSignOn, admin, ""),
+        (&new_rule, Login::ApiToken, admin, "cannot add a trust rule"),
+        (&new_rule, Login::Jwt, admin, "cannot add a trust rule"),
+        ("users: {ci: {roles: [ops]}}", Login::ApiToken, admin, ""),
+        ("users: {ci: {roles: [ops]}}", Login::Jwt, admin, "from your own login"),
+        ("users: {ci: {}}", Login::Lasting, admin, "from your own login"),
+        ("roles: {ops: {admin: ['*']}}", Login::SingleSignOn, admin, "from your own login"),
+        ("roles: {r: {read: [a]}}", Login::Lasting, delegate, ""),
+        ("roles: {r: {admin: ['*']}}", Login::Lasting, delegate, "lacks the `admin` permission"),
+        ("users: {u: {}}", Login::Lasting, delegate, "lacks the `user_admin` permission"),
+    ] {
+        let permissions = permissions.iter().map(|name| (*name).to_owned()).collect();
+        let caller = Caller { user: "ci".to_owned(), roles: vec!["ops".to_owned()], permissions, login };
+        let problem =
+            caller.check(&Plan::new(&read(text), &state, KEEP), &state.access).err().unwrap_or_default();
+        assert!(
+            problem.contains(expected) && problem.is_empty() == expected.is_empty(),
+            "{text}, {login:?}: {problem}"
+        );
+    }
+}
