@@ -11,6 +11,8 @@ const CONFIGURATION: &str = include_str!("../../../docs/configuration.md");
 const FLAGS: &str = include_str!("../../../docs/flags.md");
 const LOCAL_CLUSTER: &str = include_str!("../../../docs/local-cluster.md");
 const PIPELINE: &str = include_str!("../../../docs/ci-pipeline.md");
+const TEAMS: &str = include_str!("../../../docs/teams.md");
+const ACCESS_FILES: &str = include_str!("../../../docs/reference/access-files.md");
 
 /// The first YAML block of a page.
 fn yaml(page: &str) -> &str {
@@ -72,6 +74,26 @@ fn the_pipeline_applies_only_the_reviewed_plan_and_detects_drift() {
 
     shell.follow(section(PIPELINE, "Staging and production"));
     assert_eq!(shell.run("vaylixctl key get shop/db/password --raw"), "s3cret");
+}
+
+#[test]
+fn teams_are_added_checked_and_removed() {
+    let server = Server::start(&[]).unwrap();
+    let mut shell = Shell::connected_to(&server);
+    shell.run(&format!("cp -R '{}/examples/teams' teams", vaylix_testkit::workspace::ROOT));
+    let (first_team, rest) = TEAMS.split_once("## Review").unwrap();
+    shell.follow(first_team);
+    shell.run("sed s/shop/billing/g teams/shop.yaml > teams/billing.yaml");
+    shell.follow(rest);
+
+    shell.run("vaylixctl access diff teams/*.yaml");
+    assert!(!shell.run("vaylixctl access export").contains("billing"));
+    assert!(shell.run("vaylixctl flag get new-checkout --set shop-prod").contains("25"));
+    shell.run_expecting(1, "vaylixctl user rights shop-oncall read prod/shop/secrets/db");
+
+    fs::write(shell.file("reference.yaml"), yaml(ACCESS_FILES)).unwrap();
+    let differences = shell.run_expecting(1, "vaylixctl access diff reference.yaml");
+    assert!(differences.contains("+ role shop-devs: trust corp groups=shop-devs"), "{differences}");
 }
 
 #[test]

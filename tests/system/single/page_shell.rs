@@ -78,7 +78,8 @@ impl Shell {
             if is_missing(skip::CURL) || is_missing(GRPCURL) {
                 continue;
             }
-            let shows_differences = command.starts_with("vaylixctl key diff");
+            let shows_differences =
+                command.starts_with("vaylixctl key diff") || command.contains("vaylixctl access diff");
             let output = self.run_expecting(u8::from(shows_differences), &command);
             let printed: Vec<_> = output.lines().map(str::trim).collect();
             assert!(
