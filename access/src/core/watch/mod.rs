@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use vaylix_consensus::{Arrival, BoxFuture};
@@ -59,6 +60,10 @@ const EVENTS_AT_ONCE: usize = 256;
 
 /// Keys and events that a task examines before other tasks run, by the cost of their patterns.
 pub(crate) const TURN_WORK: usize = 2048;
+
+/// How long a new watch waits for a node that is starting: about one election. After a restart of all nodes, a
+/// refused client would otherwise connect about ten times meanwhile.
+const START_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The watches of one client. Dropping them ends them.
 pub struct Watches {
@@ -245,6 +250,8 @@ impl Watches {
             return Err(obstacle);
         }
         let terminations = self.info.terminations();
+        // If the node is still behind then, the next two steps refuse the watch.
+        _ = tokio::time::timeout(START_WAIT_MAX, self.gateway.node.wait_for_first_catch_up()).await;
         check_revisions(&self.gateway).await?;
         // As consistent as any other read.
         drop(self.gateway.view_since(arrival, authorized.linearizable).await?);
