@@ -56,7 +56,10 @@ async fn pause() {
 
 /// Returns when the service has taken connections of gRPC, and takes none any more.
 pub(crate) async fn closed(service: &impl Service) {
-    wait(service).await;
+    // At the shortest interval, or a gate could open and close again unnoticed.
+    while !service.takes_grpc() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     while service.takes_grpc() {
         tokio::time::sleep(OPEN_POLL_INTERVAL).await;
     }
