@@ -126,10 +126,6 @@ fixed! {
     missing_csrf_token, PermissionDenied,
         "permission denied: a change authenticated by cookie requires the session's CSRF token in the \
          x-csrf-token header";
-    /// The client of a stream does not read its messages. After this code, `vaylixctl` resumes a watch.
-    unread_stream, EngineWorkerClosed,
-        "engine worker is unavailable: the client did not read the stream in time; open it again (resume \
-         a watch from its last token)";
     /// The source of a stream has ended before the stream was complete.
     broken_stream, EngineWorkerClosed, "engine worker is unavailable: the stream is incomplete; open it again";
     /// The leader would ignore a condition on the revision.

@@ -17,7 +17,7 @@ use vaylix_admin_proto::v1::{LiveStatus, NodeStatus, Role, StreamEnd, TailEvents
 
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, ErrorSummary, Result};
-use crate::limits::{EVENT_KEEPALIVE_INTERVAL, EVENT_STALL_MAX, EVENTS_BUFFERED_MAX, LEADER_REPORT_TIMEOUT};
+use crate::limits::{EVENT_KEEPALIVE_INTERVAL, EVENTS_BUFFERED_MAX, LEADER_REPORT_TIMEOUT};
 use crate::service::{audit, cluster, watch};
 use crate::stream_limits::StreamKind;
 use crate::{member_figures, stream};
@@ -36,7 +36,7 @@ pub(crate) async fn status(auth: RequestAuth, with_stopping: bool) -> Result<Res
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     let lifecycle = auth.lifecycle;
     Ok(response(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
-        let send = |event| stream::send_within(&sender, event, EVENT_STALL_MAX);
+        let send = |event| stream::send(&sender, event);
         let mut changes = lifecycle.changes();
         let mut metrics = lifecycle.metrics_history().subscribe();
         send(event("history", "", &lifecycle.metrics_history().to_proto())).await?;
@@ -202,7 +202,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_error_of_a_stream_is_its_last_event() {
-        let events = tokio_stream::iter([Ok(event("x", "7", &1)), Err(ApiError::unread_stream())]);
+        let events = tokio_stream::iter([Ok(event("x", "7", &1)), Err(ApiError::broken_stream())]);
         let sent = text(response(events)).await;
         assert!(
             sent.starts_with("event: x\nid: 7\ndata: 1\n\nevent: end\ndata: {\"code\":\"SRV-005\""),

@@ -115,9 +115,8 @@ pub(crate) const LEADER_READ_TIME_MAX: Duration = Duration::from_secs(5);
 /// Interval at which watched state is checked for changes.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Events that are buffered for a stream, and how long a full buffer may block: then the stream is closed.
+/// Events that are buffered for a stream.
 pub(crate) const EVENTS_BUFFERED_MAX: usize = 64;
-pub(crate) const EVENT_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Size of the keys and changes in one message of a watch. An export reads by a watch, so the largest key and value
 /// that etcd's API takes by default must fit. A response contains text twice.

@@ -17,7 +17,7 @@ use crate::api::forwarding;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
-use crate::limits::{EVENT_STALL_MAX, EVENTS_BUFFERED_MAX, MEMBER_FIGURES_TIMEOUT, SAMPLE_INTERVAL};
+use crate::limits::{EVENTS_BUFFERED_MAX, MEMBER_FIGURES_TIMEOUT, SAMPLE_INTERVAL};
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
@@ -76,7 +76,7 @@ pub(crate) async fn messages(auth: RequestAuth) -> Result<Messages<MemberFigures
                     let last = answer.as_ref().and_then(|answer| answer.figures.last());
                     known.insert(node, Some(last.map_or(after_ms, |last| last.at_ms)));
                     if let Some(answer) = answer {
-                        stream::send_within(&sender, answer, EVENT_STALL_MAX).await?;
+                        stream::send(&sender, answer).await?;
                     }
                 }
             }

@@ -1,10 +1,10 @@
 //! Streams of responses, for gRPC and for event streams over HTTP.
+//!
+//! A send has no timeout here. The listener sees whether the client makes progress, and drops the stream if not.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use tokio::sync::mpsc::{self, Sender};
-use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use vaylix_access::BoxFuture;
@@ -54,19 +54,12 @@ pub(crate) fn ahead<M: Send + 'static>(
     })
 }
 
-/// Sends a message.
+/// Sends a message once the buffer has room for it.
 ///
 /// # Errors
-/// `SRV-005` if the buffer stays full for `stall_max`, or the client has gone.
-pub(crate) async fn send_within<M>(
-    sender: &Sender<Result<M>>,
-    message: M,
-    stall_max: Duration,
-) -> Result<()> {
-    match timeout(stall_max, sender.send(Ok(message))).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(ApiError::unread_stream()),
-    }
+/// The client has gone.
+pub(crate) async fn send<M>(sender: &Sender<Result<M>>, message: M) -> Result<()> {
+    sender.send(Ok(message)).await.map_err(|_unsent| ApiError::broken_stream())
 }
 
 /// Waits until a stream should look for news: after an interval, or when the state of the server changes. False if the
@@ -121,14 +114,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_reads_too_late_gets_what_was_sent_and_then_an_error() {
+    async fn a_client_that_reads_late_gets_what_was_sent_and_then_an_error() {
         let (running, ended) = oneshot::channel::<()>();
         let messages = spawn(2, |sender| async move {
             let _running = running;
-            for number in 0..10 {
-                send_within(&sender, number, Duration::from_millis(1)).await?;
-            }
-            Ok(())
+            send(&sender, 0).await?;
+            send(&sender, 1).await?;
+            Err(ApiError::stopping())
         });
         ended.await.unwrap_err();
         assert_eq!(all(messages).await, [Ok(0), Ok(1), Err(tonic::Code::Unavailable)]);

@@ -1,7 +1,6 @@
 //! Backups that go straight to a client. The node writes no file of them.
 
 use std::io::{self, ErrorKind, Write};
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use vaylix_consensus::View;
@@ -13,9 +12,6 @@ use super::files::FileWork;
 use super::operations::{CHUNK_BYTES, CHUNKS_AHEAD_MAX};
 use super::{Backups, Scope};
 use crate::core::{CallError, CallFuture, Caller, Operation, errors};
-
-/// How long a client may read no chunk. A stalled client holds a transfer slot, and an old state in memory.
-const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// A backup on its way to a client.
 #[derive(Debug)]
@@ -104,45 +100,33 @@ impl Backups {
     }
 
     async fn send_backup(&self, view: View, scope: Scope, parts: &Parts) -> Result<Summary, CallError> {
-        let (chunks, written) = mpsc::channel(1);
+        let parts = parts.clone();
         let write = move |_: &_, _: &_, should_continue: ContinueCheck<'_>| {
             let root = view.reader.root();
-            let mut sink = ChunkWriter { chunks, should_continue };
+            let mut sink = ChunkWriter { parts, should_continue };
             Ok(scope.settings_of(&root).and_then(|settings| {
                 dump::write(&root, settings, view.now_ms, &mut sink)
                     .map_err(|error| errors::engine(Code::SnapshotSerializationFailure, error))
             }))
         };
         let no_path = Text::new();
-        let writing = self.with_file(&no_path, FileWork::Transfer, write);
-        let (summary, ()) = tokio::try_join!(writing, relay(written, parts, STALL_MAX))?;
+        let summary = self.with_file(&no_path, FileWork::Transfer, write).await?;
         Ok(summary?)
     }
 }
 
-/// Relays chunks to the client. Fails if the client reads none for `stall_max`, which also stops the writer.
-async fn relay(
-    mut written: mpsc::Receiver<Vec<u8>>,
-    parts: &Parts,
-    stall_max: Duration,
-) -> Result<(), CallError> {
-    while let Some(chunk) = written.recv().await {
-        let sent = parts.send_timeout(Ok(SavedPart::Chunk(chunk)), stall_max).await;
-        sent.map_err(|_unsent| errors::backup_not_read())?;
-    }
-    Ok(())
-}
-
-/// Cuts a document into chunks. Blocks while their receiver is behind.
+/// Cuts a document into chunks. Blocks while the client is behind: the listener drops a stream that is not read.
 struct ChunkWriter<'a> {
-    chunks: mpsc::Sender<Vec<u8>>,
+    parts: Parts,
     should_continue: ContinueCheck<'a>,
 }
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        if !(self.should_continue)() || self.chunks.blocking_send(chunk.to_vec()).is_err() {
+        if !(self.should_continue)()
+            || self.parts.blocking_send(Ok(SavedPart::Chunk(chunk.to_vec()))).is_err()
+        {
             return Err(ErrorKind::BrokenPipe.into());
         }
         Ok(chunk.len())
@@ -150,21 +134,5 @@ impl Write for ChunkWriter<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_client_that_stops_reading_frees_the_writer() {
-        let (chunks, written) = mpsc::channel(2);
-        let (parts, _unread) = mpsc::channel(1);
-        chunks.send(vec![1]).await.unwrap();
-        chunks.send(vec![2]).await.unwrap();
-        let refusal = relay(written, &parts, Duration::from_millis(1)).await.unwrap_err();
-        assert_eq!(refusal.reply.known_code(), Some(Code::EngineWorkerClosed));
-        assert!(chunks.is_closed());
     }
 }

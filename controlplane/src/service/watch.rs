@@ -9,9 +9,7 @@ use vaylix_proto::{Command, Text};
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::{
-    EVENT_STALL_MAX, LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX,
-};
+use crate::limits::{LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX};
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
@@ -97,8 +95,7 @@ pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result
                 () = changes.stopping() => return Err(ApiError::stopping()),
                 next = watch.next() => next?,
             };
-            // A client that does not read must not hold a view of the state. It resumes with its last token.
-            stream::send_within(&sender, next, EVENT_STALL_MAX).await?;
+            stream::send(&sender, next).await?;
         }
     }))
 }

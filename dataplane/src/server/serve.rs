@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tracing::Span;
 use vaylix_access::{Counters, Gateway, Metric};
+use vaylix_fairness::ProbedSocket;
 use vaylix_proto::Code;
 use vaylix_proto::frame::{self, Compression};
 use vaylix_proto::hello::Agreement;
@@ -57,7 +58,7 @@ pub(crate) async fn serve_connection(
     let mut context = ConnectionContext { slot: &mut slot, server: &server, peer, span: &span, hello_by };
     // Boxed, so that a connection is not as large as both futures together.
     match &server.settings.tls {
-        None => Box::pin(context.run(stream)).await,
+        None => Box::pin(context.run(ProbedSocket::new(stream))).await,
         Some(tls) => Box::pin(context.run_tls(stream, tls)).await,
     }
 }
@@ -123,7 +124,7 @@ impl ConnectionContext<'_> {
             "the client does not use TLS".to_owned()
         } else {
             let acceptor = TlsAcceptor::from(Arc::clone(tls.borrow().server_config()));
-            match Box::pin(self.in_time(acceptor.accept(stream).into_fallible())).await {
+            match Box::pin(self.in_time(acceptor.accept(ProbedSocket::new(stream)).into_fallible())).await {
                 Some(Ok(stream)) => return Box::pin(self.run(stream)).await,
                 Some(Err((error, mut stream))) => {
                     // The alert that says why must not be overtaken by a reset.

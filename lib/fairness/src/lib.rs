@@ -9,10 +9,13 @@
 //!
 //! Each task of a listener works for one [`User`]. The listener names it with [`work_for`], and the queues
 //! further down ask for it with [`current`]. So no path to a queue can forget the user.
+//!
+//! A client that stops reading loses its connection. [`ProbedSocket`] tells it from one that reads slowly.
 
 mod by_user;
 mod connections;
 mod holders;
+mod probed_socket;
 mod rate_limit;
 mod ready_tasks;
 mod turns;
@@ -21,6 +24,7 @@ mod user;
 pub use by_user::Rooms;
 pub use connections::{Connections, Evicted, NoPlace};
 pub use holders::{Claim, oldest_of_most_frequent};
+pub use probed_socket::ProbedSocket;
 pub use rate_limit::{Bucket, Buckets, Rate};
 pub use ready_tasks::after_ready_tasks;
 pub use turns::{Turns, current, inherit, spawn, work_for};

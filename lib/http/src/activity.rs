@@ -4,11 +4,10 @@
 //! timeout could be over.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use crate::authority::PREFACE;
 use crate::limits::Limits;
@@ -32,8 +31,10 @@ struct State {
     is_evicted: bool,
     /// Whether the certificate of its client is the reason.
     has_lapsed: bool,
-    /// Time of the last change that left the server nothing to do.
+    /// Time of the last change that left the server nothing to do, or of the client's last progress in reading.
     since: Instant,
+    /// The latest end of a response's [grace](crate::read_grace).
+    grace_end: Instant,
 }
 
 impl State {
@@ -52,6 +53,7 @@ impl Default for Activity {
             is_evicted: false,
             has_lapsed: false,
             since: Instant::now(),
+            grace_end: Instant::now(),
         };
         Self { state: Mutex::new(state), evicted: Notify::new(), finished: Notify::new() }
     }
@@ -138,6 +140,15 @@ impl Activity {
         InProgress { activity: Arc::clone(self), is_unread: false }
     }
 
+    /// Notes that a blocked write has continued. HTTP/1.1 takes a body of any size at once, so its request has ended
+    /// long before a slow client has read the response.
+    pub(crate) fn note_progress(&self) {
+        let mut state = self.state.lock();
+        if state.has_begun {
+            state.since = Instant::now();
+        }
+    }
+
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -153,13 +164,13 @@ impl Activity {
     /// keeps it anyway.
     fn deadline(&self, limits: &Limits) -> Option<Instant> {
         let state = self.state.lock();
-        let time_max = match (state.unread, state.has_begun) {
-            (1.., _) => limits.write_stall_max,
+        let deadline = match (state.unread, state.has_begun) {
+            (1.., _) => state.since.max(state.grace_end) + limits.write_stall_max,
             (0, _) if state.is_http2 && limits.keeps_idle_http2 => return None,
-            (0, true) => limits.idle_time_max,
-            (0, false) => limits.handshake_time_max,
+            (0, true) => state.since + limits.idle_time_max,
+            (0, false) => state.since + limits.handshake_time_max,
         };
-        state.is_idle().then(|| state.since + time_max)
+        state.is_idle().then_some(deadline)
     }
 
     /// Returns when the connection has timed out or was evicted.
@@ -169,7 +180,7 @@ impl Activity {
             // No change from now on can lead to an earlier deadline.
             let next_look = now + limits.write_stall_max.min(limits.idle_time_max);
             let next_look = self.deadline(limits).map_or(next_look, |deadline| deadline.min(next_look));
-            if next_look <= now || timeout_at(next_look.into(), self.evicted()).await.is_ok() {
+            if next_look <= now || timeout_at(next_look, self.evicted()).await.is_ok() {
                 return;
             }
         }
@@ -183,10 +194,20 @@ pub(crate) struct InProgress {
 }
 
 impl InProgress {
-    /// Sets whether the response waits for the client to read. HTTP/2 lets a client delay that forever.
-    pub(crate) fn set_unread(&mut self, is_unread: bool) {
-        if std::mem::replace(&mut self.is_unread, is_unread) != is_unread {
-            self.activity.update(|state| if is_unread { state.unread += 1 } else { state.unread -= 1 });
+    /// The response has given a piece, and waits for the client to read it. HTTP/2 lets a client delay that forever,
+    /// so each piece starts the timeout again, from `grace_end`.
+    pub(crate) fn wait_for_client(&mut self, grace_end: Instant) {
+        let was_unread = std::mem::replace(&mut self.is_unread, true);
+        self.activity.update(|state| {
+            state.unread += usize::from(!was_unread);
+            state.grace_end = state.grace_end.max(grace_end);
+        });
+    }
+
+    /// The response has nothing to send yet.
+    pub(crate) fn wait_for_service(&mut self) {
+        if std::mem::take(&mut self.is_unread) {
+            self.activity.update(|state| state.unread -= 1);
         }
     }
 }
@@ -221,7 +242,7 @@ mod tests {
             assert!(activity.idle_since().is_some(), "a full listener may evict it");
 
             let mut request = activity.begin();
-            request.set_unread(true);
+            request.wait_for_client(Instant::now());
             assert!(activity.deadline(&KEEPING).is_some(), "its responses must be read");
             drop(request);
             assert_eq!(activity.deadline(&KEEPING), None);

@@ -2,13 +2,14 @@
 //!
 //! Besides those of the requests it has three timeouts: the handshake (and then the head of the first request), the
 //! head of each further request, and idleness. HTTP/2 pings detect a client that is gone, [`WriteTimeout`] one that
-//! does not read.
+//! does not read. No timeout limits the total time of a response.
 
+use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -19,24 +20,25 @@ use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_util::io::InspectReader;
-use vaylix_fairness::User;
+use vaylix_fairness::{ProbedSocket, User};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::activity::InProgress;
-use crate::authority::MendedAuthority;
+use crate::authority::{MendedAuthority, PREFACE};
 use crate::client_certificate::expiry;
 use crate::gathered::Gathered;
 use crate::grpc_gate;
 use crate::limits::{
     HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits, PIECE_BYTES, PING_INTERVAL,
-    PING_TIME_MAX, SEND_BUFFER_BYTES, WHOLE_BYTES_MAX,
+    PING_TIME_MAX, SEND_BUFFER_BYTES, UNSENT_BYTES_MAX, WHOLE_BYTES_MAX,
 };
 use crate::places::Place;
 use crate::proxies::{Forwarded, Network};
+use crate::read_grace::ReadGrace;
 use crate::request_body::Rests;
 use crate::service::{Client, Failure, Service};
 use crate::share_limit::Permit;
@@ -72,17 +74,27 @@ pub(crate) async fn serve_connection<S: Service>(
         service.report(Failure::Connection(peer, &error));
     }
     let deadline = Instant::now() + limits.handshake_time_max;
+    let limit_unsent = |stream: &TcpStream| {
+        if let Err(error) = set_unsent_max(stream, UNSENT_BYTES_MAX) {
+            service.report(Failure::Connection(peer, &error));
+        }
+    };
     let Some(tls) = tls else {
-        let passed = timeout_at(deadline.into(), grpc_gate::pass_plain(&stream, service));
-        if activity.unless_evicted(passed).await.is_some_and(|passed| passed.is_ok()) {
+        let opening = async {
+            grpc_gate::pass_plain(&stream, service).await;
+            if begins_as_http2(&stream, shared.closing.subscribe()).await {
+                limit_unsent(&stream);
+            }
+        };
+        if activity.unless_evicted(timeout_at(deadline, opening)).await.is_some_and(|opened| opened.is_ok()) {
             let conn = service.connect(client());
-            serve(stream, peer, conn, place, shared).await;
+            serve(ProbedSocket::new(stream), peer, conn, place, shared).await;
         }
         return;
     };
     let mut was_held = false;
     let handshake = async {
-        let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let started = LazyConfigAcceptor::new(Acceptor::default(), ProbedSocket::new(stream)).await?;
         if grpc_gate::offers_only_http2(&started.client_hello()) {
             was_held = !service.takes_grpc();
             grpc_gate::wait(service).await;
@@ -90,11 +102,15 @@ pub(crate) async fn serve_connection<S: Service>(
         let config = Arc::clone(tls.borrow().http_config());
         started.into_stream(config).await
     };
-    let handshake = timeout_at(deadline.into(), Box::pin(handshake));
+    let handshake = timeout_at(deadline, Box::pin(handshake));
     let Some(outcome) = activity.unless_evicted(handshake).await else { return };
     match outcome {
         Ok(Ok(stream)) => {
-            let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let (socket, session) = stream.get_ref();
+            if session.alpn_protocol() == Some(b"h2") {
+                limit_unsent(socket.stream());
+            }
+            let certificates = session.peer_certificates().unwrap_or_default();
             let conn = service.connect(Client { certificates, ..client() });
             let expiry = expiry(certificates.first().and_then(|own| vaylix_tls::not_after_ms(own)));
             let mut served = Box::pin(serve(stream, peer, conn, place, shared));
@@ -109,6 +125,27 @@ pub(crate) async fn serve_connection<S: Service>(
         Ok(Err(error)) => service.report(Failure::Handshake(peer, &vaylix_tls::accept_error(&error))),
         Err(_elapsed) => service.report(Failure::Handshake(peer, &"not finished in time")),
     }
+}
+
+#[cfg(target_os = "linux")]
+fn set_unsent_max(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes)
+}
+
+/// The socket library offers this option only on Linux.
+#[cfg(not(target_os = "linux"))]
+fn set_unsent_max(_: &TcpStream, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Waits for the first bytes of a connection without TLS, unless the listener closes. Reads nothing from it.
+async fn begins_as_http2(stream: &TcpStream, mut closing: watch::Receiver<bool>) -> bool {
+    let mut start = [0; 4];
+    let peeked = tokio::select! {
+        peeked = stream.peek(&mut start) => peeked,
+        _ = closing.wait_for(|closing| *closing) => return false,
+    };
+    peeked.is_ok() && PREFACE.starts_with(&start)
 }
 
 async fn serve<S: Service>(
@@ -136,10 +173,20 @@ async fn serve<S: Service>(
                     request.extensions_mut().insert(forwarded);
                 }
                 let (response, permit) = shared.service.handle(request, conn).await;
-                in_progress.set_unread(true);
+                // With HTTP/1.1, the socket itself shows the client's progress.
+                let grace_max = if is_http2 { shared.limits.read_grace_max } else { Duration::ZERO };
+                let mut grace = ReadGrace::new(grace_max);
+                in_progress.wait_for_client(grace.extend(0));
+
                 let rest = Bytes::new();
-                let response =
-                    response.map(|body| InFlightBody { body, rest, is_http2, in_progress, _permit: permit });
+                let response = response.map(|body| InFlightBody {
+                    body,
+                    rest,
+                    is_http2,
+                    grace,
+                    in_progress,
+                    _permit: permit,
+                });
                 Ok::<_, std::convert::Infallible>(response)
             })
         }
@@ -147,7 +194,7 @@ async fn serve<S: Service>(
     let builder = protocols(limits);
     let stream = InspectReader::new(stream, activity.detect_http2());
     let stream = MendedAuthority::new(stream, S::MENDS_AUTHORITY);
-    let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max));
+    let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max, Arc::clone(activity)));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream.clone()), service));
     // The streams of HTTP/2 have tasks of their own, and this one reads and writes their bytes.
     let for_user = stream.drive(|context| {
@@ -217,6 +264,7 @@ struct InFlightBody {
     /// What is left of a frame that goes in pieces.
     rest: Bytes,
     is_http2: bool,
+    grace: ReadGrace,
     in_progress: InProgress,
     _permit: Option<Permit>,
 }
@@ -250,11 +298,18 @@ impl http_body::Body for InFlightBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<BodyFrame<Bytes>, axum::Error>>> {
-        let polled = self.poll_piece(cx);
+        let Poll::Ready(piece) = self.poll_piece(cx) else {
+            self.in_progress.wait_for_service();
+            Step::Waits.record();
+            return Poll::Pending;
+        };
+
         // hyper polls for more when the client can receive it.
-        self.in_progress.set_unread(polled.is_ready());
-        if polled.is_ready() { Step::Gives } else { Step::Waits }.record();
-        polled
+        let data = piece.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+        let grace_end = self.grace.extend(data.map_or(0, Bytes::len));
+        self.in_progress.wait_for_client(grace_end);
+        Step::Gives { grace_end }.record();
+        Poll::Ready(piece)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -266,3 +321,6 @@ impl http_body::Body for InFlightBody {
         self.body.size_hint()
     }
 }
+
+#[cfg(test)]
+mod tests;

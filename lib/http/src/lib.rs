@@ -20,6 +20,7 @@ mod pending_bodies;
 mod places;
 mod proxies;
 pub mod query;
+mod read_grace;
 mod request_body;
 mod service;
 mod share_limit;

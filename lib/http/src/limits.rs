@@ -31,6 +31,8 @@ pub struct Limits {
     /// Timeout of a response of HTTP/2 of which the client takes nothing. It is longer than that of a ping:
     /// a frozen client loses its connection and repeats its calls, but Go's client gives up after a reset.
     pub unread_time_max: Duration,
+    /// The most that is added to both timeouts for the bytes that a client of HTTP/2 may still have in its buffer.
+    pub read_grace_max: Duration,
     /// How long requests in progress may take to finish when their connection is to be closed.
     pub shutdown_grace: Duration,
     /// The same when the listener stops, if that is longer.
@@ -51,6 +53,7 @@ impl Limits {
         keeps_idle_http2: false,
         write_stall_max: Duration::from_secs(30),
         unread_time_max: Duration::from_secs(45),
+        read_grace_max: Duration::from_secs(300),
         shutdown_grace: Duration::from_secs(2),
         stop_grace: Duration::ZERO,
     };
@@ -71,6 +74,13 @@ pub(crate) const IDLE_PROTECTION: Duration = Duration::from_secs(60);
 /// Interval of HTTP/2 pings, and how long the response may take.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// The unsent bytes that the system may queue for a connection of HTTP/2. A ping waits behind them, and on a slow link
+/// it would time out behind a full send buffer of several megabytes.
+pub(crate) const UNSENT_BYTES_MAX: u32 = 256 * 1024;
+
+/// A client of HTTP/2 has time to read its buffer at this rate.
+pub(crate) const READ_BYTES_PER_SECOND_MIN: u32 = 16 * 1024;
 
 /// Fields in the head of an HTTP/1.1 request.
 pub(crate) const HEAD_FIELDS_MAX: usize = 64;

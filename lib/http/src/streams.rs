@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use pin_project_lite::pin_project;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 thread_local! {
     /// What the response has done last, during the present poll of its task.
@@ -20,7 +20,7 @@ thread_local! {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     /// It gives bytes. hyper asks again when the client has room for them.
-    Gives,
+    Gives { grace_end: Instant },
     /// It has nothing to send yet.
     Waits,
 }
@@ -44,7 +44,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
 }
 
 pin_project! {
-    /// Drops the task of a stream whose client takes nothing for `time_max`. That resets the stream.
+    /// Drops the task of a stream whose client takes nothing for `time_max` after its grace. That resets the stream.
     struct WhileRead<F> {
         #[pin]
         stream: F,
@@ -64,7 +64,9 @@ impl<F: Future<Output = ()>> Future for WhileRead<F> {
             return Poll::Ready(());
         }
         match LAST_STEP.take() {
-            Some(Step::Gives) => *this.unread = Some(Box::pin(sleep(*this.time_max))),
+            Some(Step::Gives { grace_end }) => {
+                *this.unread = Some(Box::pin(sleep_until(grace_end + *this.time_max)))
+            }
             Some(Step::Waits) => *this.unread = None,
             None => {}
         }
@@ -153,7 +155,11 @@ pub(crate) mod tests {
         let socket = Socket::bind("a test", "127.0.0.1", 0, "").unwrap();
         let mut connection = TcpStream::connect(socket.local_addr()).await.unwrap();
         let (report, mut freed) = mpsc::unbounded_channel();
-        let limits = Limits { unread_time_max: Duration::from_millis(50), ..Limits::DEFAULT };
+        let limits = Limits {
+            unread_time_max: Duration::from_millis(50),
+            read_grace_max: Duration::ZERO,
+            ..Limits::DEFAULT
+        };
         let settings = Settings { tls: None, limits, connection_id_base: 0 };
         tokio::spawn(socket.serve(LargeOrQuiet(report), settings, std::future::pending()));
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();

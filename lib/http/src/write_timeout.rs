@@ -3,29 +3,36 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
+use crate::activity::Activity;
+
 /// Fails a write that makes no progress for `stall_max`. Reads have no timeout here.
 pub(crate) struct WriteTimeout<S> {
     stream: S,
     stall_max: Duration,
+    activity: Arc<Activity>,
     /// Runs while a write waits.
     timer: Option<Pin<Box<Sleep>>>,
+    is_flush_blocked: bool,
 }
 
 impl<S> WriteTimeout<S> {
-    pub(crate) fn new(stream: S, stall_max: Duration) -> Self {
-        Self { stream, stall_max, timer: None }
+    pub(crate) fn new(stream: S, stall_max: Duration, activity: Arc<Activity>) -> Self {
+        Self { stream, stall_max, activity, timer: None, is_flush_blocked: false }
     }
 
     /// Handles the result of a write: progress resets the timer, waiting starts it.
     fn apply_timeout<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if result.is_ready() {
-            self.timer = None;
+            if self.timer.take().is_some() {
+                self.activity.note_progress();
+            }
             return result;
         }
         let stall_max = self.stall_max;
@@ -70,6 +77,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_flush(cx);
+        let was_blocked = std::mem::replace(&mut this.is_flush_blocked, result.is_pending());
+        if result.is_ready() && !was_blocked {
+            // This flush had nothing to send, so it is no progress for a write that waits.
+            return result;
+        }
         this.apply_timeout(cx, result)
     }
 
@@ -92,7 +104,7 @@ mod tests {
     async fn a_write_fails_if_nothing_is_read() {
         let (here, _there) = tokio::io::duplex(16);
         let stall_max = Duration::from_millis(100);
-        let mut stream = WriteTimeout::new(here, stall_max);
+        let mut stream = WriteTimeout::new(here, stall_max, Arc::default());
         let begun = Instant::now();
         let error = stream.write_all(&[0; 64]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -110,7 +122,7 @@ mod tests {
     #[tokio::test]
     async fn progress_restarts_the_timeout() {
         let (here, mut there) = tokio::io::duplex(16);
-        let mut stream = WriteTimeout::new(here, Duration::from_secs(3600));
+        let mut stream = WriteTimeout::new(here, Duration::from_secs(3600), Arc::default());
         assert_eq!(try_write(&mut stream), Ok(16));
         let first = try_write(&mut stream).unwrap_err();
         assert_eq!(try_write(&mut stream), Err(first), "the clock runs on while nothing is read");

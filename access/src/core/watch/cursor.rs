@@ -14,7 +14,7 @@ use vaylix_proto::{ErrorReply, Text};
 
 use super::batch::BatchReader;
 use super::slot::Slot;
-use super::transfers::{TRANSFER_TIME_MAX, TransferPermit};
+use super::transfers::{PAGE_TIME_MAX, TransferPermit};
 use super::{FRAME_BYTES, TURN_WORK, token_prefix};
 use crate::core::{Gateway, errors};
 
@@ -66,13 +66,13 @@ enum Stage {
 
 /// The state on its way to the client.
 struct Transfer {
-    /// The hub frees the view after [`TRANSFER_TIME_MAX`].
+    /// The hub frees the view if the client takes no page for [`PAGE_TIME_MAX`].
     view: Weak<StateView>,
     /// The last key that was looked at.
     after: Option<Key>,
     /// The number of the first event after the state.
     position: u64,
-    _permit: TransferPermit,
+    permit: TransferPermit,
 }
 
 /// Keys of the state that go into one frame.
@@ -186,7 +186,7 @@ impl WatchCursor {
     fn begin_transfer(&mut self, gateway: &Gateway) -> Next {
         let Some(permit) = TransferPermit::acquire(gateway, &self.slot) else { return Next::Wait };
         if let Some((view, position)) = current_state(gateway) {
-            let transfer = Transfer { view: permit.hold(view), after: None, position, _permit: permit };
+            let transfer = Transfer { view: permit.hold(view), after: None, position, permit };
             self.stage = Stage::Transfer(Box::new(transfer));
         }
         Next::Again
@@ -202,10 +202,12 @@ impl WatchCursor {
         let Stage::Transfer(transfer) = &self.stage else { return Ok(Next::Again) };
         let Some(view) = transfer.view.upgrade() else {
             return Err(errors::quota_exceeded(format_args!(
-                "the client must read the initial state of a watch within {} seconds; watch fewer keys",
-                TRANSFER_TIME_MAX.as_secs()
+                "the client stopped reading the initial state of a watch for {} seconds",
+                PAGE_TIME_MAX.as_secs()
             )));
         };
+        transfer.permit.renew();
+
         let mut page = self.page(gateway, &view, transfer.after.as_deref(), frame_len_max, spent)?;
         let position = transfer.position;
         match (page.more_after.take(), &mut self.stage) {

@@ -1,7 +1,7 @@
 //! Which watches may hold a view of the whole state while their clients read it.
 //!
-//! Writes copy what a held view shares, so only a limited number of watches hold one, and each for a limited
-//! time. Each user has a share; the other watches of that user wait, the oldest first.
+//! Writes copy what a held view shares, so only a limited number of watches hold one, and each only while its
+//! client makes progress. Each user has a share; the other watches of that user wait, the oldest first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -16,8 +16,8 @@ use vaylix_proto::Text;
 use super::slot::Slot;
 use crate::core::Gateway;
 
-/// How long a client may take to read the state.
-pub(super) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long a client may take to read one page of the state.
+pub(super) const PAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// All users together have this many shares.
 const SHARES: usize = 4;
@@ -35,7 +35,8 @@ struct Permits {
 
 struct Running {
     user: Text,
-    begun: Instant,
+    /// When the watch took its permit, or its last page.
+    advanced_at: Instant,
     /// The node owns the view, because a watch does not run while its client does not read.
     view: Option<Arc<StateView>>,
 }
@@ -47,9 +48,9 @@ fn room(running: &HashMap<u64, Running>, user: &str, share: usize) -> usize {
 }
 
 impl Transfers {
-    /// Takes views and permits from the watches whose time to read the state is over.
+    /// Takes views and permits from the watches whose clients have stopped reading.
     pub(super) fn expire(&self, now: Instant, share: usize) {
-        self.end(share, |_, begun| now.saturating_duration_since(begun) > TRANSFER_TIME_MAX);
+        self.end(share, |_, advanced_at| now.saturating_duration_since(advanced_at) > PAGE_TIME_MAX);
     }
 
     /// Removes an ending watch from the queue.
@@ -64,7 +65,7 @@ impl Transfers {
     fn end(&self, share: usize, is_over: impl Fn(u64, Instant) -> bool) {
         let mut permits = self.0.lock();
         let Permits { running, waiting, .. } = &mut *permits;
-        let ended: Vec<_> = running.extract_if(|id, transfer| is_over(*id, transfer.begun)).collect();
+        let ended: Vec<_> = running.extract_if(|id, transfer| is_over(*id, transfer.advanced_at)).collect();
         waiting.retain(|user, queue| {
             for (_, slot) in std::iter::from_fn(|| queue.pop_first()).take(room(running, user, share)) {
                 slot.is_queued.store(false, Ordering::Release);
@@ -99,17 +100,24 @@ impl TransferPermit {
         }
         permits.last_id += 1;
         let id = permits.last_id;
-        permits.running.insert(id, Running { user, begun: Instant::now(), view: None });
+        permits.running.insert(id, Running { user, advanced_at: Instant::now(), view: None });
         Some(Self { gateway: gateway.clone(), id })
     }
 
-    /// Keeps the view until the permit is dropped or its time is over.
+    /// Keeps the view until the permit is dropped or expires.
     pub(super) fn hold(&self, view: StateView) -> Weak<StateView> {
         let view = Arc::new(view);
         if let Some(transfer) = self.gateway.watches.transfers.0.lock().running.get_mut(&self.id) {
             transfer.view = Some(Arc::clone(&view));
         }
         Arc::downgrade(&view)
+    }
+
+    /// Starts the timeout again, because the client has room for another page.
+    pub(super) fn renew(&self) {
+        if let Some(transfer) = self.gateway.watches.transfers.0.lock().running.get_mut(&self.id) {
+            transfer.advanced_at = Instant::now();
+        }
     }
 }
 
@@ -136,7 +144,7 @@ mod tests {
         let (_node, access) = open(dir.path(), 0).await;
         let gateway = access.gateway.clone();
         let mut client = gateway.new_client(crate::core::request::tests::connection(1));
-        let pairs = ["a", "b"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
+        let pairs = ["a", "b", "c"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
         call(&gateway, &mut client, Command::MSet { pairs }).await.unwrap();
         let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };
         let context = client.context([1; 16], Some(Opcode::Watch), Instant::now().into_std()).unwrap();
@@ -149,11 +157,13 @@ mod tests {
         assert!(matches!(watches.next_frame(1 << 20).await.content, Ok(Push::State(_))));
 
         let transfers = &gateway.watches.transfers;
-        let held = |running: &Running| (running.begun, Arc::downgrade(running.view.as_ref().unwrap()));
+        let held = |running: &Running| (running.advanced_at, Arc::downgrade(running.view.as_ref().unwrap()));
         let (begun, view) = transfers.0.lock().running.values().next().map(held).unwrap();
-        transfers.expire(begun + TRANSFER_TIME_MAX, 1);
-        assert!(view.upgrade().is_some(), "the client has the whole time");
-        transfers.expire(begun + TRANSFER_TIME_MAX + Duration::from_millis(1), 1);
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert!(matches!(watches.next_frame(1 << 20).await.content, Ok(Push::State(_))));
+        transfers.expire(begun + PAGE_TIME_MAX + Duration::from_millis(1), 1);
+        assert!(view.upgrade().is_some(), "each page starts the timeout again");
+        transfers.expire(Instant::now() + PAGE_TIME_MAX + Duration::from_millis(1), 1);
         assert!(view.upgrade().is_none(), "the view is freed although the watch has not run");
         assert!(transfers.0.lock().running.is_empty(), "another watch can have the permit");
         assert_eq!(watches.next_frame(1 << 20).await.content.unwrap_err().code, "SRV-013");
