@@ -58,8 +58,6 @@ fixed! {
     /// A restore asks for settings of prefixes that its backup lacks.
     backup_without_prefixes, InvalidArguments,
         "invalid arguments: this backup was made without prefix settings; nothing was restored";
-    /// The client of a backup has stopped reading.
-    backup_not_read, EngineWorkerClosed, "the backup is incomplete: the client did not read it in time";
     /// The node keeps no more tokens.
     too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many active login tokens; try again later";
     /// Only the tokens of browsers can be renewed.
@@ -136,6 +134,10 @@ fixed! {
     /// A linearizable read needs a leader. The code makes clients look for one on other nodes.
     no_leader_for_read, FollowerWriteRejected,
         "no leader is known: an election is in progress, or the cluster has no quorum";
+    /// A password is wrong by access rules that may be outdated.
+    password_unconfirmed, EngineWorkerClosed,
+        "this node does not accept the user name or password, but may not have received a recent change from \
+         the leader; try again, or use another node";
     /// The node does not have the users of its cluster yet.
     users_unknown, EngineWorkerClosed,
         "this node has not loaded the cluster's users yet: it has no leader, is catching up, or is \

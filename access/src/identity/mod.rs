@@ -46,7 +46,7 @@ pub use self::explanation::Explanation;
 pub use self::rotation::FetchStatus;
 use self::rotation::Fetches;
 pub use self::sign_on::{BegunLogin, Redemption, SignedOn};
-use crate::core::auth::api_token::confirm_rules;
+use crate::core::auth::confirmation::confirm_rules;
 use crate::core::auth::jwt::{Accepted, Rejection};
 use crate::core::{Gateway, errors};
 use crate::users::Users;

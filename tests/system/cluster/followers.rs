@@ -1,12 +1,15 @@
 //! What a node that does not lead answers, command by command.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Code, Command, Dump, Opcode, Reply};
+use vaylix_testkit::network::{Link, Party};
 use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{control, etcd};
 
 use crate::support::{Cluster, Node, SLOW_ELECTIONS, until};
 
@@ -254,4 +257,47 @@ fn a_follower_that_gets_a_snapshot_holds_one_state_at_a_time() {
     assert!(grown_bytes < STATE_BYTES as u64 / 2, "it has grown by {grown_bytes} bytes from {started_bytes}");
     assert!(cluster.log(away).iter().any(|line| line.contains("installing a snapshot")));
     cluster.nodes[away].expect("last", b"after");
+}
+
+#[test]
+fn a_distant_follower_judges_a_password_by_the_newest_rules() {
+    let flags = [&SLOW_ELECTIONS[..], &["--etcd-port", "0", "--auth-failure-limit", "1"]].concat();
+    let cluster = Cluster::start_with_proxies(3, &flags);
+    let (leader, followers) = cluster.roles();
+    let follower = cluster.server(followers[0]).unwrap();
+    let mut operator = cluster.nodes[leader].login();
+    let mut change = |line: &str| operator.call(&parse(line, "")).unwrap().unwrap();
+    let mut application = Connection::open(follower.address()).unwrap();
+    let mut log_in = |user: &str, password: &str| {
+        let auth = Command::Auth { user: user.into(), password: password.into() };
+        application.call(&auth).unwrap().map_err(|refusal| refusal.code.to_string())
+    };
+    // Longer than the wait of a correct password, and well below that of a refusal.
+    let distance = Link::Delay(Duration::from_millis(400));
+    cluster.network().set(Party::Node(leader), Party::Node(followers[0]), distance);
+
+    change("create user ann password Correct-Horse-1");
+    assert_eq!(log_in("ann", "Correct-Horse-1"), Ok(Reply::Ok));
+
+    change("alter user ann password Correct-Horse-2");
+    let (status, response) =
+        control::call_as(follower, Some(("ann", "Correct-Horse-2")), "GET", "/v1/whoami", "");
+    assert_eq!(status, 200, "{response}");
+
+    change("alter user ann password Correct-Horse-3");
+    let login = json!({ "name": "ann", "password": "Correct-Horse-3" });
+    let response = etcd::call(follower.etcd_address(), "auth/authenticate", &login);
+    assert!(response["token"].is_string(), "{response}");
+
+    change("alter user ann password Correct-Horse-4");
+    assert_eq!(log_in("ann", "guess"), Err("SRV-008".to_owned()));
+    assert_eq!(
+        log_in("ann", "Correct-Horse-4"),
+        Err("SRV-031".to_owned()),
+        "the guess counts against the new password"
+    );
+
+    cluster.network().set(Party::Node(leader), Party::Node(followers[0]), Link::Drop);
+    assert_eq!(log_in("unknown", "guess"), Err("SRV-005".to_owned()), "the rules may be on their way");
+    assert_eq!(log_in("unknown", "guess"), Err("SRV-031".to_owned()), "the guess counts all the same");
 }

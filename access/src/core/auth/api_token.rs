@@ -7,18 +7,17 @@
 use std::time::Instant;
 
 use sha2::{Digest as _, Sha256};
-use tokio::time::timeout;
-use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_consensus::BoxFuture;
 use vaylix_proto::api_token::{ID_BYTES, SECRET_BYTES, claimed_id, compose};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Credential, ErrorReply, Opcode, Reply, Text};
 use zeroize::Zeroizing;
 
+use super::confirmation::confirm_rules;
 use super::secret::Secret;
 use super::{claimed_name, token};
 use crate::core::audit::SuppressionKind;
 use crate::core::convert::hex;
-use crate::core::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
 use crate::core::{
@@ -204,12 +203,6 @@ pub(super) fn accept(
     gateway.counters().increment(Metric::LoginsSucceeded);
     client.set_identity(Some(identity));
     (context.answer(Ok(Reply::Ok)), is_audited)
-}
-
-/// Waits for the newest access rules, for a token that this node does not accept. Returns whether it has them.
-pub(crate) async fn confirm_rules(gateway: &Gateway) -> bool {
-    let read = timeout(TOKEN_CONFIRMATION_TIMEOUT, gateway.node.read(Consistency::Linearizable)).await;
-    read.is_ok_and(|read| read.is_ok())
 }
 
 /// The login of an API token; none if the cluster has no such valid token.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_consensus::BoxFuture;
 use vaylix_fairness::Buckets;
 use vaylix_proto::api_token::claimed_id;
 use vaylix_proto::request::RequestId;
@@ -13,12 +13,13 @@ use vaylix_proto::{Code, Credential, ErrorReply, Opcode, Reply, Text};
 
 use super::abandoned::AbandonedChecks;
 use super::api_token;
+use super::confirmation::{Confirmation, confirm_rules, confirm_within};
 use super::jwt::{self, Jwts};
 use super::lockout::{Attempt, Failures};
 use super::password::Hasher;
 use super::secret::Secret;
 use super::token::Tokens;
-use crate::core::limits::LOGIN_CONFIRMATION_TIMEOUT;
+use crate::core::limits::{LOGIN_CONFIRMATION_TIMEOUT, REFUSAL_CONFIRMATION_TIMEOUT};
 use crate::core::request::admission::Login;
 use crate::core::request::{AuditOperation, AuditedResponse};
 use crate::core::settings::are_default_credentials;
@@ -186,6 +187,8 @@ async fn authenticate(
 }
 
 /// Checks a password, and counts the result for the lockout.
+///
+/// The rules that this node has after waiting for the newest ones decide, also if no leader has confirmed them.
 async fn check_password(
     gateway: &Gateway,
     user: &str,
@@ -193,62 +196,62 @@ async fn check_password(
     Connection { listener, peer, .. }: Connection,
     mut attempt: Attempt,
 ) -> Result<Identity, ErrorReply> {
-    // Determined together with the user lookup: rules that arrive while the password is hashed are too late for
-    // this attempt.
-    let is_caught_up = gateway.node.is_caught_up();
-    let policy = gateway.policy()?;
-    let knows_users = is_caught_up && !policy.users.is_empty();
-    let hash = policy.password_hash(user).map(str::to_owned);
-    let previous_hash = policy.enabled_user(user).and_then(|(_, user)| user.previous_password_hash.clone());
-    drop(policy);
+    let verify = |hash| gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), hash);
     // Refused default credentials count as a wrong password, and take as long.
     let is_acceptable = gateway.auth.accepts_default_credentials || !are_default_credentials(user, password);
-    let expected = if is_acceptable { hash.clone() } else { None };
-    let verify = |hash| gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), hash);
-    let is_right = attempt.wait_for(verify(expected)).await?;
-    if is_right {
+    let verify_current = |hash| verify(if is_acceptable { hash } else { None });
+
+    let first_hash = gateway.policy()?.password_hash(user).map(str::to_owned);
+    let was_right = attempt.wait_for(verify_current(first_hash.clone())).await?;
+    let confirmation = if was_right {
         attempt.release();
+        confirm_within(gateway, LOGIN_CONFIRMATION_TIMEOUT).await
+    } else {
+        attempt.wait_for(confirm_within(gateway, REFUSAL_CONFIRMATION_TIMEOUT)).await
+    };
+
+    // Read before the rules, so that it never vouches for rules that were read too early.
+    let is_caught_up = gateway.node.is_caught_up();
+    let policy = Arc::clone(&*gateway.policy()?);
+    let hash = policy.password_hash(user);
+    let mut is_right = was_right;
+    if hash != first_hash.as_deref() {
+        attempt.renew(hash);
+        is_right = attempt.wait_for(verify_current(hash.map(str::to_owned))).await?;
     }
-    let is_confirmed = attempt.wait_for(confirm_rules(gateway)).await;
-    // The rules may have changed in between: the user must still have the hash that was checked.
-    let policy = gateway.policy()?;
+
     // A connection of the data plane outlasts a new password, so that programs can change theirs without an
     // outage. That does not hold if the password may have been replaced already.
-    let is_lasting = is_confirmed && listener == Listener::DataPlane;
+    let is_lasting = confirmation == Confirmation::Current && listener == Listener::DataPlane;
     let identity = if is_lasting { policy.identify(user) } else { policy.identify_by_password(user) };
-    let has_same_hash = policy.password_hash(user) == hash.as_deref();
-    match identity {
-        Some(identity) if is_right && has_same_hash => {
-            attempt.succeeded(Instant::now());
-            gateway.counters().increment(Metric::LoginsSucceeded);
-            Ok(identity)
-        }
-        // The password may be the new one, which has only just reached this node.
-        _ if !is_right && policy.password_hash(user).is_some_and(|new| Some(new) != hash.as_deref()) => {
-            Err(errors::users_unknown())
-        }
-        _ if hash.is_none() && !knows_users => {
-            // This node may not know the user yet, so this does not count as a failure.
-            Err(errors::users_unknown())
-        }
-        _ => {
-            // Clients send the default password by themselves when they have none: it is no guess.
-            let is_default = are_default_credentials(password, password);
-            // The previous password is no guess either. A user without one costs the same hash, so timing
-            // reveals nothing.
-            let is_guess = !is_default && !is_right && !attempt.wait_for(verify(previous_hash)).await?;
-            let has_locked = is_guess && attempt.failed(Instant::now());
-            gateway.counters().increment(Metric::LoginsFailed);
-            tracing::warn!(peer = %peer.ip(), locked = has_locked, "login failed");
-            Err(errors::login_failed())
-        }
+    if is_right && let Some(identity) = identity {
+        attempt.succeeded(Instant::now());
+        gateway.counters().increment(Metric::LoginsSucceeded);
+        return Ok(identity);
     }
-}
 
-/// Waits briefly for the newest access rules. Returns whether this node has them.
-async fn confirm_rules(gateway: &Gateway) -> bool {
-    let read = gateway.node.read(Consistency::Linearizable);
-    tokio::time::timeout(LOGIN_CONFIRMATION_TIMEOUT, read).await.is_ok_and(|read| read.is_ok())
+    let knows_users = is_caught_up && !policy.users.is_empty();
+    if hash.is_none() && !knows_users {
+        // This node may not know the user yet, so this does not count as a failure.
+        return Err(errors::users_unknown());
+    }
+
+    // Clients send the default password by themselves when they have none: it is no guess.
+    let is_default = are_default_credentials(password, password);
+    // The previous password is no guess either. A user without one costs the same hash, so timing reveals nothing.
+    let previous_hash = policy.enabled_user(user).and_then(|(_, user)| user.previous_password_hash.clone());
+    let is_guess = !is_default && !was_right && !attempt.wait_for(verify(previous_hash)).await?;
+    let has_locked = is_guess && attempt.failed(Instant::now());
+    gateway.counters().increment(Metric::LoginsFailed);
+    tracing::warn!(peer = %peer.ip(), locked = has_locked, "login failed");
+
+    // The password may be one that is still on its way here. It has counted all the same, or a slow node would
+    // allow any number of guesses.
+    if confirmation == Confirmation::Late {
+        Err(errors::password_unconfirmed())
+    } else {
+        Err(errors::login_failed())
+    }
 }
 
 /// Delays the login of a user whose restored password is about to be replaced: it may have leaked.

@@ -133,7 +133,7 @@ pub(crate) enum Begin {
 pub(crate) struct Attempt {
     failures: Arc<Failures>,
     pair: UserAtAddress,
-    /// The value of [`Record::password`] when this attempt began.
+    /// The value of [`Record::password`] for the hash that this attempt is checked against.
     password: u64,
     /// Whether this attempt is counted in [`Record::in_flight`].
     is_in_flight: bool,
@@ -197,9 +197,7 @@ impl Failures {
         self.evict(&mut state, now);
         let record = state.pairs.entry(pair).or_default();
         record.expire(now, self.settings.window);
-        // A user who was created since has a new password, too.
-        let password =
-            password_hash.map_or(NO_PASSWORD, |hash| self.hashers[0].hash_one(hash).max(NO_PASSWORD + 1));
+        let password = self.password_id(password_hash);
         record.renew(password);
         if let Some(left) = record.locked_for(now) {
             return Begin::Locked(left);
@@ -232,6 +230,11 @@ impl Failures {
     /// The number of pairs of name and address that are locked at `now`.
     pub(crate) fn locked_count(&self, now: Instant) -> usize {
         self.state.lock().pairs.values().filter(|record| record.is_locked(now)).count()
+    }
+
+    /// The value of [`Record::password`] for this hash. A user who was created since has a new password, too.
+    fn password_id(&self, password_hash: Option<&str>) -> u64 {
+        password_hash.map_or(NO_PASSWORD, |hash| self.hashers[0].hash_one(hash).max(NO_PASSWORD + 1))
     }
 
     fn failures_max(&self, record: &Record, is_throttled: bool, now: Instant) -> u32 {
@@ -345,6 +348,14 @@ impl Attempt {
             record.in_flight = record.in_flight.saturating_sub(1);
         }
         self.failures.ended.notify_waiters();
+    }
+
+    /// The user's hash has changed since this attempt began. A failure counts against the new one.
+    pub(crate) fn renew(&mut self, password_hash: Option<&str>) {
+        self.password = self.failures.password_id(password_hash);
+        if let Some(record) = self.failures.state.lock().pairs.get_mut(&self.pair) {
+            record.renew(self.password);
+        }
     }
 
     /// The password was wrong, or the user may not log in. True if this has locked the name.

@@ -6,6 +6,7 @@ mod argon;
 pub(crate) mod authentication;
 pub(crate) mod cache_sharing;
 pub(crate) mod claimed_name;
+pub(crate) mod confirmation;
 mod hash_queues;
 pub(crate) mod jwt;
 pub(crate) mod lockout;

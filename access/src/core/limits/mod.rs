@@ -22,8 +22,8 @@ pub(crate) const LOGIN_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(10
 /// How long a read of the control plane waits for a follower to catch up, before it is answered as possibly stale.
 pub(crate) const READ_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a login with an API token that this node does not know waits for the newest access rules.
-pub(crate) const TOKEN_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node waits for the newest access rules before it refuses a password, a token or a certificate.
+pub(crate) const REFUSAL_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logins with one API token that the audit log has in full: as many as passwords could cause.
 pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
