@@ -7,9 +7,10 @@ use serde_json::json;
 use vaylix_access::etcd::Standing;
 use vaylix_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use vaylix_etcd_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusRequest, AuthStatusResponse,
-    AuthenticateRequest, AuthenticateResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, Member,
-    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthRoleListRequest, AuthRoleListResponse,
+    AuthStatusRequest, AuthStatusResponse, AuthUserListRequest, AuthUserListResponse, AuthenticateRequest,
+    AuthenticateResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, Member, MemberListRequest,
+    MemberListResponse, StatusRequest, StatusResponse,
 };
 
 use crate::listener::Shared;
@@ -20,7 +21,7 @@ use crate::status::{Code, Result, Status};
 /// The release of etcd whose behaviour is served. With `RejectOldCluster`, etcd's Go client refuses a server that
 /// is more than one minor release older than itself. Patroni cannot parse a suffix.
 pub(crate) const VERSION: &str = "3.7.4";
-const CLUSTER_VERSION: &str = "3.7.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 pub(crate) fn version() -> Response<Body> {
     let versions =
@@ -125,4 +126,14 @@ pub(crate) async fn auth_status(request: &mut Request, _: AuthStatusRequest) -> 
         enabled: request.origin.shared.gateway.requires_login(),
         auth_revision: 1,
     })
+}
+
+/// A server without authentication has no users.
+pub(crate) async fn user_list(request: &mut Request, _: AuthUserListRequest) -> Result<AuthUserListResponse> {
+    Ok(AuthUserListResponse { header: request.present_header(), users: Vec::new() })
+}
+
+/// A server without authentication has no roles. Keyv checks its connection with this call.
+pub(crate) async fn role_list(request: &mut Request, _: AuthRoleListRequest) -> Result<AuthRoleListResponse> {
+    Ok(AuthRoleListResponse { header: request.present_header(), roles: Vec::new() })
 }

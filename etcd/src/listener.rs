@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Instant;
 
 use axum::body::Body;
@@ -93,6 +93,7 @@ pub fn serve(
         expired_watches: ShareLimit::new(EXPIRED_WATCHES_MAX, EXPIRED_WATCHES_MAX / 4),
         metrics,
         rooms,
+        credentials_warning: Once::new(),
         header: Mutex::default(),
         stopping: watch::Sender::new(false),
     });
@@ -123,6 +124,8 @@ pub(crate) struct Shared {
     pub(crate) expired_watches: ShareLimit<User>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) rooms: UserRooms,
+    /// Only the first call without credentials is logged, because anyone can send such calls.
+    pub(crate) credentials_warning: Once,
     /// The last header, and when its term was read.
     header: Mutex<Option<(Instant, ResponseHeader)>>,
     stopping: watch::Sender<bool>,

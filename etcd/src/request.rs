@@ -158,6 +158,18 @@ impl Origin {
         Ok(self.request(client, Some(Arc::clone(certificate))))
     }
 
+    /// Tells the operator, once, how a program without a password setting can log in. Its own error does not.
+    pub(crate) fn warn_of_missing_credentials(&self) {
+        self.shared.credentials_warning.call_once(|| {
+            tracing::warn!(
+                target: "etcd.auth", peer = %self.client.peer.ip(),
+                "refused an etcd client that sent no credentials; if it has no password setting, give it a client \
+                 certificate and set --tls-client-ca and --admin-cert-user (see \"Programs without a password \
+                 setting\" in docs/etcd.md); this is logged only once"
+            );
+        });
+    }
+
     fn request(&self, client: ClientContext, certificate: Option<Arc<ClientCertificate>>) -> Request {
         let caller = Caller::new(self.shared.gateway.clone(), client, self.connection.next_request_id());
         let check_login = move |_: &Gateway| certificate.as_deref().map_or(Ok(()), ClientCertificate::check);

@@ -40,6 +40,8 @@ type Handler = fn(Request, Incoming, Form, Arc<Call>) -> BoxFuture<'static, Resu
 enum Kind {
     /// One small request, from a client without a login.
     Open,
+    /// One small request to a server without authentication. Any other server refuses the method as unsupported.
+    WithoutAuth,
     /// One request, from a client that may have no login.
     Public,
     /// One small request, from a client with a login or with a certificate whose name is no user.
@@ -118,6 +120,8 @@ methods! {
     "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] Unary maintenance::move_leader;
     "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] Open cluster::authenticate;
     "/etcdserverpb.Auth/AuthStatus" ["auth/status"] Open cluster::auth_status;
+    "/etcdserverpb.Auth/UserList" ["auth/user/list"] WithoutAuth cluster::user_list;
+    "/etcdserverpb.Auth/RoleList" ["auth/role/list"] WithoutAuth cluster::role_list;
     "/v3lockpb.Lock/Lock" ["lock/lock"] Unary concurrency::lock;
     "/v3lockpb.Lock/Unlock" ["lock/unlock"] Unary concurrency::unlock;
     "/v3electionpb.Election/Campaign" ["election/campaign"] Unary concurrency::campaign;
@@ -170,7 +174,7 @@ pub(crate) async fn handle(
             return (page, None);
         }
     }
-    let method = find(&request, form);
+    let method = find(&request, form, shared.gateway.requires_login());
     let span = request_span(&request, method.as_ref().map_or("", |position| METHODS[*position].grpc));
     let call = Arc::new(shared.metrics.begin_call(method.as_ref().ok().copied()));
     let method = method.map(|position| &METHODS[position]);
@@ -214,6 +218,10 @@ async fn serve(
             Err(status) if status == Status::NO_USER && method.kind == Kind::Public => {
                 return Ok((method, origin.anonymous(), None));
             }
+            Err(status) if status == Status::NO_USER => {
+                origin.warn_of_missing_credentials();
+                return Err(status);
+            }
             Err(status)
                 if status == Status::DENIED && matches!(method.kind, Kind::Public | Kind::Vouched) =>
             {
@@ -252,7 +260,9 @@ async fn serve(
             let keys = shared.gateway.limits().key_bytes_max.saturating_mul(2);
             SMALL_MESSAGE_BYTES_MAX + keys.min(shared.request_bytes_max)
         }
-        Kind::Open | Kind::OpenParts | Kind::Public | Kind::Vouched => SMALL_MESSAGE_BYTES_MAX,
+        Kind::Open | Kind::OpenParts | Kind::Public | Kind::Vouched | Kind::WithoutAuth => {
+            SMALL_MESSAGE_BYTES_MAX
+        }
     };
     let mut incoming = Incoming::new(request.room(), body, form, bytes_max);
     if permit.is_none() {
@@ -270,7 +280,7 @@ async fn serve(
 }
 
 /// The position of the method of a request in the table.
-fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
+fn find(request: &http::Request<Body>, form: Form, requires_login: bool) -> Result<usize> {
     // Calls in JSON need no content type, so any page could make a browser send them.
     if request.headers().contains_key(ORIGIN) {
         return Err(Status::own(
@@ -283,7 +293,8 @@ fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
         ["/v3/", "/v3beta/"].into_iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or_default();
     let is_meant =
         |method: &Method| if form == Form::Grpc { method.grpc == path } else { method.json.contains(&json) };
-    if let Some(position) = METHODS.iter().position(is_meant) {
+    let is_served = |method: &Method| method.kind != Kind::WithoutAuth || !requires_login;
+    if let Some(position) = METHODS.iter().position(|method| is_meant(method) && is_served(method)) {
         let is_post = request.method() == Verb::POST;
         return if is_post {
             Ok(position)

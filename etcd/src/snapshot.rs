@@ -10,6 +10,7 @@ use vaylix_etcd_proto::mvccpb::KeyValue;
 use vaylix_etcd_snapshot::{Contents, Layout, Lease};
 use vaylix_proto::OperationKind;
 
+use crate::cluster::CLUSTER_VERSION;
 use crate::incoming::Incoming;
 use crate::kv::key_value;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_AHEAD_MAX};
@@ -99,7 +100,12 @@ impl Write for Chunks {
 
     fn flush(&mut self) -> io::Result<()> {
         let blob = std::mem::replace(&mut self.chunk, Vec::with_capacity(SNAPSHOT_CHUNK_BYTES)).into();
-        let message = SnapshotResponse { header: None, remaining_bytes: self.remaining_bytes, blob };
+        let message = SnapshotResponse {
+            header: None,
+            remaining_bytes: self.remaining_bytes,
+            blob,
+            version: CLUSTER_VERSION.to_owned(),
+        };
         self.sender.blocking_send(message).map_err(|_| ErrorKind::BrokenPipe.into())
     }
 }

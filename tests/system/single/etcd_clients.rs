@@ -15,7 +15,7 @@ use vaylix_etcd_proto::etcdserverpb::{
 };
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
 use vaylix_testkit::ctl::{admin_address, ctl};
-use vaylix_testkit::etcd::{call, call_with};
+use vaylix_testkit::etcd::{call, call_with, post};
 use vaylix_testkit::grpc::{channel, unary};
 use vaylix_testkit::wire::DEFAULT_LOGIN;
 use vaylix_testkit::{Server, http, wait};
@@ -150,6 +150,44 @@ fn a_node_on_all_addresses_is_listed_with_the_one_that_its_client_has_used() {
         stream.read_to_string(&mut answer).unwrap();
         assert!(answer.contains(&format!(r#""clientURLs":["{url}"]"#)), "{host}: {answer}");
     }
+}
+
+#[test]
+fn every_part_of_a_snapshot_names_the_storage_version() {
+    let (_server, address) = start(&[]);
+    let status = call(address, "maintenance/status", &json!({}));
+    let snapshot = post(address, "maintenance/snapshot", &[], &json!({})).text();
+    let parts = snapshot.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let mut versions: Vec<_> = parts.map(|part| part["result"]["version"].clone()).collect();
+    versions.dedup();
+    assert_eq!(versions, ["3.7.0"]);
+    assert_eq!(status["storageVersion"], versions[0]);
+}
+
+#[test]
+fn a_client_without_credentials_is_logged_once_and_lists_roles_only_without_authentication() {
+    let (_open, open_address) = start(&[]);
+    let (server, address) = start_with_logins(&[]);
+    for path in ["auth/role/list", "auth/user/list"] {
+        let listed = call(open_address, path, &json!({}));
+        assert_eq!(Vec::from_iter(listed.as_object().unwrap().keys()), ["header"], "{listed}");
+        assert_eq!(call(address, path, &json!({}))["code"], Code::Unimplemented as u8);
+    }
+
+    for _ in 0..2 {
+        let refusal = call(address, "kv/range", &json!({ "key": base64("k") }));
+        assert_eq!(refusal["message"], "etcdserver: user name is empty");
+    }
+    // A failed login marks the end of the log lines of those calls.
+    call(address, "auth/authenticate", &json!({ "name": "nobody", "password": "guess" }));
+    let mut warning_count = 0;
+    while let line = server.next_line().unwrap().unwrap()
+        && !line.contains("login failed")
+    {
+        warning_count +=
+            usize::from(line.contains("sent no credentials") && line.contains("--admin-cert-user"));
+    }
+    assert_eq!(warning_count, 1);
 }
 
 #[test]

@@ -132,6 +132,7 @@ const CALLS: &[Excuse] = &[
         &["lease/leases", "cluster/member/list", "maintenance/status", "maintenance/alarm", "auth/status"],
     ),
     ("it has nothing to do", &["maintenance/defragment"]),
+    ("it is served only without authentication", &["auth/user/list", "auth/role/list"]),
     (
         "it only reads keys: the test `single` compares it with Range",
         &["kv/rangestream", "maintenance/hash", "maintenance/hashkv", "maintenance/snapshot"],

@@ -115,7 +115,7 @@ DIFFERENCES = (
         lambda subject: subject.json("maintenance/snapshot")["result"].get("version"),
         of_3_5=None,
         of_3_7="3.7.0",
-        vaylix_follows=ETCD_3_5,
+        vaylix_follows=ETCD_3_7,
     ),
     Difference(
         "whether HashKV names the revision of its hash: the present one, an earlier one",
