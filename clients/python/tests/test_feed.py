@@ -12,6 +12,7 @@ from support import REPOSITORY, THEIRS, Caller, FakeServer, Request, bytes32, he
 from vaylix import Cause, DeniedError, commands
 from vaylix._feed import UNREAD_BYTES_MAX, Feed
 from vaylix._feeds import LINGER_SECONDS, OUTAGE_SECONDS, Feeds
+from vaylix._mirror import Copy
 from vaylix._route import Route
 from vaylix.errors import InvalidError, local
 
@@ -279,6 +280,30 @@ def test_only_an_intact_api_token_is_retried_every_30_seconds() -> None:
     for password, expected in [(token, [5, 35, 65, 95, 125]), (token.replace("2", "3", 1), [5, 35, 155, 310, 430])]:
         watcher = stopped(password)
         assert retries(watcher, watcher.now, 5) == expected
+
+
+def test_a_mirror_keeps_the_error_of_a_lost_permission_until_a_server_accepts_it() -> None:
+    watcher = Watcher()
+    mirror = Copy(watcher.feed)
+    watcher.begin()
+    watcher.push(b"\1" + str16("c-1"), revision=1)
+    watcher.lose()
+    start = watcher.now
+
+    times = []
+    for _ in range(4):
+        times.append(round(watcher.await_retry() - start))
+        watcher.accept()
+        watcher.refuse(watcher.requests()[0], "SRV-017")
+        watcher.lose()
+    assert times == [0, 5, 35, 65]
+
+    watcher.await_retry()
+    watcher.accept()
+    with pytest.raises(DeniedError):
+        len(mirror)
+    watcher.watch()
+    assert (len(mirror), watcher.after) == (0, "c-1")
 
 
 def test_a_closed_watch_causes_no_retry() -> None:

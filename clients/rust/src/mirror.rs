@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 use vaylix_proto::Code;
 
 use crate::dial::Servers;
@@ -12,6 +14,12 @@ use crate::entry::Entry;
 use crate::error::Error;
 use crate::protocol::Credentials;
 use crate::watch::{Event, Watch};
+
+/// The pause before a mirror that has lost its permission asks again.
+const DENIED_PAUSE_FIRST: Duration = Duration::from_secs(5);
+
+/// The pause after each further denial.
+const DENIED_PAUSE: Duration = Duration::from_secs(30);
 
 /// The keys that begin with a prefix, in memory and kept up to date: for configuration that every request needs.
 ///
@@ -98,7 +106,7 @@ impl Mirror {
     /// # Errors
     /// The mirror has stopped: the login was refused, or the user may not read these keys any more. Each call
     /// fails at once until it resumes. It does so after [`Client::set_login`](crate::Client::set_login), and by
-    /// itself once a refused login works again. Its retries back off, so that they cause no lockout.
+    /// itself once the login works or the permission is back. Its retries back off, so that they cause no lockout.
     pub async fn changed(&mut self) -> Result<(), Error> {
         let has_news = self.changes.has_changed().unwrap_or(false);
         if has_news || self.changes.borrow().is_none() {
@@ -122,31 +130,51 @@ async fn follow(
     mut logins: Logins,
 ) {
     let mut incoming = None;
+    let mut denied_pause = DENIED_PAUSE_FIRST;
     loop {
-        match watch.next_together().await {
+        match watch.next_step().await {
             Ok(events) => {
                 if shared.apply(events, &mut incoming) {
                     changes.send_replace(None);
                 }
+                if watch.is_connected() {
+                    denied_pause = DENIED_PAUSE_FIRST;
+                    clear_error(&changes);
+                }
             }
             Err(error) => {
-                tracing::warn!(%error, "a mirror has stopped");
+                if changes.borrow().is_none() {
+                    tracing::warn!(%error, "a mirror has stopped");
+                }
+                let is_denied = error.code() == Code::PermissionDenied.code();
                 // Another connection may have logged in since the refusal.
                 let is_about_login =
                     servers.login.is_refused() || error.code() == Code::AuthenticationFailed.code();
                 changes.send_replace(Some(error));
-                if is_about_login {
+
+                if is_denied {
+                    if timeout(denied_pause, logins.changed()).await.is_err() {
+                        denied_pause = DENIED_PAUSE;
+                        // A login of its own for each mirror could cause a lockout.
+                        servers.await_login().await;
+                        // The error stays until a server accepts the watch.
+                        continue;
+                    }
+                } else if is_about_login {
                     servers.await_login().await;
                 } else if logins.changed().await.is_err() {
                     return;
                 }
-
-                // Nothing has changed yet, so the mirror wakes no reader.
-                changes.send_if_modified(|error| {
-                    *error = None;
-                    false
-                });
+                clear_error(&changes);
             }
         }
     }
+}
+
+/// No key has changed yet, so this wakes no reader.
+fn clear_error(changes: &watch::Sender<Option<Error>>) {
+    changes.send_if_modified(|error| {
+        *error = None;
+        false
+    });
 }
