@@ -114,7 +114,7 @@ impl RecoverySource {
     /// The cluster of the surviving nodes needs no option, unless another one has continued it.
     fn choose(&self, wanted: &Wanted) -> Result<Folder> {
         let archive = &self.archive;
-        let surveyed = wanted.surveyed.filter(|_| wanted.choice.cluster.is_none());
+        let surveyed = if wanted.choice.cluster.is_none() { wanted.surveyed } else { None };
         let Some(folder) = surveyed.map(|cluster| archive.folder(cluster)) else {
             return archive.choose(wanted.choice.cluster, "--cluster");
         };

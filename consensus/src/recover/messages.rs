@@ -154,7 +154,10 @@ impl Request {
 
     /// The number of the probe, if this is a [decoy](Self::decoy).
     pub(crate) fn probe_of_decoy(&self) -> Option<u64> {
-        self.participants.first().filter(|_| self.new == ClusterId::NONE).map(|called| called.node)
+        if self.new != ClusterId::NONE {
+            return None;
+        }
+        self.participants.first().map(|called| called.node)
     }
 
     /// Drops the former members that the operator has removed from the new cluster, which has this membership.

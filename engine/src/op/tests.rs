@@ -250,7 +250,7 @@ fn sizes_are_not_underestimated() {
 fn foreign_bytes_are_refused() {
     let bytes = every_op().encode();
     assert!(matches!(Batch::decode(&[]), Err(DecodeError::Empty)));
-    assert!(matches!(Batch::decode(&[9, 0x93]), Err(DecodeError::Format(9))));
+    assert!(matches!(Batch::decode(&[10, 0x93]), Err(DecodeError::Format(10))));
     for len in 1..bytes.len() {
         assert!(matches!(Batch::decode(&bytes[..len]), Err(DecodeError::Malformed(_))), "cut at {len}");
     }

@@ -115,9 +115,10 @@ impl StateView {
     /// Makes a restored lease [inherited](Self::is_inherited). Otherwise its holder could go on renewing it, and would
     /// not learn that some of its locks are about to expire.
     fn prevent_renewal(&mut self, id: u64) {
-        let Some(lease) = self.lease(id).filter(|_| self.level >= FeatureLevel::ENDED_LEASES).cloned() else {
+        if self.level < FeatureLevel::ENDED_LEASES {
             return;
-        };
+        }
+        let Some(lease) = self.lease(id).cloned() else { return };
         if !lease.is_of_etcd(id) {
             self.revision += 1;
             self.keys.leases.remove(id);
@@ -130,8 +131,11 @@ impl StateView {
         self.revision += 1;
         let mut changes = Changes::default();
         for entry in entries {
-            // Release 0.17 reads an earlier revision as the base revision, and must compute the same state.
-            let created = later.revisions_of(entry).0.max(self.keys.base_revision());
+            let (mut created, _) = later.revisions_of(entry);
+            if self.level < FeatureLevel::CREATION_ORDER {
+                // Release 0.17 reads an earlier revision as the base revision, and must compute the same state.
+                created = created.max(self.keys.base_revision());
+            }
             let lease = NonZeroU64::new(lease);
             let attributes = Attributes { lease, created, modified: self.revision, ..entry.attributes() };
             let kept = entry.with_attributes(attributes);

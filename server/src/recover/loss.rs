@@ -64,8 +64,8 @@ fn discarded(survey: &Survey, intent: &Intent, plan: &Plan, restored_ms: Option<
     let newest = survey.newest(Some(plan.old)).filter(|node| node.report.has_data());
     if intent.folder.is_some() {
         let is_of_other_cluster = plan.extent.cluster != Some(plan.old);
-        let began_ms =
-            survey.last_recovery(Some(plan.old)).filter(|_| is_of_other_cluster).map(|last| last.time_ms);
+        let last_recovery = if is_of_other_cluster { survey.last_recovery(Some(plan.old)) } else { None };
+        let began_ms = last_recovery.map(|last| last.time_ms);
         let since =
             began_ms.map(|ms| format!(", with all writes since {}", shown_time(ms))).unwrap_or_default();
         return newest
@@ -83,13 +83,15 @@ fn discarded(survey: &Survey, intent: &Intent, plan: &Plan, restored_ms: Option<
     }
     if plan.archive.is_none() && !plan.reaches_time(intent) {
         let count = end - plan.extent.last.index;
-        return Some(format!("This discards {}.", entries(count)))
-            .filter(|_| count > 0 || intent.goes_back());
+        if count == 0 && !intent.goes_back() {
+            return None;
+        }
+        return Some(format!("This discards {}.", entries(count)));
     }
 
     // An archive would have to be read for a count, and release 0.17 does not count.
-    let of_nodes =
-        newest.and_then(|node| node.report.extent.as_ref()?.newest_ms).filter(|_| intent.goes_back());
+    let discarded = if intent.goes_back() { newest } else { None };
+    let of_nodes = discarded.and_then(|node| node.report.extent.as_ref()?.newest_ms);
     let of_archive = survey.archived.as_ref().map(|archived| archived.discards_until_ms);
     let last_ms = of_nodes.max(plan.extent.newest_ms).max(of_archive)?;
     let span_ms = last_ms.checked_sub(restored_ms?).filter(|span_ms| *span_ms > 0)?;

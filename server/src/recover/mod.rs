@@ -127,7 +127,7 @@ fn warn_of_unused_source(intent: &Intent, done: Option<&Request>) -> Result<(), 
 }
 
 fn query(intent: &Intent) -> Query {
-    let at_ms = intent.at_ms.filter(|_| intent.archive.is_none());
+    let at_ms = if intent.archive.is_none() { intent.at_ms } else { None };
     Query { inspects_files: true, folder: intent.folder.clone(), probe: None, at_ms }
 }
 

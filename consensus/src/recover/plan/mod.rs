@@ -281,7 +281,8 @@ fn plan(
 ) -> Result<Plan, Refusal> {
     let Data { source, extent, archive, replaced, members: fallback } = data;
     // The current files of a node without a vote need not belong to the cluster of its folder.
-    let old = cluster.or(replaced.filter(|_| !survey.lacks_vote())).unwrap_or(ClusterId::NONE);
+    let of_files = if survey.lacks_vote() { None } else { replaced };
+    let old = cluster.or(of_files).unwrap_or(ClusterId::NONE);
     let listed = survey.newest(cluster).map_or(&fallback, |newest| &newest.report.members);
     let last_recovery = survey.last_recovery(cluster);
 
@@ -374,8 +375,9 @@ fn plan(
 
 /// The time of the last change in the current files of a node, as far as its report tells.
 fn last_change_ms(node: &Node, intent: &Intent) -> Option<u64> {
-    let in_log =
-        node.report.extent.as_ref().filter(|_| intent.folder.is_none()).and_then(|extent| extent.newest_ms);
+    // With a folder, the extent describes that folder.
+    let extent = if intent.folder.is_none() { node.report.extent.as_ref() } else { None };
+    let in_log = extent.and_then(|extent| extent.newest_ms);
     in_log.max(node.report.held.as_ref().map(|held| held.time_ms))
 }
 

@@ -20,7 +20,8 @@ pub(super) fn wanted(
         return Err(Refusal::CannotRebuild(local.name()));
     }
 
-    let surveyed = cluster.filter(|_| survey.nodes_of(cluster).any(|node| node.report.has_data()));
+    let has_survivor = survey.nodes_of(cluster).any(|node| node.report.has_data());
+    let surveyed = if has_survivor { cluster } else { None };
     Ok(Wanted { choice: choice.clone(), at_ms: intent.at_ms, surveyed })
 }
 

@@ -75,9 +75,8 @@ fn the_archive_is_restored_once_beside_nodes_of_the_previous_release() {
 #[test]
 #[ignore = "run by `tests/slow previous_release`"]
 fn a_rebuild_adds_empty_nodes_of_the_previous_release() {
-    let Some(mut production) = Production::start() else { return };
+    let Some(mut production) = Production::start_with(Some(&previous_release())) else { return };
     production.fail();
-    production.cluster.use_program(2, Some(&previous_release()));
     production.start_empty(&[0, 1, 2]);
     assert_contains(&recover(&production.cluster.nodes[1], "--from-archive --yes").ok(), "Voters: 3");
     expect_one_cluster(&production.cluster, b"old");

@@ -1,6 +1,7 @@
 //! `--from-archive`: on empty nodes, beside survivors, on a working cluster, and as a rehearsal.
 
 use std::fs;
+use std::path::Path;
 
 use vaylix_testkit::clocks::Clocks;
 use vaylix_testkit::ctl::{admin_address, ctl};
@@ -26,12 +27,22 @@ pub(super) struct Production {
 impl Production {
     /// `k` is `old`, also in the archive. `None` if clocks cannot be set.
     pub(super) fn start() -> Option<Self> {
+        Self::start_with(None)
+    }
+
+    /// The same with another program on n3, which keeps the cluster at the feature level of that release.
+    pub(super) fn start_with(program: Option<&Path>) -> Option<Self> {
         let place = Place::new();
         let clocks = Clocks::new(1)?;
         clocks.set(0, "-1h");
         let variables = clocks.variables(0);
         let flags: Vec<_> = variables.iter().map(String::as_str).chain(place.flags()).collect();
-        let cluster = start(3, &flags);
+
+        let mut cluster = Cluster::prepare(3, &[&FAST_ELECTIONS[..], &SMALL_SEGMENTS, &flags].concat());
+        cluster.use_program(2, program);
+        cluster.start_all();
+        cluster.settle();
+        write(&cluster, b"old");
         flush(&cluster);
         Some(Self { cluster, place, clocks })
     }

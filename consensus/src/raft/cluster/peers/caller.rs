@@ -237,7 +237,7 @@ impl From<NodeInfo> for Report {
             node: info.node,
             cluster: ClusterId::from_bytes(info.cluster).known(),
             members: info.members.into_iter().map(Listed::from).collect(),
-            called_by: info.called_by.filter(|_| !info.initialized),
+            called_by: if info.initialized { None } else { info.called_by },
             name: info.name,
             ..Self::default()
         }
