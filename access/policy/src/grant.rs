@@ -146,17 +146,34 @@ impl Rights {
     /// Whether the permission holds on every key that begins with these bytes, in which `*` and `?` are
     /// literal.
     pub fn allow_prefix(&self, permission: Permission, prefix: &[u8]) -> bool {
-        let is_wide_enough = |pattern: &str| {
-            pattern.strip_suffix('*').is_some_and(|literal| {
-                !literal.contains(['*', '?']) && prefix.starts_with(literal.as_bytes())
-            })
-        };
-        self.everywhere.contains(permission)
-            || self
-                .scoped
-                .iter()
-                .any(|grant| grant.permission == permission && is_wide_enough(&grant.pattern))
+        self.covering(permission, prefix).next().is_some()
     }
+
+    /// Like [`allow_prefix`](Self::allow_prefix), but only by a grant whose one wildcard is its final `*`.
+    pub fn allow_prefix_literally(&self, permission: Permission, prefix: &[u8]) -> bool {
+        self.covering(permission, prefix).any(Pattern::is_prefix)
+    }
+
+    /// The patterns on which the permission holds, and that cover the prefix.
+    fn covering(&self, permission: Permission, prefix: &[u8]) -> impl Iterator<Item = Pattern<'_>> {
+        let everywhere = self.everywhere.contains(permission).then_some(Pattern::ALL);
+        let scoped = self
+            .scoped
+            .iter()
+            .filter(move |grant| grant.permission == permission && covers_prefix(&grant.pattern, prefix));
+        everywhere.into_iter().chain(scoped.map(|grant| Pattern::new(&grant.pattern)))
+    }
+}
+
+/// Whether `granted` matches every key with this prefix: it matches the prefix, and its final `*` takes the rest.
+/// For a prefix without `*` and `?`, this is [`covers`] for the pattern `PREFIX*`.
+fn covers_prefix(granted: &str, prefix: &[u8]) -> bool {
+    // A prefix of the etcd API can end inside a character. Each of those bytes would satisfy a `?`, although a key
+    // can complete them to a single character. So only the first of them counts.
+    let unfinished_len = prefix.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+    let certain = &prefix[..prefix.len() - unfinished_len.saturating_sub(1)];
+
+    granted.ends_with('*') && Pattern::new(granted).matches_bytes(certain)
 }
 
 /// Whether every key matched by `requested` is provably matched by `granted`.

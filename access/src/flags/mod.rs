@@ -118,7 +118,7 @@ pub struct Flags {
     compilations: ConcurrencyLimit,
 }
 
-/// In each method, an empty `set` means the only set that the user has the permission for.
+/// In each method, an empty `set` means the user's [default set](default_set).
 impl Flags {
     pub(crate) fn new(gateway: Gateway) -> Self {
         Self { gateway, sets: Arc::default(), compilations: ConcurrencyLimit::shared(2, 2) }
@@ -216,6 +216,23 @@ fn permitted(policy: &Policy, identity: &Identity, needed: Permission) -> Vec<Se
     sets
 }
 
+/// The set of a request that names none: the only permitted one, or else the only one under a grant of the form
+/// `PREFIX*`. Clients rely on the second case, because before release 0.18 no other grant permitted a set.
+fn default_set<'a>(permitted: &'a [SetName], identity: &Identity, needed: Permission) -> Option<&'a SetName> {
+    if let [only] = permitted {
+        return Some(only);
+    }
+
+    let is_granted_literally = |set: &&SetName| {
+        let has = |permission| identity.rights().allow_prefix_literally(permission, set.prefix.as_bytes());
+        has(needed) || has(Permission::Read)
+    };
+    match Vec::from_iter(permitted.iter().filter(is_granted_literally))[..] {
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
 /// Finds a set by name. No error repeats the name: in a mistyped selector, the name may be a token.
 fn choose(
     policy: &Policy,
@@ -229,9 +246,14 @@ fn choose(
         return Ok(set);
     }
     let sets = permitted(policy, identity, needed);
+    if name.is_empty()
+        && let Some(set) = default_set(&sets, identity, needed)
+    {
+        return Ok(set.clone());
+    }
+
     let names = comma_list(sets.iter().map(|set| set.name.clone()));
     Err(match &*sets {
-        [only] if name.is_empty() => return Ok(only.clone()),
         [] if identity.rights().allow_everywhere(Permission::Read.into()) => {
             invalid("there is no flag set; create one with vaylixctl prefix set PREFIX --flags NAME")
         }

@@ -1,6 +1,7 @@
 //! `vaylixctl flag`.
 
-use vaylix_testkit::ctl::{admin_address, ctl};
+use vaylix_testkit::ctl::{admin_address, ctl, program};
+use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::{Server, skip};
 
 use crate::ctl::ctl_at_terminal;
@@ -18,6 +19,31 @@ fn rolled_out() -> (Server, String) {
 
 fn run(at: &str, line: &str) -> String {
     ctl(at, &Vec::from_iter(line.split(' '))).ok()
+}
+
+#[test]
+fn a_grant_for_all_environments_covers_their_sets_and_keeps_the_default_set() {
+    let (_server, at) = rolled_out();
+    run(&at, "prefix set prod/shop/flags/ --flags prod");
+    run(&at, "flag create f --set prod");
+    let token = run(&at, "app create web --read flags/ --print-token");
+    run(&at, "grant add read */shop/* web");
+    let as_web = |line: &str| {
+        let mut command = program(&at, &Vec::from_iter(line.split(' ')));
+        command.env("VAYLIX_PASSWORD", token.trim());
+        outcome(command)
+    };
+    let key_of = |line: &str| as_web(line).json()["flag"]["key"].clone();
+
+    assert_eq!(key_of("flag get f --json --set prod"), "prod/shop/flags/f");
+    assert!(as_web("key history --prefix prod/shop/flags/").ok().contains("prod/shop/flags/f"));
+    as_web("key history --prefix prod/").failed(1, "permission denied");
+
+    assert_eq!(key_of("flag get f --json"), "flags/f");
+    run(&at, "grant remove read flags/* web");
+    assert_eq!(key_of("flag get f --json"), "prod/shop/flags/f");
+    run(&at, "prefix set dev/shop/flags/ --flags dev");
+    as_web("flag get f").failed(1, "specify one of the flag sets: dev,prod");
 }
 
 #[test]

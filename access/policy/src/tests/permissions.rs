@@ -219,6 +219,27 @@ fn only_the_explained_message_and_the_audit_event_name_the_keys() {
     }
 }
 
+#[test]
+fn a_grant_covers_a_prefix_that_it_matches_before_its_final_star() {
+    for (pattern, prefix, expected) in [
+        ("*/shop/*", &b"prod/shop/config/"[..], true),
+        ("*/shop/*", b"\xff/shop/", true),
+        ("*/shop/*", b"prod/shop", false),
+        ("*/shop/", b"prod/shop/", false),
+        ("eu-?/*", b"eu-1/", true),
+        ("a?*", b"a", false),
+        ("a/b*", b"a/*", false),
+        // These two bytes begin the character `€`.
+        ("?*", b"\xe2\x82", true),
+        ("??*", b"\xe2\x82", false),
+        ("€*", b"\xe2\x82", false),
+    ] {
+        let is_covered = login(&[(Read, pattern)]).rights().allow_prefix(Read, prefix);
+
+        assert_eq!(is_covered, expected, "{pattern} for {prefix:?}");
+    }
+}
+
 const KEYS: &[&str] = &["a", "b", "c"];
 const GRANTS: &[(Permission, &str)] =
     &[(Read, "a"), (Read, "b"), (Read, "c"), (Write, "a"), (Write, "b"), (Write, "c")];
@@ -239,6 +260,34 @@ fn txn_line() -> impl Strategy<Value = String> {
         .prop_map(|(line, x, y)| line.replace('X', x).replace('Y', y))
 }
 
+/// A pattern that often ends with a star.
+const GRANTED_PATTERN: &str = r"[a/€??*]{0,4}\*?";
+
+/// Characters, wildcards as text, bytes that are never UTF-8, and the beginnings and ends of `€` and `😀`.
+const KEY_PARTS: &[&[u8]] = &[
+    b"a",
+    b"/",
+    b"?",
+    b"*",
+    b"\xff",
+    b"\xe2\x82\xac",
+    b"\xe2",
+    b"\xe2\x82",
+    b"\x82\xac",
+    b"\xac",
+    b"\xf0\x9f\x98",
+    b"\x80",
+];
+
+/// The range that an etcd client sends for a prefix.
+fn span_of_prefix(prefix: &[u8]) -> Span {
+    let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        None => vec![0],
+    };
+    Span { key: prefix.to_vec().into(), end: end.into() }
+}
+
 /// A fixed seed, unless `PROPTEST_RNG_SEED` sets another.
 fn config() -> ProptestConfig {
     let mut config = ProptestConfig { cases: 2048, failure_persistence: None, ..ProptestConfig::default() };
@@ -250,6 +299,38 @@ fn config() -> ProptestConfig {
 
 proptest! {
     #![proptest_config(config())]
+
+    #[test]
+    fn a_covered_prefix_has_no_key_that_is_denied_singly(
+        pattern in GRANTED_PATTERN,
+        parts in vec(select(KEY_PARTS), 0..4),
+    ) {
+        let login = login(&[(Read, &pattern)]);
+        let prefix = parts.concat();
+        let span = span_of_prefix(&prefix);
+        if !login.rights().allow_prefix(Read, &prefix) && !login.rights().allow(Read, Keys::Span(&span)) {
+            return Ok(());
+        }
+
+        let ends = || KEY_PARTS.iter().copied().chain([&b""[..]]);
+        for first in ends() {
+            for second in ends() {
+                let key = [&prefix[..], first, second].concat();
+                prop_assert!(login.rights().allow_key(Read.into(), &key), "{:?} is denied", key);
+            }
+        }
+    }
+
+    #[test]
+    fn a_prefix_and_its_pattern_are_covered_by_the_same_grants(pattern in GRANTED_PATTERN, prefix in "[a/€]{0,4}") {
+        let login = login(&[(Read, &pattern)]);
+        let as_pattern = format!("{prefix}*");
+
+        prop_assert_eq!(
+            login.rights().allow(Read, Keys::Under(&prefix)),
+            login.rights().allow(Read, Keys::Matching(&as_pattern))
+        );
+    }
 
     #[test]
     fn a_denial_names_a_permission_that_the_user_lacks_and_the_request_needs(
