@@ -258,7 +258,7 @@ export function backups(root) {
           const progress = (part) => {
             bar.value = part;
             // In steps of ten: each one is read out.
-            setText(told, part < 1 ? `Uploading: ${Math.floor(part * 10) * 10} %` : "Verifying the upload");
+            setText(told, part < 1 ? `Uploading: ${Math.floor(part * 10) * 10}%` : "Verifying the upload");
           };
           const answer = await upload(
             path`/v1/backups/${name.value}/content`,

@@ -45,7 +45,7 @@ function code(logic) {
 export const isLiteral = (logic) => ["string", "number", "boolean"].includes(typeof logic);
 /** Up to three decimal places, or eight next to 0 and 100, so that no share is hidden. */
 export const percentText = (percent = 0) =>
-  `${percent.toFixed(percent < 0.001 || percent > 99.999 ? 8 : 3).replace(/\.?0+$/, "")} %`;
+  `${percent.toFixed(percent < 0.001 || percent > 99.999 ? 8 : 3).replace(/\.?0+$/, "")}%`;
 export const plainText = (words) => h("p", {}, words).textContent;
 const strong = (text) => h("strong", {}, visible(text));
 const joined = (parts, separator) => parts.map((part, at) => [at > 0 && separator, part]);

@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import {
   branches,
+  conditionWords,
   isLiteral,
   percentText,
   plainText,
@@ -101,13 +102,17 @@ function partsOf(text) {
     defaultVariant: isLiteral(rest) ? String(rest) : defaultVariant,
     isOtherComputed: !rollout && !isLiteral(rest) && Object.keys(rest ?? {}).length > 0,
   };
-  // "0 %" makes the first step of a rollout read like the later ones.
+  // "0%" makes the first step of a rollout read like the later ones.
   const share = flag.defaultVariant && (flag.defaultVariant === flag.onVariant ? 100 : 0);
   const hasPercent = isSwitch(flag) && !flag.isOtherComputed;
   return {
     state,
     description,
-    rules: rules.map((rule) => plainText(ruleWords(rule))),
+    rules: rules.map((rule) => ({
+      text: plainText(ruleWords(rule)),
+      condition: plainText(conditionWords(rule[0])),
+      result: plainText(resultWords(rule[1])),
+    })),
     paused,
     variants: JSON.stringify(variants),
     others: plainText(flag.isOtherComputed ? resultWords(rest) : [othersText(flag), splitWords(rest)]),
@@ -117,9 +122,28 @@ function partsOf(text) {
   };
 }
 
+/** A rule that keeps its condition counts as changed, not as removed and added. */
+function ruleDifferences(before, after) {
+  const missingIn = (rules) => (rule) => rules.every((other) => other.text !== rule.text);
+  const added = after.filter(missingIn(before));
+  const sentences = [];
+  for (const old of before.filter(missingIn(after))) {
+    const at = added.findIndex((rule) => rule.condition === old.condition);
+    if (at < 0) {
+      sentences.push(`Rule removed: ${old.text}`);
+    } else {
+      const [changed] = added.splice(at, 1);
+      sentences.push(`Rule changed: ${old.text} → ${changed.result}`);
+    }
+  }
+  sentences.push(...added.map((rule) => `Rule added: ${rule.text}`));
+
+  const order = (rules) => rules.map((rule) => rule.text).join();
+  if (sentences.length === 0 && order(before) !== order(after)) return ["Rules reordered"];
+  return sentences;
+}
+
 function differences(before, after) {
-  const added = after.rules.filter((rule) => !before.rules.includes(rule));
-  const removed = before.rules.filter((rule) => !after.rules.includes(rule));
   const isPercent =
     [before, after].every((one) => one.percent !== undefined) &&
     (before.hasRollout || after.hasRollout) &&
@@ -129,9 +153,7 @@ function differences(before, after) {
     before.state !== after.state && (after.state === "ENABLED" ? "Enabled" : "Disabled"),
     before.paused !== after.paused &&
       (after.paused ? `Paused: serving ${quoted(after.paused)} to all users` : "Resumed"),
-    removed.map((rule) => `Rule removed: ${rule}`),
-    added.map((rule) => `Rule added: ${rule}`),
-    added.length + removed.length === 0 && before.rules.join() !== after.rules.join() && "Rules reordered",
+    ruleDifferences(before.rules, after.rules),
     before.others !== after.others &&
       (isPercent
         ? `Rollout ${percentText(before.percent)} → ${percentText(after.percent)}`

@@ -19,6 +19,7 @@ import {
   loading,
   pagedList,
   pageHead,
+  select,
   table,
   tabs,
   textInput,
@@ -34,6 +35,9 @@ const PAGE_SIZE = 100;
 const FILTERED_PAGE_SIZE = 500;
 /** How soon the list shows changes, and follows its filter. */
 const FOLLOW_MS = 300;
+
+/** More sets than this would wrap into many rows of tabs. */
+const TABS_MAX = 5;
 
 const pageOf = (set, flag) => query("#/flags", { set: set.name, flag });
 
@@ -210,8 +214,26 @@ function newSet(done) {
   });
 }
 
+const openSet = (set) => location.assign(query("#/flags", { set }));
+
+/** Tabs for a few sets, and a list for many. `current` is undefined if the address names an unknown set. */
+function setChooser(sets, current) {
+  if (sets.length <= TABS_MAX) {
+    const links = sets.map(({ name }, at) => [`set-${at}`, visible(name), query("#/flags", { set: name })]);
+    return tabs("Flag sets", links, `set-${sets.indexOf(current)}`);
+  }
+
+  const options = sets.map(({ name }) => [name, visible(name)]);
+  if (!current) options.unshift(["", "Choose a flag set"]);
+  const list = select(options, current?.name ?? "", {
+    id: "set-choice",
+    "aria-label": "Flag set",
+    onchange: () => openSet(list.value),
+  });
+  return h("div", { class: "filter" }, list);
+}
+
 export function flags(root, parameters) {
-  const opened = (set) => location.assign(query("#/flags", { set }));
   let turn = 0;
   let leave = null;
 
@@ -225,7 +247,7 @@ export function flags(root, parameters) {
   function frame(...nodes) {
     const actions = h("span", { class: "actions" });
     const body = h("div");
-    const create = may("admin") && button("New flag set", () => newSet(opened), { id: "set-new" });
+    const create = may("admin") && button("New flag set", () => newSet(openSet), { id: "set-new" });
     fill(root, pageHead("Flags", create, actions), nodes, body);
     return { actions, body };
   }
@@ -234,8 +256,7 @@ export function flags(root, parameters) {
     const set =
       sets.find((one) => one.name === wanted.get("set")) ?? (wanted.has("set") ? undefined : sets[0]);
     if (set && wanted.get("flag")) return flagPage(root, set, wanted.get("flag"));
-    const links = sets.map(({ name }, at) => [`set-${at}`, visible(name), query("#/flags", { set: name })]);
-    const { actions, body } = frame(sets.length > 0 && tabs("Flag sets", links, `set-${sets.indexOf(set)}`));
+    const { actions, body } = frame(sets.length > 0 && setChooser(sets, set));
     if (set) return flagList(body, actions, set);
     const about =
       "A flag set is a folder whose keys are OpenFeature flags. Only administrators can create flag sets.";

@@ -76,7 +76,7 @@ function quotaCell({ usedBytes = 0, quotaBytes }) {
     "div",
     { class: "serving" },
     bar,
-    h("span", {}, `${Math.floor(part * 100)} % of ${bytes(quotaBytes)}`),
+    h("span", {}, `${Math.floor(part * 100)}% of ${bytes(quotaBytes)}`),
   );
 }
 

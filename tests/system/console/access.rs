@@ -83,7 +83,7 @@ fn a_team_gets_a_quota(node: &SingleNode) {
     browser.await_text("dialog .problem", "writes that add data would fail immediately");
     browser.type_into("#quota-size", "4 KiB");
     browser.click(SUBMIT);
-    browser.await_text("main", "51 % of 4.0 KiB");
+    browser.await_text("main", "51% of 4.0 KiB");
     // The first bar is that of all keys, of which shop/ is nearly all.
     let bars = "[...document.querySelectorAll('progress.size')].map((bar) => bar.value)";
     browser.until(
@@ -100,7 +100,7 @@ fn a_user_manages_the_own_account(node: &SingleNode) {
     log_in(browser, ("ann", PASSWORD));
     browser.pick("#user", "My tokens and usage");
     browser.await_text("main", "No API tokens");
-    browser.await_texts("td[data-label=Quota]", &["51 % of 4.0 KiB"]);
+    browser.await_texts("td[data-label=Quota]", &["51% of 4.0 KiB"]);
     assert_eq!(browser.texts("progress.size").len(), 1, "only the user's own prefix has a bar");
     browser.click("#token-new");
     let token = take_token(node);

@@ -24,7 +24,7 @@ fn flag(sweden_weight: u32) -> Value {
     flag_with(&targeting)
 }
 
-/// Each would read as "100 %" of one variant, although some users get the other.
+/// Each would read as "100%" of one variant, although some users get the other.
 fn rollouts_without_words() -> [Value; 2] {
     [
         json!({ "fractional": [{ "if": [{ "var": "staff" }, ["on", 99], ["on", 10]] }, ["off", 1]] }),
@@ -58,7 +58,7 @@ fn nested_rules_and_percentages_read_as_sentences() {
                 &first,
                 "serve on",
                 "If country is SE",
-                "serve 50 % on, 50 % off",
+                "serve 50% on, 50% off",
                 "If plan is not free",
                 "If id is one of 9007199254740993",
                 "serve on",
@@ -67,13 +67,16 @@ fn nested_rules_and_percentages_read_as_sentences() {
                 r#"If {"<":[1,{"var":"seats"},5]}"#,
                 r#"serve the result of {"fractional":[["on",{"var":"weight"}],["off",1]]}"#,
                 "All other users",
-                "serve 20 % on, 80 % off, split by company",
+                "serve 20% on, 80% off, split by company",
             ],
         );
         browser.await_text(LISTENER_OFF, "--flags-port");
     };
     shows_the_rules();
-    browser.await_text(".flag-changes", "Rule removed: if country is SE, serve 66.667 % on, 33.333 % off");
+    browser.await_text(
+        ".flag-changes",
+        "Rule changed: if country is SE, serve 66.667% on, 33.333% off → 50% on, 50% off",
+    );
     check_every_appearance(browser, "nested rules");
     browser.click("#flag-switch");
     browser.click(SUBMIT);
@@ -92,7 +95,16 @@ fn nested_rules_and_percentages_read_as_sentences() {
     browser.route("#/flags?set=shop");
     browser.await_text(".serving", "the result of an expression");
     node.set("flags/pay", flag_with_tiny_share().to_string().as_bytes());
-    browser.await_text(".serving", "0.0001 % on");
+    browser.await_text(".serving", "0.0001% on");
+
+    for team in 0..5 {
+        let set = json!({ "prefix": format!("flags/team-{team}/"), "flags": format!("team-{team}") });
+        node.call("POST", "/v1/prefixes", &set.to_string());
+    }
+    browser.route("#/flags");
+    browser.choose("#set-choice", "team-4");
+    browser.await_text("main", "No flags yet");
+    browser.await_none("main .tabs");
 }
 
 #[test]

@@ -28,11 +28,11 @@ fn a_flag_is_rolled_out_without_json() {
         browser.click("#flag-roll-out");
         browser.type_into("#flag-percent", percent);
         browser.click(SUBMIT);
-        browser.await_text("#flag-others", &format!("{percent} % on"));
+        browser.await_text("#flag-others", &format!("{percent}% on"));
     }
     browser.await_texts(
         ".flag-changes li",
-        &["Rollout 5 % → 30 %", "Rollout 0 % → 5 %", "Flag created (serves: off)"],
+        &["Rollout 5% → 30%", "Rollout 0% → 5%", "Flag created (serves: off)"],
     );
     rules_are_forms(&node);
     the_switch_keeps_the_rules(&node);
@@ -127,7 +127,7 @@ fn the_switch_keeps_the_rules(node: &SingleNode) {
     browser.await_element("#flag-switch:focus");
     assert_eq!(variant(node, &staff), "off");
     browser.click("#flag-switch");
-    browser.await_text("dialog", "30 % on");
+    browser.await_text("dialog", "30% on");
     browser.click(SUBMIT);
     browser.await_text(".history > li", "Resumed");
     assert_eq!(node.get("flags/shop/checkout"), before);
@@ -149,7 +149,7 @@ fn other_variants_have_shares_and_a_switch(node: &SingleNode) {
     browser.type_into("#flag-share-1", "30.5");
     browser.type_into("#flag-share-2", "49.5");
     browser.click(SUBMIT);
-    browser.await_text("#flag-others", "20 % cards, 30.5 % grid, 49.5 % list");
+    browser.await_text("#flag-others", "20% cards, 30.5% grid, 49.5% list");
     browser.click("#flag-switch");
     browser.click(SUBMIT);
     browser.await_text("main .banner", "Paused: serving “list” to all users");
@@ -158,7 +158,7 @@ fn other_variants_have_shares_and_a_switch(node: &SingleNode) {
     browser.await_text("main", "This flag does not exist");
     browser.click("#toast-undo");
     browser.click(SUBMIT);
-    browser.await_text("#flag-others", "20 % cards");
+    browser.await_text("#flag-others", "20% cards");
 }
 
 fn the_list_filters_and_switches(node: &SingleNode) {
@@ -168,7 +168,7 @@ fn the_list_filters_and_switches(node: &SingleNode) {
     browser.await_texts(".key-link", &["checkout", "layout"]);
     browser.type_into("#flag-filter", "ONE PAGE");
     browser.await_texts(".key-link", &["checkout"]);
-    browser.await_text(serving, "30 % on");
+    browser.await_text(serving, "30% on");
     browser.await_text("main td[data-label=Changed]", "vaylix");
     // A pause holds, even if the flag has changed since the question.
     let rolled_out = node.get("flags/shop/checkout").unwrap();
@@ -183,14 +183,14 @@ fn the_list_filters_and_switches(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_text(serving, "on for all users");
     node.set("flags/shop/checkout", &rolled_out);
-    browser.await_text(serving, "30 % on");
+    browser.await_text(serving, "30% on");
     // A disabled flag keeps its rules when it is enabled.
     let enabled = String::from_utf8(node.get("flags/shop/checkout").unwrap()).unwrap();
     node.set("flags/shop/checkout", enabled.replace("ENABLED", "DISABLED").as_bytes());
     browser.await_text(serving, "Disabled");
     browser.click("main [role=switch]");
     browser.click(SUBMIT);
-    browser.await_text(serving, "30 % on");
+    browser.await_text(serving, "30% on");
     assert_eq!(node.get("flags/shop/checkout").unwrap(), enabled.as_bytes());
     // A flag with more variants is off while all users get `off`, and turning it on asks for a variant.
     let variants = json!({ "off": 0, "short": 5, "long": 10 });

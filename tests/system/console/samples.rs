@@ -454,13 +454,13 @@ fn each_percentage_of_a_flag_has_its_own_button() {
     submit(browser);
     browser.pick("#rule-menu-2", "Move up");
     submit(browser);
-    browser.await_texts(".rule-result", &["serve 5 % on, 95 % off", "serve 60 % on, 40 % off", "serve off"]);
+    browser.await_texts(".rule-result", &["serve 5% on, 95% off", "serve 60% on, 40% off", "serve off"]);
     browser.click("#flag-roll-out");
     browser.type_into("#flag-percent", "1");
     submit(browser);
     browser.await_texts(
         ".rule-result",
-        &["serve 5 % on, 95 % off", "serve 60 % on, 40 % off", "serve 1 % on, 99 % off"],
+        &["serve 5% on, 95% off", "serve 60% on, 40% off", "serve 1% on, 99% off"],
     );
     check_every_appearance(browser, "rule percentages");
 
