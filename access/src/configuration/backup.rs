@@ -69,7 +69,7 @@ pub(crate) async fn restore_prefixes(
         edits.extend(plan_quotas(root, &quotas, &limits, &mut plan.changes)?);
         Ok((edits, plan))
     };
-    edit_settings(caller, &Operation::new(OperationKind::SetPrefix), is_dry_run, plan).await
+    edit_settings(caller, &Operation::new(OperationKind::SetPrefix), None, is_dry_run, plan).await
 }
 
 /// The plan of a restore that leaves the settings of the cluster as they are. `backup` is none if the backup has none.

@@ -18,7 +18,7 @@ use vaylix_proto::{Code, ErrorReply, Permission};
 
 use crate::core::convert::rfc3339;
 use crate::core::rbac::edit::{Edit, edit_payload};
-use crate::core::{Attempt, Authority, Caller, Draft, Gateway, Identity, Operation};
+use crate::core::{Attempt, Authority, Caller, Draft, Gateway, Identity, Operation, RequestContext};
 use crate::flags::Flags;
 
 /// The most keys that an audit event or an error names. Further keys are only counted.
@@ -99,6 +99,7 @@ pub(crate) fn name_some(mut names: impl Iterator<Item = impl Display>) -> String
 async fn edit_settings<T: Send + 'static>(
     caller: &mut Caller,
     operation: &Operation,
+    context: Option<&mut RequestContext>,
     is_dry_run: bool,
     plan: impl FnOnce(&StateView, u64) -> Result<(Vec<Edit>, T), ErrorReply> + Clone + Send + 'static,
 ) -> Result<T, ErrorReply> {
@@ -108,9 +109,19 @@ async fn edit_settings<T: Send + 'static>(
         let plan = plan.clone();
         read_for_write(gateway, move |root, now_ms| {
             let (edits, result) = plan(root, now_ms)?;
-            let writes = !is_dry_run && !edits.is_empty();
-            Ok((result, writes.then(|| Draft::Propose(edit_payload(&attempt.policy, edits)))))
+            let is_unchanged = edits.is_empty();
+            let writes = !is_dry_run && !is_unchanged;
+            Ok(((result, is_unchanged), writes.then(|| Draft::Propose(edit_payload(&attempt.policy, edits)))))
         })
     };
-    Ok(gateway.write(Authority::Operation(&mut caller.client, operation), None, draft).await?.0)
+    let authority = Authority::Operation(&mut caller.client, operation);
+    let ((result, is_unchanged), _) = gateway.write(authority, None, draft).await?;
+
+    if is_unchanged
+        && !is_dry_run
+        && let Some(context) = context
+    {
+        context.mark_unchanged();
+    }
+    Ok(result)
 }

@@ -17,7 +17,7 @@ use super::{Configuration, edit_settings};
 use crate::core::errors::{self, invalid};
 use crate::core::execute::proposal_error;
 use crate::core::rbac::edit::Edit;
-use crate::core::{CallFuture, Caller, Identity, Limits, Operation, size_limits};
+use crate::core::{CallFuture, Caller, Identity, Limits, Operation, RequestContext, size_limits};
 
 pub(super) const PREFIXES_MAX: usize = 256;
 const SECRETS_MAX: usize = 32;
@@ -116,8 +116,9 @@ impl Configuration {
                     Operation::audited(OperationKind::DeletePrefix, "prefix_delete", &[("prefix", &prefix)])
                 }
             };
-            let context = caller.authorize_operation(&operation).await?;
-            let changed = self.store_prefix(caller, &operation, prefix, update, is_dry_run).await;
+            let mut context = caller.authorize_operation(&operation).await?;
+            let changed =
+                self.store_prefix(caller, &operation, &mut context, prefix, update, is_dry_run).await;
             caller.conclude(context, changed, is_dry_run).await
         })
     }
@@ -126,6 +127,7 @@ impl Configuration {
         &self,
         caller: &mut Caller,
         operation: &Operation,
+        context: &mut RequestContext,
         name: String,
         update: Option<PrefixUpdate>,
         is_dry_run: bool,
@@ -139,7 +141,7 @@ impl Configuration {
             }
             Ok((Vec::from_iter(edit), change))
         };
-        let change = edit_settings(caller, operation, is_dry_run, plan).await?;
+        let change = edit_settings(caller, operation, Some(context), is_dry_run, plan).await?;
         if is_dry_run {
             return Ok(change);
         }

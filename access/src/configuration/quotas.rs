@@ -63,7 +63,7 @@ impl Configuration {
                 "quota_set",
                 &[("prefix", &prefix), ("quota", &quota)],
             );
-            let context = caller.authorize_operation(&operation).await?;
+            let mut context = caller.authorize_operation(&operation).await?;
             let limits = self.gateway.limits().clone();
             let plan = move |root: &StateView, _| {
                 let edits = edits(root, &[(&prefix, bytes)], &limits)?;
@@ -74,7 +74,7 @@ impl Configuration {
                     QuotaChange { usage: PrefixUse { quota_bytes: bytes, ..present }, previous_bytes },
                 ))
             };
-            let changed = edit_settings(caller, &operation, is_dry_run, plan).await;
+            let changed = edit_settings(caller, &operation, Some(&mut context), is_dry_run, plan).await;
             caller.conclude(context, changed, is_dry_run).await
         })
     }

@@ -135,15 +135,21 @@ impl Issuers {
             };
             let details = [("conditions", &*listed), ("issuer", &rule.issuer), ("rule", &id), target];
             let operation = Operation::audited(OperationKind::AddTrustRule, "trust_add", &details);
-            let context = caller.authorize_operation(&operation).await?;
+            let mut context = caller.authorize_operation(&operation).await?;
             let added = change_rules(caller, &operation, |update, actor| {
-                if same_rule(update.policy, &rule).is_none() {
+                let is_new = same_rule(update.policy, &rule).is_none();
+                if is_new {
                     check_may_trust(actor)?;
                 }
                 self.gateway.check_level(FeatureLevel::IDENTITY)?;
-                put_rule(&mut update.next, &id, rule.clone())
+                Ok((put_rule(&mut update.next, &id, rule.clone())?, is_new))
             });
-            let added = context.conclude(added.await);
+            let added = added.await;
+
+            if matches!(added, Ok((_, false))) {
+                context.mark_unchanged();
+            }
+            let added = context.conclude(added.map(|(stored, _)| stored));
             caller.or_leader(added).await
         })
     }

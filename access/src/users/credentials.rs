@@ -1,7 +1,10 @@
 //! Credentials for applications: creates, lists and revokes API tokens, and makes users without a password.
 
-use vaylix_policy::check_not_by_token;
+use std::collections::BTreeSet;
+
+use vaylix_engine::dump::identity::Target;
 use vaylix_policy::record::Token;
+use vaylix_policy::{Grant, check_not_by_token};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use super::Users;
@@ -9,7 +12,7 @@ use super::change::PolicyUpdate;
 use crate::core::auth::api_token;
 use crate::core::auth::secret::Secret;
 use crate::core::entries::comma_list;
-use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, errors, size_limits};
+use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, Policy, errors, size_limits};
 
 /// An API token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +96,7 @@ impl Users {
     }
 
     /// Creates a user without a password, a role of the same name with these permissions and patterns, and an
-    /// API token if `with_token`: all or nothing.
+    /// API token if `with_token`: all or nothing. It reuses the role of a dropped application with the same grants.
     pub fn create_application<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -117,13 +120,18 @@ impl Users {
                 Command::CreateRole { role: name.clone() },
                 Command::GrantRole { role: name.clone(), user: name.clone() },
             ];
-            commands.extend(grants.into_iter().map(grant));
+            commands.extend(grants.iter().cloned().map(grant));
             let limits = self.gateway.limits().clone();
             let created = operate_on_rules(caller, operation, |update, actor| {
                 if !actor.rights().allow_everywhere(Permission::RoleAdmin.into()) {
                     return Err(errors::denied());
                 }
+
+                let reuses_role = is_unused_role(update.policy, &name, &grants);
                 for command in &commands {
+                    if reuses_role && matches!(command, Command::CreateRole { .. }) {
+                        continue;
+                    }
                     size_limits::check(command, &limits)?;
                     update.execute(command, "", actor.rights())?;
                 }
@@ -245,6 +253,21 @@ impl Users {
         let view = TokenView::of(&id, &record, now_ms);
         Ok((id, record, NewToken { view, text }))
     }
+}
+
+/// Whether a role has exactly these permissions and patterns, and neither a user nor a trust rule refers to it.
+fn is_unused_role(policy: &Policy, role: &Text, grants: &[(Text, Text)]) -> bool {
+    let Some(present) = policy.roles.get(role) else { return false };
+    let parse = |(permission, pattern): &(Text, Text)| {
+        Some(Grant::new(Permission::parse(permission)?, pattern.clone()))
+    };
+    let requested: Option<BTreeSet<Grant>> = grants.iter().map(parse).collect();
+
+    let is_held = policy.users.values().any(|user| user.roles.contains(&**role));
+    let target = Target::Role(role.to_string());
+    let is_trusted = policy.trust_rules.values().any(|rule| rule.target == target);
+
+    requested.as_ref() == Some(present) && !is_held && !is_trusted
 }
 
 /// Authorizes an operation, changes the access rules, and audits the result.

@@ -50,6 +50,10 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
         UserVerb::List => users(session).await,
         UserVerb::Create { name, new_password, if_not_exists } => {
             let password = password::new_password(new_password, name)?;
+            if *if_not_exists && existing::find_user(&session, name).await?.is_some() {
+                return existing::show(&session, "user", name);
+            }
+
             let message =
                 CreateUserRequest { name: name.clone(), password, no_password: new_password.no_password };
             match session.change(message, &format!("user {name} created")).await {
@@ -141,6 +145,10 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
     match verb {
         RoleVerb::List => roles(session).await,
         RoleVerb::Create { name, if_not_exists } => {
+            if *if_not_exists && existing::has_role(&session, name).await? {
+                return existing::show(&session, "role", name);
+            }
+
             let message = CreateRoleRequest { name: name.clone() };
             match session.change(message, &format!("role {name} created")).await {
                 Err(error) if *if_not_exists && error.is(Code::RoleAlreadyExists) => {

@@ -108,7 +108,7 @@ impl Layout {
     }
 }
 
-/// What an event is about: a member, keys, a token's subject, or the reason for a refusal.
+/// What an event is about: a member, keys, a user or role, a token's subject, or the reason for a refusal.
 fn subject(event: &AuditEvent) -> String {
     let detail = |name| escaped(event.details.get(name).map_or("", String::as_str));
     match (&*event.event_type, keys(event)) {
@@ -118,15 +118,30 @@ fn subject(event: &AuditEvent) -> String {
             parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
         }
         ("command", keys) if keys.is_empty() => detail("reason"),
+        (event_type, _) if event_type.starts_with("rbac_") || event_type == "trust_add" => access(event),
         (_, keys) => keys,
     }
+}
+
+/// The user, the role and the grants that an event names.
+fn access(event: &AuditEvent) -> String {
+    let detail = |name: &str| event.details.get(name);
+    let parts = [
+        detail("target_user").map(|user| format!("user {user}")),
+        detail("role").map(|role| format!("role {role}")),
+        detail("permission")
+            .zip(detail("pattern"))
+            .map(|(permission, pattern)| format!("{permission} on {pattern}")),
+        detail("grants").cloned(),
+    ];
+    escaped(&Vec::from_iter(parts.into_iter().flatten()).join(", "))
 }
 
 /// The first key, pattern or range that an event is about, and how many more it names.
 fn keys(event: &AuditEvent) -> String {
     let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern" | "range"));
-    // The pattern of a grant names no keys that the request has touched.
-    let is_about_keys = !event.event_type.starts_with("rbac_") && event.event_type != "watch_ended";
+    // The end of a watch touches no keys.
+    let is_about_keys = event.event_type != "watch_ended";
     let keys = event.details.iter().filter(|(name, _)| is_about_keys && is_key(name));
     let first = keys.clone().min_by_key(|(name, _)| (name.len(), *name));
     let first =

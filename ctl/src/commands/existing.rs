@@ -1,15 +1,47 @@
-//! What `--if-not-exists` does after the leader has refused to create an object that exists.
+//! What `--if-not-exists` does for an object that exists.
+//!
+//! A command looks for its object first, because the audit log records a refused creation as an error. If that look
+//! is denied, may be stale or finds nothing, the leader decides.
 
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use vaylix_admin_proto::v1::{GetRightsRequest, Grant, Right};
+use vaylix_admin_proto::Unary;
+use vaylix_admin_proto::v1::{
+    GetRightsRequest, Grant, ListRolesRequest, ListUsersRequest, PageRequest, Right, User,
+};
 
 use super::Session;
+use super::access::unless_denied;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::output::print_status;
 use crate::render::escaped;
+
+pub(super) async fn find_user(session: &Session, name: &str) -> Result<Option<User>, Error> {
+    let all = current_list(session, |page| ListUsersRequest { page }, |all| &mut all.next_token).await?;
+    Ok(all.users.into_iter().find(|user| user.name == name))
+}
+
+pub(super) async fn has_role(session: &Session, name: &str) -> Result<bool, Error> {
+    let all = current_list(session, |page| ListRolesRequest { page }, |all| &mut all.next_token).await?;
+    Ok(all.roles.iter().any(|role| role.name == name))
+}
+
+/// A whole list; empty if the login may not read it, or if no leader confirms it.
+async fn current_list<M: Unary>(
+    session: &Session,
+    request: impl Fn(Option<PageRequest>) -> M,
+    next_token: impl Fn(&mut M::Response) -> &mut String,
+) -> Result<M::Response, Error> {
+    let mut client = session.client.clone();
+    client.refuse_stale_data();
+
+    match client.list(request, next_token).await {
+        Err(Error::Local(_)) => Ok(M::Response::default()),
+        answer => Ok(unless_denied(answer)?.unwrap_or_default()),
+    }
+}
 
 /// Reports that an object was left unchanged.
 pub(super) fn show(session: &Session, kind: &str, name: &str) -> Result<(), Error> {
@@ -17,15 +49,23 @@ pub(super) fn show(session: &Session, kind: &str, name: &str) -> Result<(), Erro
     session.ui.show(&json!({ "existed": true }), &text)
 }
 
-/// Succeeds if an application has these permissions. `without_quota` lists the prefixes that lack a requested quota.
+/// Succeeds if the user is an application with these permissions. `without_quota` lists the prefixes that lack a
+/// requested quota.
 pub(super) async fn check_application(
     session: &mut Session,
-    name: &str,
+    user: &User,
     grants: &[Grant],
     without_quota: &[&str],
 ) -> Result<(), Error> {
-    let request = GetRightsRequest { name: name.to_owned(), ..Default::default() };
+    let name = &user.name;
+    let request = GetRightsRequest { name: name.clone(), ..Default::default() };
     let rights = session.client.call(Kind::READ, request).await?.rights;
+    if let Some(kind) = other_kind(user, &rights) {
+        return Err(Error::Local(escaped(&format!(
+            "user {name} already exists and is {kind}, not an application; choose another name"
+        ))));
+    }
+
     let lacks = |what: &str, command: &str| {
         Error::Local(escaped(&format!(
             "application {name} already exists, but lacks {what}; nothing was changed (see `vaylixctl {command}`)"
@@ -52,10 +92,24 @@ pub(super) async fn check_application(
     ))?)
 }
 
+/// What the user is, unless an application. A script's next `trust add` would give that user's rights to a program.
+fn other_kind(user: &User, rights: &[Right]) -> Option<&'static str> {
+    let is_administrator = rights.iter().any(|right| right.permission == "admin" && right.pattern == "*");
+    // An application may have been given a password, but it keeps the role of its own name.
+    let is_person = user.single_sign_on || !user.no_password && !user.roles.contains(&user.name);
+
+    if is_administrator {
+        Some("an administrator")
+    } else if is_person {
+        Some("a person")
+    } else {
+        None
+    }
+}
+
 /// Whether a right includes a grant whose pattern is a literal prefix followed by `*`.
 fn includes(right: &Right, grant: &Grant) -> bool {
     let has_permission = match &*right.permission {
-        "admin" => right.pattern == "*",
         "read" => matches!(&*grant.permission, "read" | "evaluate"),
         held => held == grant.permission,
     };

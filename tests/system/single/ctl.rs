@@ -210,6 +210,11 @@ fn the_name_of_a_dropped_user_gets_advice() {
     assert!(!end_sessions().stderr.contains("there is no user"));
     ctl(&at, &["user", "drop", "shop", "--yes"]).ok();
     end_sessions().fails(0, &["warning: there is no user shop"]);
+    create().ok();
+
+    // The new application must not inherit a grant that it has not requested.
+    ctl(&at, &["grant", "add", "write", "shop/*", "shop"]).ok();
+    ctl(&at, &["user", "drop", "shop", "--yes"]).ok();
     create().fails(1, &["SRV-021", "`vaylixctl role drop shop`"]);
     ctl(&at, &["role", "drop", "shop", "--yes"]).ok();
     create().ok();

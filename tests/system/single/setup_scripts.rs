@@ -3,19 +3,19 @@
 use std::fs;
 
 use serde_json::json;
-use vaylix_testkit::Server;
 use vaylix_testkit::ctl::run;
+use vaylix_testkit::{Server, wait};
 
 use crate::page_shell::{Shell, section};
 
-const ACCESS: &str = include_str!("../../../docs/access.md");
+const ACCESS: &str = include_str!("../../../docs/reference/access.md");
 
 /// The public key of RFC 7515, appendix A.3.
 const KEYS: &str = r#"{"keys":[{"kty":"EC","crv":"P-256","kid":"1",
     "x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}"#;
 
 #[test]
-fn the_second_run_of_the_setup_script_changes_nothing() {
+fn a_pipeline_repeats_the_setup_script_with_a_token_and_changes_nothing() {
     let server = Server::start(&[]).unwrap();
     let mut shell = Shell::connected_to(&server);
     let script = section(ACCESS, "Setup scripts");
@@ -23,8 +23,12 @@ fn the_second_run_of_the_setup_script_changes_nothing() {
         || ["user", "role", "token", "trust", "flag"].map(|kind| run(&server, &format!("{kind} list")).ok());
     fs::write(shell.file("jwks.json"), KEYS).unwrap();
     fs::write(shell.file("ann.password"), "first-password-1").unwrap();
+    let set_issuer =
+        "vaylixctl issuer set k8s https://k8s.example.com --audience vaylix --keys-file jwks.json";
+    shell.run(set_issuer);
     shell.follow(script);
     shell.run("vaylixctl flag rollout new-checkout 30");
+    shell.run("export VAYLIX_PASSWORD=$(vaylixctl token create vaylix)");
     let before = state();
     let url = shell.run("cat worker.url");
     assert!(url.starts_with("vaylix://worker:vxt_"), "{url}");
@@ -34,6 +38,31 @@ fn the_second_run_of_the_setup_script_changes_nothing() {
     assert_eq!(state(), before);
     assert_eq!(shell.run("cat worker.url"), url);
     shell.run("VAYLIX_USER=ann VAYLIX_PASSWORD=first-password-1 vaylixctl whoami");
+
+    let events = wait::until("the second run is audited", || {
+        let events = run(&server, "audit list --limit 1000").ok();
+        (events.matches("trust_add").count() == 2).then_some(events)
+    });
+    assert!(!events.contains(" error "), "{events}");
+    assert!(events.contains("role support, read on shop/*"), "{events}");
+    for (event_type, subject) in [("trust_add", "user web"), ("prefix_set", "")] {
+        let lines = events.lines().filter(|line| line.contains(event_type) && line.ends_with(subject));
+        let statuses = Vec::from_iter(lines.map(|line| line.split_whitespace().nth(4).unwrap()));
+        assert_eq!(statuses, ["ok", "unchanged"], "{event_type}: {events}");
+    }
+
+    // The token can create an application, but no way to log in as it.
+    shell.run("vaylixctl app create batch --write batch/ --no-token");
+    for command in [
+        set_issuer,
+        "vaylixctl trust add k8s sub=system:serviceaccount:shop:batch --user batch",
+        "vaylixctl token create batch",
+        "vaylixctl app create other --write other/",
+    ] {
+        let refusal = shell.run_expecting(1, &format!("{command} 2>&1"));
+        assert!(refusal.contains("SRV-017"), "{command}: {refusal}");
+    }
+    assert!(!run(&server, "user list").ok().contains("other"));
 }
 
 #[test]
@@ -70,6 +99,13 @@ fn an_existing_application_must_have_what_is_requested() {
     run(&server, "user rights shop write config/a").different();
     run(&server, "prefix set shop/ --quota 1MiB").ok();
     create("--write shop/ --quota 1MiB").ok();
+
+    run(&server, "user create ann --new-password first-password-1").ok();
+    run(&server, "role grant ann shop").ok();
+    run(&server, "app create ann --read config/ --if-not-exists").failed(1, "is a person");
+    run(&server, "app create vaylix --read config/ --if-not-exists").failed(1, "is an administrator");
+    run(&server, "user password shop --new-password second-password-2").ok();
+    create("--read config/").ok();
 
     let refusal = run(&server, "app create admin --read a/ --if-not-exists").failed(1, "choose another name");
     assert!(!refusal.contains("role drop"), "{refusal}");

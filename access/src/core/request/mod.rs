@@ -569,6 +569,13 @@ impl RequestContext {
         }
     }
 
+    /// Marks the audit event of a request that succeeds because what it asks for is already the case.
+    pub(crate) fn mark_unchanged(&mut self) {
+        if let Some(audit_details) = self.0.as_mut().and_then(|entry| entry.audit_details.as_mut()) {
+            audit_details.details.push(("changed", Text::from_static("false")));
+        }
+    }
+
     /// Ends a dry run: the audit event says that the command was authorized and not executed.
     pub(crate) fn finish_dry_run(mut self) {
         if let Some(entry) = &mut self.0 {
