@@ -124,6 +124,12 @@ impl Client {
         self.0.servers.login.set(Credentials::new(user.into(), password.into()));
     }
 
+    /// Waits while the servers refuse this client's login, and retries it so rarely that this causes no lockout.
+    /// Returns at once if the login is not refused. Call it before you repeat a denied call in a loop.
+    pub async fn await_login(&self) {
+        self.0.servers.await_login().await;
+    }
+
     /// The value of a key; none if there is no such key.
     ///
     /// ```no_run

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use vaylix_client::{ErrorKind, Options, Value};
+use vaylix_proto::Code;
 
 pub(super) use self::cache::Cache;
 use self::outage::Outage;
@@ -30,6 +31,10 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// The same, if the client has a local copy to start from.
 const START_WITH_COPY_MAX: Duration = Duration::from_secs(10);
+
+/// The pause after a refused first login, when there is no client yet that could time the retries. By default, five
+/// failed logins within five minutes cause a lockout.
+const REFUSED_PAUSE: Duration = Duration::from_secs(80);
 
 /// Values by the names of their keys, which are without the prefix.
 pub(super) type Values = BTreeMap<String, Value>;
@@ -285,6 +290,13 @@ impl Source {
                 Err(error) => {
                     tell_problem(voice.log, &format!("{}: {error}", voice.consequence));
                     sleep(pause).await;
+                    match &watches {
+                        Some(watches) => watches.client.await_login().await,
+                        None if error.code() == Code::AuthenticationFailed.code() => {
+                            sleep(REFUSED_PAUSE).await
+                        }
+                        None => {}
+                    }
                     pause = PAUSE_MAX.min(2 * pause);
                 }
             }

@@ -26,6 +26,7 @@ const DELAY_MAX: Duration = Duration::from_secs(2);
 const LAG_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Watches {
+    pub(super) client: Client,
     members: Vec<Member>,
     /// Whether events have arrived that no snapshot has.
     has_news: bool,
@@ -47,7 +48,12 @@ impl Watches {
             layer: Layer::new(prefix),
             is_asked: false,
         };
-        Self { members: prefixes.iter().map(member).collect(), has_news: false, revision: 0 }
+        Self {
+            client: client.clone(),
+            members: prefixes.iter().map(member).collect(),
+            has_news: false,
+            revision: 0,
+        }
     }
 
     /// The first keys.
