@@ -39,7 +39,7 @@ pub use fractional::Bucketing;
 pub use limits::CONTEXT_BYTES_MAX;
 pub use served::{Evaluation, Failure, Reason};
 pub use set::{Change, FlagSet, Stored, set_is_full};
-pub use words::percent_text;
+pub use words::{percent_text, shares_text};
 
 /// What is wrong with a flag, a context or an edit, for the person who wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

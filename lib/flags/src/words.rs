@@ -114,6 +114,18 @@ fn rollout(logic: &Value, first: &Value) -> Option<String> {
     Some(if first.is_array() { text } else { format!("{text}, split by {}", hashed_properties(first)?) })
 }
 
+/// The variants of a rollout, each followed by its percentage. None for another result, or if a share may be computed.
+#[must_use]
+pub fn shares_text(result: &Value) -> Option<String> {
+    let ("fractional", [first, ..]) = operation(result)? else { return None };
+    if !first.is_array() && hashed_properties(first).is_none() {
+        return None;
+    }
+
+    let texts = shares(result)?.into_iter().map(|(name, share)| format!("{name} {}", percent_text(share)));
+    Some(Vec::from_iter(texts).join(", "))
+}
+
 /// A percentage with up to three decimal places, or eight next to 0 and 100, so that no share is hidden.
 #[must_use]
 pub fn percent_text(percent: f64) -> String {

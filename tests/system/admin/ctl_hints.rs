@@ -25,11 +25,14 @@ fn flag_get_shows_the_description_rules_and_rollout() {
         "flag set-description checkout One-page",
         "flag rule add checkout email --ends-with @example.com",
         "flag rollout checkout 10",
+        "flag rule add checkout country --equals SE --percent 25",
     ] {
         run(&server, line).ok();
     }
     let shown = run(&server, "flag get checkout").ok();
-    for part in ["flags/checkout", "Description:  One-page", "email ends with", "on 10 %"] {
+    for part in
+        ["flags/checkout", "Description:  One-page", "email ends with", "on 25 %, off 75 %", "on 10 %"]
+    {
         assert!(shown.contains(part), "{shown}");
     }
     assert_eq!(run(&server, "flag get checkout --json").json()["flag"]["description"], "One-page");

@@ -19,8 +19,10 @@ fn a_pipeline_repeats_the_setup_script_with_a_token_and_changes_nothing() {
     let server = Server::start(&[]).unwrap();
     let mut shell = Shell::connected_to(&server);
     let script = section(ACCESS, "Setup scripts");
-    let state =
-        || ["user", "role", "token", "trust", "flag"].map(|kind| run(&server, &format!("{kind} list")).ok());
+    let state = || {
+        ["user list", "role list", "token list web", "token list worker", "trust list", "flag list"]
+            .map(|line| run(&server, line).ok())
+    };
     fs::write(shell.file("jwks.json"), KEYS).unwrap();
     fs::write(shell.file("ann.password"), "first-password-1").unwrap();
     let set_issuer =
@@ -47,7 +49,9 @@ fn a_pipeline_repeats_the_setup_script_with_a_token_and_changes_nothing() {
     assert!(events.contains("role support, read on shop/*"), "{events}");
     for (event_type, subject) in [("trust_add", "user web"), ("prefix_set", "")] {
         let lines = events.lines().filter(|line| line.contains(event_type) && line.ends_with(subject));
-        let statuses = Vec::from_iter(lines.map(|line| line.split_whitespace().nth(4).unwrap()));
+        let statuses = lines.map(|line| line.split_whitespace().nth(4).unwrap());
+        // `prefix set` makes a dry run first.
+        let statuses = Vec::from_iter(statuses.filter(|status| *status != "plan"));
         assert_eq!(statuses, ["ok", "unchanged"], "{event_type}: {events}");
     }
 

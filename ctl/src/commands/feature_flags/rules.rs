@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use vaylix_admin_proto::v1::*;
+use vaylix_flags::shares_text;
 use vaylix_flags::targeting::Rule;
 
 use super::{Change, Choice, by_targeting, hint_at_variant, percentage, show_change, value_of};
@@ -208,7 +209,7 @@ pub(super) fn rules_table(answer: &GetFlagResponse) -> String {
             .rules
             .iter()
             .zip(1..)
-            .map(|(rule, number): (_, u32)| row(&number.to_string(), &condition(rule), result(rule))),
+            .map(|(rule, number): (_, u32)| row(&number.to_string(), &condition(rule), &result(rule))),
     );
     let rest = if answer.other_targeting_json.is_empty() {
         by_targeting(&flag, false)
@@ -236,6 +237,11 @@ fn condition(rule: &FlagRule) -> String {
     format!("{property} {words} {}{more}", shown.join(", "))
 }
 
-fn result(rule: &FlagRule) -> &str {
-    if rule.variant.is_empty() { &rule.result_json } else { &rule.variant }
+fn result(rule: &FlagRule) -> String {
+    if !rule.variant.is_empty() {
+        return rule.variant.clone();
+    }
+
+    let shares = serde_json::from_str(&rule.result_json).ok().and_then(|result| shares_text(&result));
+    shares.unwrap_or_else(|| rule.result_json.clone())
 }
