@@ -239,15 +239,28 @@ pub fn invalid_token(token: &str) -> ErrorReply {
 #[must_use]
 pub fn not_leader(leader: Option<&LeaderHint>) -> ErrorReply {
     const MESSAGE: &str = "writes are rejected on follower nodes";
-    let message: ByteString = match leader {
+    match leader {
+        Some(leader) if !leader.address.is_empty() => redirect(MESSAGE, leader),
+        _ => ErrorReply::new(
+            Code::FollowerWriteRejected,
+            format!("{MESSAGE}; {}", no_leader_for_read().message),
+        ),
+    }
+}
+
+/// A read or a lease renewal could not be confirmed, because the leader has changed or is another node. The message
+/// ends like that of [`not_leader`].
+pub(crate) fn not_leader_for_read(leader: Option<&LeaderHint>) -> ErrorReply {
+    match leader {
         Some(leader) if !leader.address.is_empty() => {
-            format!("{MESSAGE}; leader={} address={}", leader.name, leader.address).into()
+            redirect("this node cannot confirm the read with the leader", leader)
         }
-        _ => {
-            format!("{MESSAGE}; no leader is known: an election is in progress, or the cluster has no quorum")
-                .into()
-        }
-    };
+        _ => no_leader_for_read(),
+    }
+}
+
+fn redirect(reason: &str, leader: &LeaderHint) -> ErrorReply {
+    let message = format!("{reason}; leader={} address={}", leader.name, leader.address);
     ErrorReply::new(Code::FollowerWriteRejected, message)
 }
 
@@ -395,5 +408,17 @@ mod tests {
         let error = super::membership("no member n4");
         assert_eq!((&*error.code, &*error.message), ("SRV-030", "no member n4"));
         assert_eq!(super::not_renewable().message, "this token cannot be renewed; log in again");
+    }
+
+    #[test]
+    fn a_refused_read_names_the_leader_as_a_refused_write_does() {
+        let node = vaylix_consensus::NodeId::new(2).unwrap();
+        let leader = super::LeaderHint { node, name: "n2".into(), address: "db:9173".into() };
+        let read = super::not_leader_for_read(Some(&leader));
+        assert_eq!(read.code, super::not_leader(Some(&leader)).code);
+        assert_eq!(
+            read.message,
+            "this node cannot confirm the read with the leader; leader=n2 address=db:9173"
+        );
     }
 }

@@ -645,8 +645,7 @@ pub(crate) fn proposal_error(error: ProposeError) -> ErrorReply {
 
 pub(crate) fn read_error(error: ReadError) -> ErrorReply {
     match error {
-        ReadError::NotLeader { leader: None } => errors::no_leader_for_read(),
-        ReadError::NotLeader { leader } => errors::not_leader(leader.as_ref()),
+        ReadError::NotLeader { leader } => errors::not_leader_for_read(leader.as_ref()),
         ReadError::Unconfirmed => errors::unconfirmed(),
         ReadError::Quarantined => errors::quarantined(),
         ReadError::Removed => errors::removed(),
