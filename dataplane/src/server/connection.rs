@@ -90,7 +90,6 @@ pub(crate) struct Connection<'a, S> {
     /// The room of the large request that is arriving.
     request_room: Taken,
     decoder: FrameDecoder,
-    max_frame_len: u32,
     capabilities: Capabilities,
     /// Bytes to ask for next: as many as the last reads suggest.
     read_bytes: usize,
@@ -114,7 +113,7 @@ pub(crate) struct Connection<'a, S> {
 struct Clock {
     /// When the last bytes came: every complete request in the buffer was complete then.
     received_at: Instant,
-    /// When the last request had been handled.
+    /// When the last request had been handled, or housekeeping last found a response in progress.
     handled_at: Instant,
     /// Whether nothing has come since the last housekeeping, so that there is no memory to release.
     is_quiet: bool,
@@ -181,7 +180,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             ahead: ReadAhead::default(),
             request_room: Taken::default(),
             decoder: FrameDecoder::new(max_frame_len),
-            max_frame_len,
             capabilities,
             read_bytes: READ_BYTES_MIN,
             replies,
@@ -800,12 +798,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn housekeeping(&mut self) -> Result<(), End> {
         let now = Instant::now();
         self.check_reading(now)?;
-        if !self.request_room.is_empty() && now.duration_since(self.clock.received_at) >= WRITE_STALL_MAX {
-            return Err(End::Idle);
-        }
         if self.ending.is_some() || !self.replies.is_done() {
+            // A client that is reading responses is not idle, and the server may not be reading its next request.
+            self.clock.handled_at = now;
             return Ok(());
         }
+
+        let silent_for = now.saturating_duration_since(self.clock.received_at.max(self.clock.handled_at));
+        if !self.request_room.is_empty() && silent_for >= WRITE_STALL_MAX {
+            return Err(End::Idle);
+        }
+
         let idle_timeout = self.server.settings.idle_timeout.filter(|_| !self.is_watching());
         let idle_for = now.saturating_duration_since(self.clock.handled_at);
         if idle_timeout.is_some_and(|timeout| idle_for >= timeout) {
@@ -819,7 +822,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.ahead.shrink();
             if self.input.is_empty() {
                 self.input = BytesMut::new();
-                self.decoder = FrameDecoder::new(self.max_frame_len);
             }
         }
         Ok(())
