@@ -28,6 +28,9 @@ pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
 
+/// The largest HTTP/2 frame that a client may send. Each frame of an uploaded backup costs system calls on both sides.
+pub(crate) const FRAME_BYTES_MAX: u32 = 64 * 1024;
+
 /// Concurrent requests over all connections. The limit holds separately for each user, for requests that have
 /// to log in, and for those that need no login. Probes are not counted, nor are the streams that have limits
 /// of their own.

@@ -17,8 +17,8 @@ use crate::conn_info::ConnInfo;
 use crate::console::ClusterLabel;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
-    CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, FILES_PER_STREAM, STREAM_WINDOW_BYTES, STREAMS_DEFAULT_MAX,
-    STREAMS_DEFAULT_MIN, STREAMS_PER_CONNECTION_MAX,
+    CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, FILES_PER_STREAM, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES,
+    STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN, STREAMS_PER_CONNECTION_MAX,
 };
 use crate::metrics_history;
 use crate::middleware::Middleware;
@@ -73,6 +73,7 @@ pub fn serve(
                 streams_per_connection_max: STREAMS_PER_CONNECTION_MAX,
                 connection_window_bytes: CONNECTION_WINDOW_BYTES,
                 stream_window_bytes: STREAM_WINDOW_BYTES,
+                frame_bytes_max: FRAME_BYTES_MAX,
                 ..Limits::DEFAULT
             },
             connection_id_base: vaylix_access::Listener::ControlPlane.connection_id_base(),

@@ -252,6 +252,7 @@ fn protocols(limits: &Limits) -> auto::Builder<Executor> {
         .max_local_error_reset_streams(LOCAL_RESETS_MAX)
         .initial_stream_window_size(limits.stream_window_bytes)
         .initial_connection_window_size(limits.connection_window_bytes)
+        .max_frame_size(limits.frame_bytes_max)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIME_MAX);

@@ -15,6 +15,9 @@ pub struct Limits {
     /// The same for one stream, and so the most that a request uploads in a round trip. It is smaller than the
     /// window of the connection, so that a request that is not read does not stop the others.
     pub stream_window_bytes: u32,
+    /// The largest frame that a client of HTTP/2 may send. The service sees only whole frames, so with larger ones
+    /// a client must upload faster to avoid a [stall](crate::Backlog).
+    pub frame_bytes_max: u32,
     /// Size of the head of a request; for HTTP/2 after decompression.
     pub head_bytes_max: u32,
     /// Timeout of the TLS handshake, and then of the head of the first request.
@@ -46,6 +49,7 @@ impl Limits {
         streams_per_connection_max: 32,
         connection_window_bytes: 256 * 1024,
         stream_window_bytes: 64 * 1024,
+        frame_bytes_max: 16 * 1024,
         head_bytes_max: 16 * 1024,
         handshake_time_max: Duration::from_secs(10),
         head_time_max: Duration::from_secs(60),
