@@ -93,7 +93,9 @@ impl Quotas {
             let Some(prefix) = name.strip_prefix(RECORD_PREFIX) else { break };
             // A record of another form lets nothing grow.
             let bytes = record.as_ref().try_into().map_or(0, u64::from_le_bytes);
-            let enclosing = all.iter().rposition(|earlier| prefix.starts_with(&*earlier.prefix));
+            // A prefix that encloses this one also encloses the previous one, or is that one.
+            let mut places = std::iter::successors(all.len().checked_sub(1), |place| all[*place].enclosing);
+            let enclosing = places.find(|place| prefix.starts_with(&*all[*place].prefix));
             all.push(Quota { prefix: prefix.into(), bytes, enclosing });
         }
         Self(all.into())

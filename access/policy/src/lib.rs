@@ -21,9 +21,11 @@ pub mod errors;
 pub mod etcd;
 mod grant;
 mod identity;
+mod index;
 mod keys;
 mod policy;
 pub mod record;
+mod table;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -36,4 +38,5 @@ pub use grant::{EVERYWHERE, Grant, Rights};
 pub use identity::{ANONYMOUS, Identity, JwtProof, Proof};
 pub use keys::Keys;
 pub use policy::{ADMIN_ROLE, Policy, grants_of, role_record};
+pub use table::Table;
 pub use validity::{Clocks, Validity, validate};

@@ -1,7 +1,8 @@
 //! The access rules as they stand at one revision, decoded and immutable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use serde::de::DeserializeOwned;
 use vaylix_engine::dump::identity::{Issuer, Rule};
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::SystemRecords;
@@ -13,32 +14,34 @@ use super::record::{
     self, BOOTSTRAP_KEY, Bootstrap, ISSUER_PREFIX, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX,
     TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX, Token, TokenLimit, USER_PREFIX, User,
 };
-use crate::{AuditedPrefixes, Identity, Proof, errors};
+use crate::index::Index;
+use crate::table::changed_keys;
+use crate::{AuditedPrefixes, Identity, Proof, Table, errors};
 
 /// The built-in role: it always exists and always holds `admin` on `*`.
 pub const ADMIN_ROLE: &str = "admin";
 
-/// Users, their API tokens, roles and their grants.
+/// Users, their API tokens, roles and their grants. A clone shares its records with the original.
 #[derive(Clone, Default)]
 pub struct Policy {
     revision: u64,
     /// The users, by name.
-    pub users: BTreeMap<Text, User>,
+    pub users: Table<User>,
     /// The grants of each role, by its name.
-    pub roles: BTreeMap<Text, BTreeSet<Grant>>,
+    pub roles: Table<BTreeSet<Grant>>,
     /// By id.
-    pub tokens: BTreeMap<Text, Token>,
+    pub tokens: Table<Token>,
     /// The maximum lifetime of new API tokens, in milliseconds.
     pub token_ttl_ms_max: Option<u64>,
     /// By name.
-    pub issuers: BTreeMap<Text, Issuer>,
+    pub issuers: Table<Issuer>,
     /// By id.
-    pub trust_rules: BTreeMap<Text, Rule>,
+    pub trust_rules: Table<Rule>,
     /// The administrator that the configuration last set.
     pub bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
-    /// Up to two users without `admin` who may write a key. Set only by [`decode`](Self::decode).
-    some_writers: Vec<Text>,
+    /// As of the last decoding. [`index`](Self::index) includes later changes of the tables.
+    decoded_index: Index,
     /// Empty unless the gateway has loaded these rules from its state.
     pub prefixes: ManagedPrefixes,
     /// The managed prefixes that are audited.
@@ -54,30 +57,72 @@ impl Policy {
         revision: u64,
         records: impl Iterator<Item = (&'a str, &'a [u8])>,
     ) -> Result<Self, ErrorReply> {
-        let mut policy = Self { revision, ..Self::default() };
-        for (key, bytes) in records {
-            if let Some(name) = key.strip_prefix(USER_PREFIX) {
-                policy.users.insert(name.into(), record::decode(key, bytes)?);
-            } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
-                policy.roles.insert(name.into(), grants_of(key, record::decode(key, bytes)?)?);
-            } else if let Some(id) = key.strip_prefix(TOKEN_PREFIX) {
-                policy.tokens.insert(id.into(), record::decode(key, bytes)?);
-            } else if let Some(name) = key.strip_prefix(ISSUER_PREFIX) {
-                policy.issuers.insert(name.into(), record::decode(key, bytes)?);
-            } else if let Some(id) = key.strip_prefix(TRUST_PREFIX) {
-                policy.trust_rules.insert(id.into(), record::decode(key, bytes)?);
-            } else if key == TOKEN_LIMIT_KEY {
-                policy.token_ttl_ms_max = Some(record::decode::<TokenLimit>(key, bytes)?.ttl_ms);
-            } else if key == BOOTSTRAP_KEY {
-                policy.bootstrap = Some(record::decode(key, bytes)?);
-            } else if key == MAINTENANCE_KEY {
-                policy.in_maintenance = record::decode::<Maintenance>(key, bytes)?.enabled;
-            }
+        Self::default().updated(revision, records.map(|(key, bytes)| (key, Some(bytes))))
+    }
+
+    /// The records that differ in `after`, with their bytes there. Skips the records that the two states share.
+    pub fn changed_records<'a>(
+        before: &'a SystemRecords,
+        after: &'a SystemRecords,
+    ) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> {
+        changed_keys(before, after).map(|key| (&**key, after.get(key).map(|bytes| &**bytes)))
+    }
+
+    /// These rules after a change of some records. A record without bytes was removed.
+    ///
+    /// # Errors
+    /// Like [`decode`](Self::decode).
+    pub fn updated<'a>(
+        &self,
+        revision: u64,
+        changes: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+    ) -> Result<Self, ErrorReply> {
+        let mut policy = Self { revision, ..self.clone() };
+        for (key, bytes) in changes {
+            policy.set_record(key, bytes)?;
         }
-        let is_writer =
-            |name: &&Text| policy.write_patterns(name).next().is_some() && !policy.is_privileged(name);
-        policy.some_writers = policy.users.keys().filter(is_writer).take(2).cloned().collect();
+        policy.decoded_index = policy.index();
         Ok(policy)
+    }
+
+    fn set_record(&mut self, key: &str, bytes: Option<&[u8]>) -> Result<(), ErrorReply> {
+        if let Some(name) = key.strip_prefix(USER_PREFIX) {
+            self.users.set(name, decoded(key, bytes)?);
+        } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
+            self.roles.set(name, decoded(key, bytes)?.map(|role| grants_of(key, role)).transpose()?);
+        } else if let Some(id) = key.strip_prefix(TOKEN_PREFIX) {
+            self.tokens.set(id, decoded(key, bytes)?);
+        } else if let Some(name) = key.strip_prefix(ISSUER_PREFIX) {
+            self.issuers.set(name, decoded(key, bytes)?);
+        } else if let Some(id) = key.strip_prefix(TRUST_PREFIX) {
+            self.trust_rules.set(id, decoded(key, bytes)?);
+        } else if key == TOKEN_LIMIT_KEY {
+            self.token_ttl_ms_max = decoded::<TokenLimit>(key, bytes)?.map(|limit| limit.ttl_ms);
+        } else if key == BOOTSTRAP_KEY {
+            self.bootstrap = decoded(key, bytes)?;
+        } else if key == MAINTENANCE_KEY {
+            self.in_maintenance = decoded::<Maintenance>(key, bytes)?.is_some_and(|mode| mode.enabled);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn index(&self) -> Index {
+        self.decoded_index.updated(self)
+    }
+
+    /// The users who hold a role, sorted.
+    pub fn holders_of(&self, role: &str) -> Vec<Text> {
+        self.index().holders.of(role)
+    }
+
+    /// The ids of a user's tokens, sorted.
+    pub fn tokens_of(&self, user: &str) -> Vec<Text> {
+        self.index().tokens_by_user.of(user)
+    }
+
+    /// The users whose record or grants may differ under `other`, also those that only one of the two has.
+    pub fn affected_users(&self, other: &Self) -> BTreeSet<Text> {
+        self.index().affected_users(other)
     }
 
     /// Identifies a user by these records, without decoding other users. None also for an unreadable record.
@@ -86,7 +131,12 @@ impl Policy {
         let own = record(format!("{USER_PREFIX}{name}"))?;
         let user: User = record::decode(own.0, own.1).ok()?;
         let roles = user.roles.iter().filter_map(|role| record(format!("{ROLE_PREFIX}{role}")));
-        Self::decode(0, roles.chain([own])).ok()?.identify(name)
+
+        let mut policy = Self::default();
+        for (key, bytes) in roles.chain([own]) {
+            policy.set_record(key, Some(bytes)).ok()?;
+        }
+        policy.identify(name)
     }
 
     /// The access revision these rules belong to.
@@ -176,14 +226,15 @@ impl Policy {
         grants.filter(|grant| grant.permission() == Permission::Write).map(Grant::pattern)
     }
 
-    /// Whether two users without `admin` may write a key.
+    /// Whether two users without `admin` may write a key, as of the last decoding.
     pub fn has_several_writers(&self) -> bool {
-        self.some_writers.len() > 1
+        self.decoded_index.writers.len() > 1
     }
 
-    /// Whether another user without `admin` may write a key.
+    /// Whether another user without `admin` may write a key, as of the last decoding.
     pub fn has_writer_besides(&self, name: &str) -> bool {
-        self.some_writers.iter().any(|writer| writer != name)
+        let writers = &self.decoded_index.writers;
+        writers.len() > 1 || writers.get_min().is_some_and(|writer| writer != name)
     }
 
     /// Whether the role is `admin` or grants the admin permission on anything: changing it takes an
@@ -204,7 +255,11 @@ impl Policy {
     /// Whether any enabled user with a password holds `admin` on `*`. A token does not count: it can expire,
     /// and cannot create another one.
     pub fn has_administrator(&self) -> bool {
-        self.users.values().any(|user| {
+        !self.index().administrators.is_empty()
+    }
+
+    pub(crate) fn is_administrator(&self, name: &str) -> bool {
+        self.users.get(name).is_some_and(|user| {
             !user.disabled
                 && !user.password_hash.is_empty()
                 && self
@@ -217,6 +272,10 @@ impl Policy {
     fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Grant> + Clone {
         user.roles.iter().filter_map(|role| self.roles.get(&**role)).flatten()
     }
+}
+
+fn decoded<R: DeserializeOwned>(key: &str, bytes: Option<&[u8]>) -> Result<Option<R>, ErrorReply> {
+    bytes.map(|bytes| record::decode(key, bytes)).transpose()
 }
 
 /// The grants of the role stored at `key`. Fails with `SRV-026` for an unknown permission.

@@ -24,6 +24,7 @@ impl Policy {
     /// Removes the rules whose issuer, user or role is gone, gives each person the roles of their remaining rules, and
     /// ends the logins of people without one. Call it after any change that can affect a rule.
     pub fn settle_trust(&mut self) {
+        let index = self.index();
         let Self { users, roles, tokens, issuers, trust_rules, .. } = self;
         trust_rules.retain(|_, rule| {
             let has_target = match &rule.target {
@@ -32,7 +33,9 @@ impl Policy {
             };
             has_target && issuers.contains_key(&*rule.issuer)
         });
-        for user in users.values_mut() {
+
+        for name in &index.people {
+            let Some(mut user) = users.get(name).cloned() else { continue };
             let Some(person) = &mut user.person else { continue };
             let is_own = |rule: &Rule| {
                 issuers.get(&*rule.issuer).is_some_and(|issuer| issuer.url == person.issuer_url)
@@ -46,13 +49,22 @@ impl Policy {
                 _ => false,
             });
             user.roles = granted;
+            // An unchanged record stays shared with the earlier rules.
+            if users.get(name) != Some(&user) {
+                users.insert(name.clone(), user);
+            }
         }
+
         let has_rule = |name: &str| {
             users
                 .get(name)
                 .and_then(|user| user.person.as_ref())
                 .is_some_and(|person| !person.rules.is_empty())
         };
-        tokens.retain(|_, token| !token.is_login || has_rule(&token.user));
+        for id in &index.logins {
+            if tokens.get(id).is_some_and(|token| !has_rule(&token.user)) {
+                tokens.remove(id);
+            }
+        }
     }
 }

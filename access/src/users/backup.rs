@@ -2,13 +2,11 @@
 //!
 //! A backup has no client secrets, and no people: a login creates them again.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use vaylix_engine::dump::access::{self, Access};
 use vaylix_engine::dump::identity::{Identity, Issuer, Login, Target};
 use vaylix_engine::state::StateView;
 use vaylix_policy::record::{self, Role, Token, User};
-use vaylix_policy::{ADMIN_ROLE, EVERYWHERE, Grant, grants_of, role_record};
+use vaylix_policy::{ADMIN_ROLE, EVERYWHERE, Grant, Table, grants_of, role_record};
 use vaylix_proto::{Code, ErrorReply, Permission, Text};
 
 use super::change::{PolicyUpdate, check_name, check_user_name};
@@ -49,14 +47,13 @@ pub struct NameChanges {
 }
 
 impl NameChanges {
-    fn between<V: PartialEq>(before: &BTreeMap<Text, V>, after: &BTreeMap<Text, V>) -> Self {
+    fn between<V: Clone + PartialEq>(before: &Table<V>, after: &Table<V>) -> Self {
         let mut changes = Self::default();
-        for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+        for name in before.changed(after) {
             match (before.get(name), after.get(name)) {
                 (None, _) => changes.added.push(name.to_string()),
                 (_, None) => changes.removed.push(name.to_string()),
-                (old, new) if old != new => changes.changed.push(name.to_string()),
-                _ => {}
+                _ => changes.changed.push(name.to_string()),
             }
         }
         changes
@@ -167,8 +164,9 @@ impl PolicyUpdate<'_> {
             }
             next.users.insert(name.as_str().into(), user);
         }
-        for user in next.users.values_mut() {
+        for (name, mut user) in next.users.clone() {
             user.roles.retain(|role| next.roles.contains_key(role.as_str()));
+            next.users.insert(name, user);
         }
         if let Some(operator) = operator {
             next.users
@@ -180,7 +178,7 @@ impl PolicyUpdate<'_> {
 
         let token = |token: &access::Token| {
             let access::Token { id, user, name, sha256, created_at_ms, expires_at_ms } = token.clone();
-            (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms, is_login: false })
+            (Text::from(id), Token { user, name, sha256, created_at_ms, expires_at_ms, is_login: false })
         };
         // A token that has ended must not come back with more rights than it ever had.
         let was_admin = |name: &str| {
@@ -199,11 +197,14 @@ impl PolicyUpdate<'_> {
             .iter()
             .map(|(name, saved)| (name.as_str().into(), with_present(saved, before.issuers.get(&**name))))
             .collect();
-        next.trust_rules = rules.iter().map(|(id, rule)| (id.as_str().into(), rule.clone())).collect();
-        for (id, rule) in &mut next.trust_rules {
+        next.trust_rules.clear();
+        for (id, rule) in rules {
+            let mut rule = rule.clone();
             // A stolen token stays refused.
-            rule.reset_at_ms =
-                rule.reset_at_ms.max(before.trust_rules.get(id).map_or(0, |present| present.reset_at_ms));
+            rule.reset_at_ms = rule
+                .reset_at_ms
+                .max(before.trust_rules.get(id.as_str()).map_or(0, |present| present.reset_at_ms));
+            next.trust_rules.insert(id.as_str().into(), rule);
         }
         next.trust_rules.retain(|id, rule| match &rule.target {
             Target::User(user) => !stays(user) || was_admin(user) || before.trust_rules.contains_key(id),
@@ -230,7 +231,7 @@ impl PolicyUpdate<'_> {
 }
 
 /// The limit on API tokens as at most one record, which is named after its value.
-fn token_limit_of(policy: &Policy) -> BTreeMap<Text, u64> {
+fn token_limit_of(policy: &Policy) -> Table<u64> {
     let record = |ttl_ms: u64| (Text::from(format!("{} seconds", ttl_ms / 1000)), ttl_ms);
     policy.token_ttl_ms_max.map(record).into_iter().collect()
 }

@@ -3,7 +3,7 @@
 //! A change is computed from one [`Policy`] and is valid only for its revision: if the rules have changed since, the
 //! state refuses it, and it is computed again. This module has no access to a node; it neither waits nor hashes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use vaylix_engine::state::STAMP_PREFIX;
@@ -11,7 +11,7 @@ use vaylix_policy::record::{
     self, BOOTSTRAP_KEY, Bootstrap, ISSUER_PREFIX, ROLE_PREFIX, TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX,
     Token, TokenLimit, USER_PREFIX, User,
 };
-use vaylix_policy::{ADMIN_ROLE, ANONYMOUS, EVERYWHERE, Grant, Rights, role_record};
+use vaylix_policy::{ADMIN_ROLE, ANONYMOUS, EVERYWHERE, Grant, Rights, Table, role_record};
 use vaylix_proto::permission::{Permission, Permissions};
 use vaylix_proto::{Command, ErrorReply, Text, api_token};
 
@@ -195,14 +195,17 @@ impl<'a> PolicyUpdate<'a> {
         if !token.name.is_empty() {
             check_name(&token.name)?;
         }
-        let tokens = &mut self.next.tokens;
-        tokens.retain(|_, other| other.user != token.user || !other.has_expired(token.created_at_ms));
-        if tokens.values().filter(|other| other.user == token.user).count() >= API_TOKENS_PER_USER_MAX {
+        for own in self.next.tokens_of(&token.user) {
+            if self.next.tokens.get(&own).is_some_and(|other| other.has_expired(token.created_at_ms)) {
+                self.next.tokens.remove(&own);
+            }
+        }
+        if self.next.tokens_of(&token.user).len() >= API_TOKENS_PER_USER_MAX {
             return Err(errors::quota_exceeded(format_args!(
                 "a user can have at most {API_TOKENS_PER_USER_MAX} API tokens; revoke one first"
             )));
         }
-        if tokens.insert(id.clone(), token).is_some() { Err(errors::contended()) } else { Ok(()) }
+        if self.next.tokens.insert(id.clone(), token).is_some() { Err(errors::contended()) } else { Ok(()) }
     }
 
     pub(super) fn remove_token(&mut self, id: &str, actor: &Rights) -> Result<Option<Token>, ErrorReply> {
@@ -228,7 +231,9 @@ impl<'a> PolicyUpdate<'a> {
             Command::DropUser { user } => {
                 self.user(user)?;
                 self.next.users.remove(user);
-                self.next.tokens.retain(|_, token| *user != token.user);
+                for id in self.next.tokens_of(user) {
+                    self.next.tokens.remove(&id);
+                }
                 self.next.settle_trust();
             }
             Command::CreateRole { role } => {
@@ -290,8 +295,8 @@ impl<'a> PolicyUpdate<'a> {
         }
         self.role(name)?;
         self.next.roles.remove(name);
-        for user in self.next.users.values_mut() {
-            user.roles.remove(&**name);
+        for holder in self.next.holders_of(name) {
+            self.user(&holder)?.roles.remove(&**name);
         }
         self.next.settle_trust();
         Ok(())
@@ -326,30 +331,30 @@ impl<'a> PolicyUpdate<'a> {
 
     /// A user's stamp is the last revision before the user could read more keys. With stamps, changes of
     /// other users hide no revision from this user, even if the node no longer has the earlier rules.
-    fn stamps(&self) -> impl Iterator<Item = Edit> {
-        let stamp = |name, record| Edit { key: format!("{STAMP_PREFIX}{name}"), record };
-        let gaining =
-            self.next.users.keys().filter(|name| self.next.exceeds(self.policy, name, Permission::Read));
-        let dropped = self.policy.users.keys().filter(|name| !self.next.users.contains_key(*name));
+    fn stamps(&self) -> Vec<Edit> {
+        let stamp = |name: &Text, record| Edit { key: format!("{STAMP_PREFIX}{name}"), record };
+        let affected = self.policy.affected_users(&self.next);
+        let gaining = affected.iter().filter(|name| self.next.exceeds(self.policy, name, Permission::Read));
+        let dropped = affected.iter().filter(|name| !self.next.users.contains_key(*name));
         gaining
-            .map(move |name| stamp(name, Some(Vec::new())))
-            .chain(dropped.map(move |name| stamp(name, None)))
+            .map(|name| stamp(name, Some(Vec::new())))
+            .chain(dropped.map(|name| stamp(name, None)))
+            .collect()
     }
 }
 
 /// The edits that turn the records `before` into those `after`.
-fn differences<V: PartialEq, R: Serialize>(
+fn differences<V: Clone + PartialEq, R: Serialize>(
     prefix: &str,
-    before: &BTreeMap<Text, V>,
-    after: &BTreeMap<Text, V>,
+    before: &Table<V>,
+    after: &Table<V>,
     to_record: fn(&V) -> R,
 ) -> Result<Vec<Edit>, ErrorReply> {
-    let names: BTreeSet<&Text> = before.keys().chain(after.keys()).collect();
     let edit = |name: &Text| {
         let record = after.get(name).map(|value| record::encode(&to_record(value))).transpose()?;
         Ok(Edit { key: format!("{prefix}{name}"), record })
     };
-    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(edit).collect()
+    before.changed(after).map(edit).collect()
 }
 
 #[cfg(test)]

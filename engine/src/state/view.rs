@@ -413,7 +413,9 @@ impl StateView {
         execute::read(&op, &self.keys, self.now(now_ms), budget)
     }
 
-    pub(super) fn system_records(&self) -> SystemRecords {
+    /// All system records. O(1).
+    #[must_use]
+    pub fn system_records(&self) -> SystemRecords {
         self.system.clone()
     }
 

@@ -1,2 +1,3 @@
+mod index;
 mod permissions;
 mod validity;

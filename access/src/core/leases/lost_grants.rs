@@ -166,17 +166,23 @@ impl Search {
 
     fn by_user(&self) -> Vec<(Text, Vec<LostLease>)> {
         let mut found = Vec::new();
-        for owner in self.root.usage_by_owner().into_keys() {
-            let has_lost = |before: &Arc<Policy>| before.exceeds(&self.policy, &owner, Permission::Write);
-            if owner == ANONYMOUS || self.was_checked && !self.before.as_ref().is_some_and(has_lost) {
-                continue;
-            }
+        for owner in self.users_to_check().into_iter().filter(|owner| owner != ANONYMOUS) {
             let leases = self.of_user(&owner);
             if !leases.is_empty() {
                 found.push((owner, leases));
             }
         }
         found
+    }
+
+    fn users_to_check(&self) -> Vec<Text> {
+        match &self.before {
+            Some(before) if self.was_checked => {
+                let affected = before.affected_users(&self.policy).into_iter();
+                affected.filter(|user| before.exceeds(&self.policy, user, Permission::Write)).collect()
+            }
+            _ => self.root.usage_by_owner().into_keys().collect(),
+        }
     }
 
     fn of_user(&self, owner: &str) -> Vec<LostLease> {

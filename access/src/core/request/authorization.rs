@@ -6,7 +6,8 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_engine::prefixes::ManagedPrefixes;
-use vaylix_policy::record::{self, MAINTENANCE_KEY};
+use vaylix_engine::state::SystemRecords;
+use vaylix_policy::record::MAINTENANCE_KEY;
 use vaylix_policy::{AuditedPrefixes, OperationRequest, Validity, authorize, authorize_operation};
 use vaylix_proto::table::{Class, InTransaction, Needs};
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply};
@@ -29,8 +30,8 @@ use crate::core::{
 #[derive(Default)]
 pub(crate) struct AccessRules {
     pub(crate) policy: ArcSwap<Policy>,
-    /// Held while the policy is reloaded, so that its revision only increases.
-    reload_lock: Mutex<()>,
+    /// The records that `policy` was made from. Locked during a reload, so that its revision only increases.
+    loaded_records: Mutex<SystemRecords>,
     /// Held while this node changes access rules: its concurrent changes would invalidate each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
     /// Orders changes of the rules and the writes that they have made stale.
@@ -299,17 +300,20 @@ impl Gateway {
 
     /// Reloads the access rules if those of the state are newer.
     pub(crate) fn reload_policy(&self) -> Result<(), ErrorReply> {
-        let _lock = self.rules.reload_lock.lock();
+        let mut loaded_records = self.rules.loaded_records.lock();
         let root = self.reader.root();
         let revision = root.access_revision();
-        if self.rules.policy.load().revision() != revision {
-            let records = root.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
+        let loaded = self.rules.policy.load_full();
+        if loaded.revision() != revision {
+            let records = root.system_records();
+            let changes = Policy::changed_records(&loaded_records, &records);
             // A server without authentication has no users and no roles, only maintenance mode.
-            let records = records.filter(|(key, _)| self.auth.requires_login || *key == MAINTENANCE_KEY);
-            let mut policy = Policy::decode(revision, records)?;
+            let changes = changes.filter(|(key, _)| self.auth.requires_login || *key == MAINTENANCE_KEY);
+            let mut policy = loaded.updated(revision, changes)?;
             policy.prefixes = root.key_history().prefixes().clone();
             policy.audited = AuditedPrefixes::of(&policy.prefixes);
             self.rules.policy.store(Arc::new(policy));
+            *loaded_records = records;
         }
         Ok(())
     }
