@@ -17,8 +17,8 @@ const SMALL_SEGMENTS: [&str; 2] = ["--wal-segment-size-bytes", "1048576"];
 
 /// Each row of the manual's table of automatic actions, with the file and the name of its test against a false alarm.
 const ROWS: &str = "\
-Delete expired history | consensus/tests/recovery/false_alarms.rs | retention_keeps_unreadable_snapshots_and_stray_files
-Delete all history | consensus/tests/recovery/false_alarms.rs | a_failed_write_and_an_unknown_disk_size_are_no_lack_of_space
+Delete expired restore points | consensus/tests/recovery/false_alarms.rs | retention_keeps_unreadable_snapshots_and_stray_files
+Delete all earlier restore points | consensus/tests/recovery/false_alarms.rs | a_failed_write_and_an_unknown_disk_size_are_no_lack_of_space
 Rewrite a file | tests/system/cluster/false_alarms.rs | a_device_error_in_a_verification_costs_no_snapshot
 Delete a corrupt log | consensus/tests/recovery/false_alarms.rs | a_failed_read_during_a_verification_deletes_no_history
 Truncate the log | consensus/tests/recovery/false_alarms.rs | a_failed_read_at_startup_is_no_damage_and_changes_no_file
@@ -43,7 +43,7 @@ fn each_automatic_action_in_the_manual_has_a_test() {
     let read = |file: &str| {
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file)).unwrap()
     };
-    let page = read("docs/storage.md");
+    let page = read("docs/reference/storage.md");
     let section = page.split("\n## ").find(|section| section.starts_with("Automatic actions")).unwrap();
     let first_cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let mut tested = vec!["Action"];

@@ -5,6 +5,7 @@ use vaylix_testkit::{Server, skip};
 use crate::page_shell::{Shell, section};
 
 const README: &str = include_str!("../../../README.md");
+const FLAGS: &str = include_str!("../../../docs/flags.md");
 
 #[test]
 fn the_tour_undoes_a_change_by_etcdctl_and_rolls_out_a_flag() {
@@ -38,6 +39,12 @@ fn the_tour_undoes_a_change_by_etcdctl_and_rolls_out_a_flag() {
         section(README, "Take the tour").lines().filter(|line| !is_tested_elsewhere(line)).collect();
     shell.follow(&tour.join("\n"));
     assert!(shell.run("vaylixctl key history shop/db/pool").contains("10 -> 0"));
+
+    // The tour links to this guide, so its commands must work on the tour's server, which is already running.
+    let quick_start = section(FLAGS, "Quick start").lines();
+    let quick_start: Vec<_> = quick_start.filter(|line| !line.trim().starts_with("vaylix ")).collect();
+    shell.follow(&quick_start.join("\n"));
+    shell.follow(section(FLAGS, "Rolling out within a group"));
 }
 
 #[test]
