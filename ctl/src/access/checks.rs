@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::file::Files;
 use super::model::{Access, Condition, Link, Object, Rule, State, privileged};
+use super::pattern::{GAPPED_CHARS_MAX, has_long_gapped_part};
 
 // The fixed limits of a server.
 const NAME_BYTES_MAX: usize = 256;
@@ -21,7 +22,7 @@ const RESERVED_USER: &str = "anonymous";
 /// `meanwhile` has the settings and quotas at the time when the cluster has the most.
 pub(super) fn obstacles(files: &Files, state: &State, meanwhile: &Access, after: &Access) -> Vec<String> {
     let mut obstacles = objects(files, state);
-    obstacles.extend(links(files, after));
+    obstacles.extend(links(files, &state.access, after));
     obstacles.extend(settings(files, meanwhile));
     obstacles.extend(totals(&state.access, meanwhile, after));
 
@@ -47,7 +48,7 @@ fn objects(files: &Files, state: &State) -> Vec<String> {
         let is_readable =
             name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control) && name.trim() == name;
 
-        let problem = if is_user && state.people.contains(name) {
+        let problem = if is_user && state.people.contains_key(name) {
             format!("{name} logs in through single sign-on, and gets roles only from trust rules")
         } else if is_app && privileged.contains(object) {
             format!("{name} is an administrator, and cannot become an application")
@@ -71,7 +72,7 @@ fn objects(files: &Files, state: &State) -> Vec<String> {
     obstacles
 }
 
-fn links(files: &Files, after: &Access) -> Vec<String> {
+fn links(files: &Files, before: &Access, after: &Access) -> Vec<String> {
     let mut obstacles = Vec::new();
     for (link, place) in &files.link_places {
         match link {
@@ -82,6 +83,13 @@ fn links(files: &Files, after: &Access) -> Vec<String> {
                 "{place}: a trust rule needs 1 to {CONDITIONS_MAX} conditions of at most {CONDITION_BYTES_MAX} \
                  bytes in total, and no value can be only *"
             )),
+            // An earlier release may have accepted the grant.
+            Link::Grant { grant, .. } if has_long_gapped_part(&grant.pattern) && !before.links.contains(link) => {
+                obstacles.push(format!(
+                    "{place}: a pattern segment between two `*` that contains `?` can have at most \
+                     {GAPPED_CHARS_MAX} characters"
+                ));
+            }
             Link::Grant { .. } | Link::Holder { .. } | Link::Trust { .. } => {}
         }
     }

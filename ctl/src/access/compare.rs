@@ -1,6 +1,7 @@
 //! Decides what a cluster has after an apply, and which differences remain.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 
 use super::file::{Files, Place};
 use super::model::{ADMIN_ROLE, Access, Link, Object, State};
@@ -35,6 +36,7 @@ pub(super) fn compare(files: &Files, state: &State, pruning: Pruning) -> Compari
     };
     let unlisted = comparer.objects();
     comparer.links(&unlisted);
+    comparer.other_administrators(&unlisted);
     comparer.prefixes();
 
     let mut result = comparer.result;
@@ -43,10 +45,41 @@ pub(super) fn compare(files: &Files, state: &State, pruning: Pruning) -> Compari
     result
 }
 
-/// Whether the files say who holds the built-in role. A team's file does not.
+/// Whether the files say who the administrators are. A team's file does not.
 pub(super) fn lists_administrators(files: &Files) -> bool {
-    files.access.objects.iter().any(Object::is_admin_role)
-        || files.access.links.iter().any(Link::gives_admin_role)
+    files.access.objects.iter().any(Object::is_admin_role) || files.access.administrators().next().is_some()
+}
+
+/// The entries of `owns.names` that are probably mistakes.
+pub(super) fn ownership_warnings(files: &Files, before: &Access) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (owned, place) in &files.owned_names {
+        let mut listed = matching(&files.access, owned).peekable();
+        if listed.peek().is_none() && matching(before, owned).next().is_none() {
+            warnings
+                .push(format!("{place}: {owned} matches no role or user, in the files or in the cluster"));
+        }
+        if let Some(object) = listed.find(|object| files.object_places[*object].file != place.file) {
+            warnings.push(format!(
+                "{place}: {owned} also matches {object}, which --prune removes if you omit {}",
+                files.object_places[object].file
+            ));
+        }
+    }
+    warnings
+}
+
+/// Visits only the names with the pattern's prefix, because every team has a pattern.
+fn matching<'a>(access: &'a Access, owned: &'a str) -> impl Iterator<Item = &'a Object> {
+    let prefix = pattern::literal_prefix(owned);
+    let with_prefix = move |first: Object| {
+        let kind = discriminant(&first);
+        let later = access.objects.range(first..);
+        later.take_while(move |object| discriminant(*object) == kind && object.name().starts_with(prefix))
+    };
+
+    let firsts = [Object::Role(prefix.to_owned()), Object::User(prefix.to_owned())];
+    firsts.into_iter().flat_map(with_prefix).filter(move |object| pattern::matches(owned, object.name()))
 }
 
 struct Comparer<'a> {
@@ -117,6 +150,26 @@ impl<'a> Comparer<'a> {
         }
 
         self.result.after.links.extend(files.access.links.iter().cloned());
+    }
+
+    /// Reports those who are administrators through a role that the files neither list nor own.
+    fn other_administrators(&mut self, unlisted: &BTreeSet<&Object>) {
+        let files = self.files;
+        if !lists_administrators(files) {
+            return;
+        }
+
+        let is_compared = |role: &str| {
+            let role = Object::Role(role.to_owned());
+            role.is_admin_role() || files.access.objects.contains(&role) || unlisted.contains(&role)
+        };
+        for link in self.result.after.administrators() {
+            if !files.access.links.contains(link) && !link.given_role().is_some_and(is_compared) {
+                self.result
+                    .drift
+                    .push(format!("{link} (not in the files; the role has the admin permission)"));
+            }
+        }
     }
 
     fn prefixes(&mut self) {

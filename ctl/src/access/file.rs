@@ -26,7 +26,7 @@ pub(super) const USUAL: &str = "usual";
 
 #[derive(Clone, Debug)]
 pub(super) struct Place {
-    file: String,
+    pub(super) file: String,
     line: usize,
 }
 
@@ -83,6 +83,11 @@ impl Files {
             "{file}: --prune requires an `owns` section in every file; if the file is complete and owns \
              nothing else, end it with `owns: {{}}`"
         ))))
+    }
+
+    /// The file and line of a role or user, for a message.
+    pub(crate) fn place_of_object(&self, object: &Object) -> String {
+        self.object_places.get(object).map_or_else(|| object.to_string(), Place::to_string)
     }
 
     /// The file and line of a link, for a message.

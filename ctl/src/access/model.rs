@@ -121,13 +121,17 @@ impl Link {
         }
     }
 
+    /// The role that the link gives to a user or to people.
+    pub(super) fn given_role(&self) -> Option<&str> {
+        match self {
+            Self::Holder { role, .. } | Self::Trust { target: Object::Role(role), .. } => Some(role),
+            Self::Grant { .. } | Self::Trust { target: Object::User(_), .. } => None,
+        }
+    }
+
     /// Whether the link gives someone the built-in role.
     pub(super) fn gives_admin_role(&self) -> bool {
-        match self {
-            Self::Grant { .. } => false,
-            Self::Holder { role, .. } => role == ADMIN_ROLE,
-            Self::Trust { target, .. } => target.is_admin_role(),
-        }
+        self.given_role() == Some(ADMIN_ROLE)
     }
 }
 
@@ -212,6 +216,15 @@ impl Access {
         by_role
     }
 
+    /// The holders and trust rules of the built-in role, and of every other role that allows everything.
+    pub(super) fn administrators(&self) -> impl Iterator<Item = &Link> {
+        let mut roles = self.grants_by_role();
+        roles.retain(|_, grants| grants.iter().any(|grant| grant.is_admin()));
+
+        let is_administrative = move |role: &str| role == ADMIN_ROLE || roles.contains_key(role);
+        self.links.iter().filter(move |link| link.given_role().is_some_and(&is_administrative))
+    }
+
     /// The prefixes with settings or a quota.
     pub(crate) fn prefixes(&self) -> BTreeSet<&str> {
         self.settings.keys().chain(self.quotas.keys()).map(String::as_str).collect()
@@ -239,12 +252,44 @@ pub(super) fn privileged<'a>(links: impl Iterator<Item = &'a Link> + Clone) -> B
 pub(crate) struct State {
     pub(crate) cluster_id: String,
     pub(crate) access: Access,
-    /// The users from single sign-on. Their roles follow from trust rules, so they are not in `access`.
-    pub(crate) people: BTreeSet<String>,
+    /// The users from single sign-on, with their roles. These follow from trust rules, so they are not in `access`.
+    pub(crate) people: BTreeMap<String, Vec<String>>,
     /// The users who can log in with a password.
     pub(crate) password_users: BTreeSet<String>,
     /// The prefixes that are known to have no keys.
     pub(crate) empty_prefixes: BTreeSet<String>,
     /// The ids of the trust rules.
     pub(crate) rule_ids: BTreeMap<Link, String>,
+}
+
+impl State {
+    /// The users and people who lose a grant, with the grants that they keep.
+    pub(crate) fn narrowed<'a>(&'a self, after: &'a Access) -> BTreeMap<&'a str, Vec<&'a Grant>> {
+        let mut held = self.access.grants_by_user();
+        let mut kept = after.grants_by_user();
+
+        let present_by_role = self.access.grants_by_role();
+        let mut kept_by_role = after.grants_by_role();
+        // The list of users does not tell which trust rule has accepted a person, so it may be any that is removed.
+        for link in self.access.links.difference(&after.links) {
+            if let Link::Trust { target: Object::Role(role), .. } = link {
+                kept_by_role.remove(&**role);
+            }
+        }
+        for (person, roles) in &self.people {
+            for role in roles {
+                held.entry(person).or_default().extend(present_by_role.get(&**role).into_iter().flatten());
+                kept.entry(person).or_default().extend(kept_by_role.get(&**role).into_iter().flatten());
+            }
+        }
+
+        let mut narrowed = BTreeMap::new();
+        for (user, grants) in held {
+            let kept = kept.remove(user).unwrap_or_default();
+            if grants.iter().any(|grant| !kept.contains(grant)) {
+                narrowed.insert(user, kept);
+            }
+        }
+        narrowed
+    }
 }

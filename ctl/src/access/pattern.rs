@@ -3,6 +3,9 @@
 /// Matches everything.
 pub(crate) const ALL: &str = "*";
 
+/// A server refuses a longer text between two `*`, if it has a `?` inside.
+pub(super) const GAPPED_CHARS_MAX: usize = 64;
+
 const WILDCARDS: [char; 2] = ['*', '?'];
 
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
@@ -20,6 +23,31 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     suffixes(text).any(|suffix| strip(suffix, tail) == Some(""))
 }
 
+/// A key as patterns see it. Each byte that is not UTF-8 is one character, which only a wildcard matches.
+pub(crate) fn text_of(key: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in key.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| '?'));
+    }
+    text
+}
+
+/// Whether the pattern exceeds [`GAPPED_CHARS_MAX`].
+pub(super) fn has_long_gapped_part(pattern: &str) -> bool {
+    let mut parts = pattern.split('*');
+    parts.next();
+    parts.next_back();
+    parts
+        .map(|part| part.trim_matches('?'))
+        .any(|core| core.contains('?') && core.chars().count() > GAPPED_CHARS_MAX)
+}
+
+/// The text with which every match begins.
+pub(super) fn literal_prefix(pattern: &str) -> &str {
+    pattern.split(WILDCARDS).next().unwrap_or_default()
+}
+
 /// Whether `wide` certainly matches all that `narrow` matches.
 pub(super) fn includes(wide: &str, narrow: &str) -> bool {
     // Only `*` itself allows commands without keys, and a `?` cannot stand for a `*`.
@@ -28,7 +56,7 @@ pub(super) fn includes(wide: &str, narrow: &str) -> bool {
 
 /// False only if no text matches both patterns.
 pub(super) fn may_overlap(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|pattern| pattern.split(WILDCARDS).next().unwrap_or_default());
+    let [one, other] = [one, other].map(literal_prefix);
     one.starts_with(other) || other.starts_with(one)
 }
 

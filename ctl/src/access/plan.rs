@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use clap::Args;
 use sha2::{Digest as _, Sha256};
 
-use super::compare::{Comparison, compare, lists_administrators};
+use super::compare::{Comparison, compare, lists_administrators, ownership_warnings};
 use super::file::Files;
-use super::model::{Access, Link, State};
+use super::model::{Access, Link, Object, State};
 use super::order::{Order, order};
 use super::prefixes::PrefixSteps;
 use super::step::Step;
@@ -19,8 +19,8 @@ const ID_BYTES: usize = 16;
 #[derive(Clone, Copy, Debug, Default, Args)]
 #[group(id = "AccessPruning")]
 pub(crate) struct Pruning {
-    /// Remove what the files own but do not list, and revoke listed roles from other users. Administrators
-    /// and prefixes that have keys are never removed
+    /// Remove what the files own but do not list, and revoke listed roles from other users. Holders of the
+    /// role admin, and prefixes that have keys, are never removed
     #[arg(long)]
     pub(crate) prune: bool,
     /// Prune even if the files list nothing that matches an entry of `owns`, as when you remove a team
@@ -63,11 +63,18 @@ impl Plan {
         steps.extend(last);
 
         let mut warnings = files.warnings.clone();
+        warnings.extend(ownership_warnings(files, before));
         warnings.extend(prefixes::warnings(before, &after));
         if steps.iter().any(|step| matches!(step, Step::Remove(Link::Trust { .. }))) {
             warnings.push(
                 "removing a trust rule ends the access of its logins; those that another rule accepts must \
                  log in again"
+                    .to_owned(),
+            );
+        }
+        if steps.iter().any(|step| matches!(step, Step::Drop(Object::User(_)))) {
+            warnings.push(
+                "removing a user deletes its password and API tokens, also if you list it under a new name"
                     .to_owned(),
             );
         }
@@ -81,12 +88,12 @@ impl Plan {
     }
 }
 
-/// The users and trust rules with the built-in role, if the files do not say who should have it.
+/// The users and trust rules of administrators, if the files do not say who they should be.
 pub(crate) fn unchecked_administrators<'a>(files: &Files, state: &'a State) -> BTreeSet<&'a Link> {
     if lists_administrators(files) {
         return BTreeSet::new();
     }
-    state.access.links.iter().filter(|link| link.gives_admin_role()).collect()
+    state.access.administrators().collect()
 }
 
 fn no_order(blocked: &[Step]) -> String {

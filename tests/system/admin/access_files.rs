@@ -96,6 +96,9 @@ fn ten_teams_take_one_command_and_every_manual_change_is_reported() {
         ("user create guest --no-password", ""),
         ("role grant guest t5-devs", "! user guest: role t5-devs ("),
         ("role grant guest admin", "! user guest: role admin ("),
+        ("role create ops", ""),
+        ("grant add admin * ops", ""),
+        ("role grant guest ops", "! user guest: role ops ("),
         ("prefix set prod/t6/ --quota 1GiB", "~ prefix prod/t6/: quota 1GiB -> 50MiB"),
         ("prefix set dev/t7/ --remove-secret secrets/*", "~ prefix dev/t7/: secrets [] -> [\"secrets/*\"]"),
         ("prefix set dev/t7/ --audit", "~ prefix dev/t7/: audit on -> off"),
@@ -122,7 +125,11 @@ fn ten_teams_take_one_command_and_every_manual_change_is_reported() {
 
     let left = files.run(&server, "diff").different();
     let subjects: Vec<_> = left.lines().filter_map(|line| Some(line.split_once(" (")?.0)).collect();
-    assert_eq!(subjects, ["! user guest: role admin", "! prefix prod/t1/secrets/"], "{left}");
+    assert_eq!(
+        subjects,
+        ["! user guest: role admin", "! user guest: role ops", "! prefix prod/t1/secrets/"],
+        "{left}"
+    );
 }
 
 #[test]
@@ -200,6 +207,11 @@ fn a_refused_apply_changes_nothing() {
         (SHOP.split_once("users:").unwrap().0, 2, "shop.yaml: --prune requires an `owns` section"),
         (&SHOP[SHOP.find("owns:").unwrap()..], 1, "add --allow-empty"),
         ("db:\n  password: s3cret\n", 2, "shop.yaml: line 1: unknown field `db`"),
+        (
+            &*with_role.replacen("dev/shop/*", &"a".repeat(1025), 1),
+            1,
+            "shop.yaml: line 5: a name or pattern has",
+        ),
         (&*with_rule, 1, "shop.yaml: line 20: the issuer k8s does not exist"),
         (&*with_role.replace("flags: shop-prod", "flags: shop prod"), 1, "shop.yaml: line 29: "),
     ] {

@@ -4,6 +4,7 @@ use super::{KEEP, PRUNE, cluster, new_cluster, read};
 use crate::access::caller::{Caller, Login};
 use crate::access::model::State;
 use crate::access::plan::{Plan, Pruning};
+use crate::files::{Format, parse_trees};
 
 fn lines(plan: &Plan) -> Vec<String> {
     assert_eq!(plan.obstacles, [""; 0]);
@@ -88,10 +89,62 @@ fn a_copy_with_the_ownership_of_another_team_does_not_prune() {
 }
 
 #[test]
+fn an_administrator_is_drift_through_any_role() {
+    let state = cluster(
+        "roles: {ops: {admin: ['*'], trust: [{issuer: k, when: [a=b]}]}, other: {read: ['*']}}
+users: {ann: {roles: [ops]}, eve: {roles: [ops, other]}}",
+    );
+    let subjects = |text, pruning| {
+        let plan = Plan::new(&read(text), &state, pruning);
+        assert_eq!(plan.steps, []);
+        Vec::from_iter(plan.drift.iter().map(|line| line.split(" (").next().unwrap().to_owned()))
+    };
+
+    for pruning in [KEEP, PRUNE] {
+        let found = subjects("users: {root: {roles: [admin]}, ann: {roles: [ops]}}", pruning);
+        assert_eq!(found, ["user eve: role ops", "role ops: trust k a=b"]);
+    }
+    let own_role = "roles: {ops: {admin: ['*'], trust: [{issuer: k, when: [a=b]}]}}";
+    assert!(subjects(own_role, KEEP).contains(&"user root: role admin".to_owned()));
+    assert_eq!(subjects("users: {root: {roles: [admin]}}\nowns: {names: [ops]}", KEEP), ["role ops"]);
+}
+
+#[test]
+fn a_plan_warns_of_misspelt_and_overlapping_ownership_and_of_a_renamed_user() {
+    let state = cluster("apps: {shop-web: {}}");
+    let mut files = read("apps: {shop-site: {}}\nowns: {names: [shop-*, shpo-*]}");
+    let other = parse_trees(Format::Yaml, "users: {shop-eu-web: {}}\nowns: {names: [shop-eu-*]}").unwrap();
+    files.add("eu.yaml", &other).unwrap();
+
+    let expected = [
+        "team.yaml: line 2: shop-* also matches user shop-eu-web, which --prune removes if you omit eu.yaml",
+        "team.yaml: line 2: shpo-* matches no role or user, in the files or in the cluster",
+        "removing a user deletes its password and API tokens, also if you list it under a new name",
+    ];
+    assert_eq!(Plan::new(&files, &state, PRUNE).warnings, expected);
+}
+
+#[test]
+fn a_person_loses_grants_with_a_role_or_its_trust_rule() {
+    let file = |pattern, group| {
+        format!("roles: {{devs: {{write: [{pattern}, b], trust: [{{issuer: k, when: [group={group}]}}]}}}}")
+    };
+    let mut state = cluster(&file("a", "devs"));
+    state.people.insert("ann".to_owned(), vec!["devs".to_owned()]);
+
+    for (text, kept_count) in
+        [(file("a", "devs"), None), (file("b", "devs"), Some(1)), (file("a", "x"), Some(0))]
+    {
+        let plan = Plan::new(&read(&text), &state, KEEP);
+        assert_eq!(state.narrowed(&plan.after).get("ann").map(Vec::len), kept_count, "{text}");
+    }
+}
+
+#[test]
 fn what_a_server_would_refuse_halfway_is_refused_first() {
     let mut state = cluster("prefixes: {old/: {flags: shop}}\nusers: {bob: {}}");
     state.password_users.insert("bob".to_owned());
-    state.people.insert("ann".to_owned());
+    state.people.insert("ann".to_owned(), Vec::new());
     let many: Vec<_> = (0..256).map(|number| format!("{number}/: {{history: off}}")).collect();
 
     for (text, expected) in [
@@ -103,6 +156,7 @@ fn what_a_server_would_refuse_halfway_is_refused_first() {
         ("users:\n  u: {roles: [typo]}", "line 2: the files do not list the role typo"),
         ("apps: {a: {trust: [{issuer: k, when: [sub=*]}]}}", "line 1: a trust rule needs"),
         ("apps: {a: {trust: [{issuer: k, when: []}]}}", "line 1: a trust rule needs"),
+        (&format!("roles: {{r: {{read: ['*a?{}*']}}}}", "a".repeat(63)), "line 1: a pattern segment"),
         ("prefixes: {new/: {flags: shop}}", "line 1: the flag set shop cannot be under both"),
         ("prefixes: {a/: {secrets: [usual, a, b, c, d, e]}}", "line 1: a prefix can have at most 32"),
         (&format!("prefixes: {{{}}}", many.join(", ")), "needs 257 managed prefixes"),

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::TestRunner;
 
-use super::{KEEP, execute, new_cluster, read};
+use super::{KEEP, cluster, execute, new_cluster, read};
 use crate::access::export::export;
 use crate::access::model::*;
 use crate::access::pattern;
@@ -197,6 +197,34 @@ fn every_step_is_safe_and_an_interrupted_plan_continues() {
     outcome.unwrap();
     // Refusing every plan would be safe too.
     assert!(executed_count.get() > CASES * 3 / 4, "{executed_count:?}");
+}
+
+/// Checks a plan that begins with a step that must wait.
+fn check_with_first_step(first: &str) {
+    let state = cluster("roles: {r: {read: [a/*]}}\nusers: {old: {roles: [r]}, new: {}}");
+    let text = "roles: {r: {read: [a/x/*]}}\nusers: {old: {roles: [r]}, new: {roles: [r]}}";
+    let mut plan = Plan::new(&read(text), &state, KEEP);
+    plan.steps.sort_by_key(|step| step.to_string() != first);
+    check_each_step(text, state, KEEP, &plan);
+}
+
+#[test]
+#[should_panic(expected = "gives")]
+fn the_check_notices_a_holder_who_is_added_too_early() {
+    check_with_first_step("user new: role r");
+}
+
+#[test]
+#[should_panic(expected = "takes")]
+fn the_check_notices_a_grant_that_is_removed_too_early() {
+    check_with_first_step("role r: read on a/*");
+}
+
+#[test]
+fn each_byte_that_is_not_text_is_one_character() {
+    let key = pattern::text_of(b"a\xe2\x82");
+    assert!(pattern::matches("a??", &key));
+    assert!(!pattern::matches("a?", &key));
 }
 
 proptest! {

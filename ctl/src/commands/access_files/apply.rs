@@ -36,7 +36,7 @@ pub(super) async fn run(mut session: Session, files: &Files, options: &Apply) ->
     requests::validate(&mut session, &plan.steps, (files, &state), &caller).await?;
 
     let mut report = Report::of(&plan);
-    report.lost_keys = Some(leases::lost_keys(&mut session.client, &state.access, &plan.after).await?);
+    report.lost_keys = Some(leases::lost_keys(&mut session.client, &state, &plan.after).await?);
     if options.plan {
         session.show_plan(&report, &format!("{}\nplan id: {}", report.text(&io::stdout()), plan.id))?;
         return report.warn();
@@ -88,6 +88,9 @@ fn refusal(problems: &[String]) -> Error {
 
 /// Stops at the first error, because the later steps are safe only after the earlier ones.
 async fn execute(session: &mut Session, steps: &[Step], state: &State) -> Result<(), Error> {
+    // A signal leaves no chance to say this.
+    print_status("applying the changes one at a time; if this is interrupted, repeat the apply to finish")?;
+
     let mut progress = Progress::new("applying".to_owned(), steps.len() as u64);
     for (done_count, step) in steps.iter().enumerate() {
         if let Err(error) = requests::execute(&mut session.client, step, state).await {

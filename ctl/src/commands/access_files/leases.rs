@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vaylix_admin_proto::v1::{ListLeasesRequest, ListLocksRequest, Lock};
 use vaylix_proto::Permission;
 
-use crate::access::model::{Access, Grant};
+use crate::access::model::{Access, Grant, State};
 use crate::access::pattern;
 use crate::connection::Client;
 use crate::error::Error;
@@ -17,17 +17,10 @@ use crate::render;
 /// The keys of the leases whose owner may no longer write a key that the lease holds or waits for.
 pub(super) async fn lost_keys(
     client: &mut Client,
-    before: &Access,
+    state: &State,
     after: &Access,
 ) -> Result<Vec<String>, Error> {
-    let mut kept = after.grants_by_user();
-    let mut narrowed = BTreeMap::new();
-    for (user, grants) in before.grants_by_user() {
-        let kept = kept.remove(user).unwrap_or_default();
-        if grants.iter().any(|grant| !kept.contains(grant)) {
-            narrowed.insert(user, kept);
-        }
-    }
+    let narrowed = state.narrowed(after);
     if narrowed.is_empty() {
         return Ok(Vec::new());
     }
@@ -55,7 +48,7 @@ pub(super) async fn lost_keys(
 
 fn may_write(grants: &[&Grant], lock: &Lock) -> bool {
     let key = match vaylix_settings::unescape(&lock.key) {
-        Ok(bytes) if lock.escaped => String::from_utf8_lossy(&bytes).into_owned(),
+        Ok(bytes) if lock.escaped => pattern::text_of(&bytes),
         _ => lock.key.clone(),
     };
     grants.iter().any(|grant| {

@@ -84,7 +84,7 @@ async fn differs(mut session: Session, files: &Files, pruning: Pruning) -> Resul
     let unchecked: Vec<_> = unchecked_administrators(files, &state).iter().map(ToString::to_string).collect();
     if !unchecked.is_empty() {
         print_status(&escaped(&format!(
-            "note: the files list no holder of the role admin, so these are not compared: {}",
+            "note: the files list no administrator, so these are not compared: {}",
             unchecked.join("; ")
         )))?;
     }

@@ -2,6 +2,7 @@
 
 use vaylix_admin_proto::v1 as api;
 use vaylix_proto::Permission;
+use vaylix_settings::Unit;
 
 use super::state;
 use crate::access::caller::Caller;
@@ -13,7 +14,7 @@ use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::render::escaped;
 
-/// Checks the issuers, settings and quotas of a plan, which only an administrator may do.
+/// Checks the lengths, issuers, settings and quotas of a plan, which only an administrator may do.
 pub(super) async fn validate(
     session: &mut Session,
     steps: &[Step],
@@ -23,6 +24,7 @@ pub(super) async fn validate(
     if !caller.has(Permission::Admin) {
         return Ok(());
     }
+    validate_lengths(&mut session.client, steps, files).await?;
     validate_issuers(&mut session.client, steps, files).await?;
 
     for step in steps {
@@ -41,6 +43,30 @@ pub(super) async fn validate(
             }
             checked => checked?,
         }
+    }
+    Ok(())
+}
+
+async fn validate_lengths(client: &mut Client, steps: &[Step], files: &Files) -> Result<(), Error> {
+    const SETTING: &str = "--max-key-bytes";
+
+    let new_texts = steps.iter().filter_map(|step| match step {
+        Step::Create(object) => Some((object.name().len(), files.place_of_object(object))),
+        Step::Add(link @ Link::Grant { grant, .. }) => Some((grant.pattern.len(), files.place_of_link(link))),
+        _ => None,
+    });
+    let Some((bytes, place)) = new_texts.max() else { return Ok(()) };
+
+    let settings = client.call(Kind::READ, api::ListSettingsRequest {}).await?.settings;
+    let setting = settings.iter().find(|setting| setting.name == SETTING);
+    let bytes_max = setting
+        .and_then(|setting| vaylix_settings::number(&setting.value, Unit::Bytes).ok())
+        .ok_or_else(|| Error::Local(format!("the cluster did not report its {SETTING} setting")))?;
+
+    if bytes as u64 > bytes_max {
+        return Err(Error::Local(escaped(&format!(
+            "{place}: a name or pattern has {bytes} bytes, but the limit is {bytes_max} ({SETTING})"
+        ))));
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ async fn add_objects(client: &mut Client, state: &mut State) -> Result<(), Error
 
     for user in users {
         if user.single_sign_on {
-            state.people.insert(user.name);
+            state.people.insert(user.name, user.roles);
             continue;
         }
         if user.enabled && !user.no_password {
