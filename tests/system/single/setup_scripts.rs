@@ -55,6 +55,9 @@ fn a_pipeline_repeats_the_setup_script_with_a_token_and_changes_nothing() {
         assert_eq!(statuses, ["ok", "unchanged"], "{event_type}: {events}");
     }
 
+    // With the script's `set -e`, an expected refusal would end the shell.
+    shell.run("set +e");
+
     // The token can create an application, but no way to log in as it.
     shell.run("vaylixctl app create batch --write batch/ --no-token");
     for command in [
