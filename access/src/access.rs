@@ -17,7 +17,7 @@ use crate::core::gateway::OpenError;
 use crate::core::hooks::{Hooks, WriteRule};
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::settings::{Authentication, Settings};
-use crate::core::{Gateway, Policy, audit, errors};
+use crate::core::{Gateway, Policy, RequestContext, audit, errors};
 use crate::etcd::{self, Etcd};
 use crate::flags::Flags;
 use crate::identity::{self, Issuers};
@@ -115,7 +115,11 @@ impl Access {
         }));
     }
 
-    async fn dispatch(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+    async fn dispatch(
+        &self,
+        mut authorized: AuthorizedCommand,
+        context: &mut RequestContext,
+    ) -> Result<Reply, ErrorReply> {
         let Self { gateway, backups, maintenance, reports, users, .. } = self;
         let identity = authorized.identity.clone().ok_or_else(errors::login_required)?;
         match &authorized.command {
@@ -163,7 +167,7 @@ impl Access {
             | Command::GrantRole { .. }
             | Command::RevokeRole { .. }
             | Command::GrantPermission { .. }
-            | Command::RevokePermission { .. } => users.change(authorized).await,
+            | Command::RevokePermission { .. } => users.change(authorized, context).await,
             Command::ClusterJoin { .. }
             | Command::ClusterRemove { .. }
             | Command::PromoteFollower
@@ -177,8 +181,12 @@ impl Access {
 }
 
 impl Hooks for Access {
-    fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>> {
-        Box::pin(self.dispatch(authorized))
+    fn execute<'a>(
+        &'a self,
+        authorized: AuthorizedCommand,
+        context: &'a mut RequestContext,
+    ) -> BoxFuture<'a, Result<Reply, ErrorReply>> {
+        Box::pin(self.dispatch(authorized, context))
     }
 
     fn write_rule(&self) -> &dyn WriteRule {

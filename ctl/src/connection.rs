@@ -285,13 +285,24 @@ impl Client {
         kind: Kind,
         message: M,
     ) -> Result<M::Response, Error> {
-        let login = self.login.clone().filter(|_| message.encoded_len() > PASSWORD_REQUEST_BYTES_MAX);
-        let Some(login) = login else { return self.call(kind, message).await };
+        if message.encoded_len() <= PASSWORD_REQUEST_BYTES_MAX {
+            return self.call(kind, message).await;
+        }
+        self.with_login_token(async |client| client.call(kind, message).await).await
+    }
+
+    /// Runs `requests` with a login token in place of the password, if the login has one. The token is valid for 15
+    /// minutes.
+    pub(crate) async fn with_login_token<T>(
+        &mut self,
+        requests: impl AsyncFnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let Some(login) = self.login.clone() else { return requests(self).await };
         let token = self.call(Kind::READ, login).await?.token;
         // Only the node that has issued the token knows it, and the clone stays with that node.
         let mut client = Self { password_file: None, ..self.clone() };
         client.use_token(&token)?;
-        let answer = client.call(kind, message).await;
+        let answer = requests(&mut client).await;
         if matches!(answer, Ok(_) | Err(Error::Refused(_))) {
             // The answer counts even if the logout fails: the token expires by itself.
             drop(client.call(Kind::READ, LogoutRequest {}).await);

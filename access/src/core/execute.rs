@@ -271,7 +271,10 @@ impl Gateway {
                         ControlFlow::Break(answer) => answer,
                     }
                 }
-                ExecutionKind::Other => context.answer(self.execute_other(*authorized, arrival).await),
+                ExecutionKind::Other => {
+                    let result = self.execute_other(*authorized, &mut context).await;
+                    context.answer(result)
+                }
             }
         })
     }
@@ -399,8 +402,9 @@ impl Gateway {
     async fn execute_other(
         &self,
         mut authorized: AuthorizedCommand,
-        arrival: Option<Arrival>,
+        context: &mut RequestContext,
     ) -> Result<Reply, ErrorReply> {
+        let arrival = context.arrival();
         if authorized.linearizable && shows_replicated_state(&authorized.command) {
             self.view_since(arrival, true).await?;
             self.reauthorize(&mut authorized)?;
@@ -429,7 +433,7 @@ impl Gateway {
             }
             Command::RenewLease { lease } => leases::renew(self, *lease, &identity, arrival).await,
             Command::RegisterWriter { .. } => Ok(self.write_command(authorized, None).await?.reply),
-            _ => self.hooks()?.execute(authorized).await,
+            _ => self.hooks()?.execute(authorized, context).await,
         }
     }
 

@@ -7,11 +7,15 @@ use vaylix_proto::{ErrorReply, Reply, WriteId};
 
 use crate::core::auth::jwt::{Accepted, Rejection};
 use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{Effects, Listener, Policy};
+use crate::core::{Effects, Listener, Policy, RequestContext};
 
 pub(crate) trait Hooks: Send + Sync {
     /// Executes a command that the core has authorized, and does not execute itself.
-    fn execute(&self, authorized: AuthorizedCommand) -> BoxFuture<'_, Result<Reply, ErrorReply>>;
+    fn execute<'a>(
+        &'a self,
+        authorized: AuthorizedCommand,
+        context: &'a mut RequestContext,
+    ) -> BoxFuture<'a, Result<Reply, ErrorReply>>;
 
     fn write_rule(&self) -> &dyn WriteRule;
 

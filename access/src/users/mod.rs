@@ -20,7 +20,7 @@ use crate::core::auth::secret::Secret;
 use crate::core::auth::session::{self, SessionChoice, SessionView};
 use crate::core::leases::lost_grants::{self, LostKeys};
 use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{Authority, CallFuture, Caller, Gateway, Operation, errors};
+use crate::core::{Attempt, Authority, CallFuture, Caller, Gateway, Operation, RequestContext, errors};
 
 /// How fast a user without `user_admin` may create API tokens.
 const TOKEN_CREATIONS: Rate = Rate { per_second: 1, burst: 64 };
@@ -76,18 +76,26 @@ impl Users {
     }
 
     /// Executes a change of users, roles or grants.
-    pub(crate) async fn change(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn change(
+        &self,
+        mut authorized: AuthorizedCommand,
+        context: &mut RequestContext,
+    ) -> Result<Reply, ErrorReply> {
         self.gateway.policy_with_users()?;
         let password_hash = self.new_password_hash(&authorized).await?;
         let command = authorized.command.clone();
-        self.gateway
-            .edit_rules(Authority::Command(&mut authorized), |attempt| {
-                Ok((
-                    Reply::Ok,
-                    change::plan(&command, &password_hash, &attempt.policy, attempt.identity()?.rights())?,
-                ))
-            })
-            .await
+        let plan = |attempt: &Attempt| {
+            let edits =
+                change::plan(&command, &password_hash, &attempt.policy, attempt.identity()?.rights())?;
+            Ok((edits.is_empty(), edits))
+        };
+        let is_unchanged = self.gateway.edit_rules(Authority::Command(&mut authorized), plan).await?;
+
+        // The audit log must not tell whether two passwords are equal.
+        if is_unchanged && password_hash.is_empty() {
+            context.mark_unchanged();
+        }
+        Ok(Reply::Ok)
     }
 
     /// The hash of the password that the command sets; empty for commands that set none. The cheap refusals

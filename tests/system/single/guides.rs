@@ -118,7 +118,6 @@ fn the_flag_file_rolls_out_by_company_and_within_a_country() {
     shell.run("vaylixctl flag rollout new-search 99");
     assert!(shell.run("vaylixctl flag eval new-search").contains("false"), "a user without a company");
     assert!(shell.run_expecting(1, "vaylixctl flag rollout instant-pay 70 2>&1").contains("--rule 1"));
-    shell.run("vaylixctl flag create one-click");
     shell.follow(section(FLAGS, "Rolling out within a group"));
     shell.follow(section(FLAGS, "Retiring a flag"));
     assert!(!shell.run("vaylixctl flag list").contains("instant-pay"));

@@ -11,7 +11,7 @@ use vaylix_testkit::binary::{self, Program};
 /// Programs that the manual may use without a word of explanation, and words of the shell.
 const TOOLS: &str = "\
     apt apt-get base64 cat cd chmod chown cmp cp curl date df docker done echo esac etcd etcdctl etcdutl exit export fi for gh git grep grpcurl head helm install jq kill \
-    kube-apiserver kubectl ls man mkdir mv openssl pip printf python python3 read return rm roll rustup scp set sha256sum sleep ssh systemctl systemd-analyze systemd-sysusers \
+    kube-apiserver kubectl ls man mkdir mv openssl pip printf python python3 read return rm roll rustup scp sed set sha256sum sleep ssh systemctl systemd-analyze systemd-sysusers \
     tail tar tee touch tr traefik true ulimit umask wait xargs . [ }";
 
 /// No test builds this program, so that its options are read from their definition.

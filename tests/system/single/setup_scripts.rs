@@ -47,7 +47,12 @@ fn a_pipeline_repeats_the_setup_script_with_a_token_and_changes_nothing() {
     });
     assert!(!events.contains(" error "), "{events}");
     assert!(events.contains("role support, read on shop/*"), "{events}");
-    for (event_type, subject) in [("trust_add", "user web"), ("prefix_set", "")] {
+    for (event_type, subject) in [
+        ("rbac_grant_permission", "role support, read on shop/*"),
+        ("rbac_grant_role", "user ann, role support"),
+        ("trust_add", "user web"),
+        ("prefix_set", ""),
+    ] {
         let lines = events.lines().filter(|line| line.contains(event_type) && line.ends_with(subject));
         let statuses = lines.map(|line| line.split_whitespace().nth(4).unwrap());
         // `prefix set` makes a dry run first.

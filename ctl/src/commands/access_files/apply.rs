@@ -12,10 +12,14 @@ use crate::access::model::State;
 use crate::access::plan::{Plan, Pruning};
 use crate::access::step::Step;
 use crate::commands::Session;
-use crate::connection::Kind;
+use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::output::{Progress, print_status};
 use crate::render::escaped;
+
+/// The steps that share a login token. A node accepts only so many passwords a second without hashing each again, so
+/// a large plan must not send one with every step.
+const STEPS_PER_TOKEN: usize = 200;
 
 pub(super) async fn run(mut session: Session, files: &Files, options: &Apply) -> Result<(), Error> {
     let pruning = options.source.pruning;
@@ -92,8 +96,22 @@ async fn execute(session: &mut Session, steps: &[Step], state: &State) -> Result
     print_status("applying the changes one at a time; if this is interrupted, repeat the apply to finish")?;
 
     let mut progress = Progress::new("applying".to_owned(), steps.len() as u64);
-    for (done_count, step) in steps.iter().enumerate() {
-        if let Err(error) = requests::execute(&mut session.client, step, state).await {
+    let mut done_count = 0;
+    for group in steps.chunks(STEPS_PER_TOKEN) {
+        let mut execute_group = async |client: &mut Client| {
+            for step in group {
+                requests::execute(client, step, state).await?;
+                done_count += 1;
+                progress.add(1);
+            }
+            Ok(())
+        };
+        let executed = if group.len() == STEPS_PER_TOKEN {
+            session.client.with_login_token(execute_group).await
+        } else {
+            execute_group(&mut session.client).await
+        };
+        if let Err(error) = executed {
             progress.interrupt()?;
             let (done, remaining) = steps.split_at(done_count);
             for line in step_lines(done, &io::stderr()) {
@@ -106,7 +124,6 @@ async fn execute(session: &mut Session, steps: &[Step], state: &State) -> Result
             ))?;
             return Err(error);
         }
-        progress.add(1);
     }
     Ok(())
 }
