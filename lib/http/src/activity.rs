@@ -35,6 +35,8 @@ struct State {
     since: Instant,
     /// The latest end of a response's [grace](crate::read_grace).
     grace_end: Instant,
+    /// When a blocked write has last continued.
+    last_progress: Option<Instant>,
 }
 
 impl State {
@@ -54,6 +56,7 @@ impl Default for Activity {
             has_lapsed: false,
             since: Instant::now(),
             grace_end: Instant::now(),
+            last_progress: None,
         };
         Self { state: Mutex::new(state), evicted: Notify::new(), finished: Notify::new() }
     }
@@ -146,7 +149,13 @@ impl Activity {
         let mut state = self.state.lock();
         if state.has_begun {
             state.since = Instant::now();
+            state.last_progress = Some(state.since);
         }
+    }
+
+    /// When a blocked write has last continued; none if that has not happened since the first request.
+    pub(crate) fn last_progress(&self) -> Option<Instant> {
+        self.state.lock().last_progress
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {

@@ -27,7 +27,7 @@ use tokio_util::io::InspectReader;
 use vaylix_fairness::{ProbedSocket, User};
 use vaylix_tls::SharedTlsConfig;
 
-use crate::activity::InProgress;
+use crate::activity::{Activity, InProgress};
 use crate::authority::{MendedAuthority, PREFACE};
 use crate::client_certificate::expiry;
 use crate::gathered::Gathered;
@@ -36,6 +36,7 @@ use crate::limits::{
     HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits, PIECE_BYTES, PING_INTERVAL,
     PING_TIME_MAX, SEND_BUFFER_BYTES, UNSENT_BYTES_MAX, WHOLE_BYTES_MAX,
 };
+use crate::ping_timer::PingTimer;
 use crate::places::Place;
 use crate::proxies::{Forwarded, Network};
 use crate::read_grace::ReadGrace;
@@ -191,7 +192,7 @@ async fn serve<S: Service>(
             })
         }
     });
-    let builder = protocols(limits);
+    let builder = protocols(limits, activity);
     let stream = InspectReader::new(stream, activity.detect_http2());
     let stream = MendedAuthority::new(stream, S::MENDS_AUTHORITY);
     let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max, Arc::clone(activity)));
@@ -233,7 +234,7 @@ async fn serve<S: Service>(
 }
 
 /// The settings of HTTP/1.1 and HTTP/2. The first bytes of a connection decide between them.
-fn protocols(limits: &Limits) -> auto::Builder<Executor> {
+fn protocols(limits: &Limits, activity: &Arc<Activity>) -> auto::Builder<Executor> {
     let mut builder = auto::Builder::new(Executor { unread_time_max: limits.unread_time_max });
     builder
         .http1()
@@ -244,7 +245,7 @@ fn protocols(limits: &Limits) -> auto::Builder<Executor> {
         .keep_alive(true);
     builder
         .http2()
-        .timer(TokioTimer::new())
+        .timer(PingTimer { activity: Arc::clone(activity) })
         .max_concurrent_streams(limits.streams_per_connection_max)
         .max_header_list_size(limits.head_bytes_max)
         // A client may cancel all its calls while the connection waits for its turn.

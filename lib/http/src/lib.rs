@@ -17,6 +17,7 @@ mod grpc_gate;
 mod limits;
 mod listener;
 mod pending_bodies;
+mod ping_timer;
 mod places;
 mod proxies;
 pub mod query;

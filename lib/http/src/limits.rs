@@ -75,7 +75,7 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// For so long an idle connection is not closed for a user who has more connections than its own.
 pub(crate) const IDLE_PROTECTION: Duration = Duration::from_secs(60);
 
-/// Interval of HTTP/2 pings, and how long the response may take.
+/// Interval of HTTP/2 pings, and how long the response may take. A slow reader [delays](crate::ping_timer) both.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(20);
 

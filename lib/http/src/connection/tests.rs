@@ -143,3 +143,29 @@ async fn a_client_of_http2_has_time_to_read_a_large_window_but_not_for_ever() {
         assert!(read_http2(shape, 3 << 20, HOUR).await < BODY_BYTES, "{shape:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_ping_times_out_only_after_the_socket_has_stopped_taking_data() {
+    let (mut client, server) = connect(Shape::OnePiece);
+    let get = frame(HEADERS, 5, 1, &[0x82, 0x86, 0x84, 0x01, 1, b'a']);
+    let update = [0, 1].map(|stream| frame(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
+    let request = [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), get, update.concat()].concat();
+    client.write_all(&request).await.unwrap();
+
+    // The client reads for four minutes and sends no pong, as if the ping were stuck behind the response.
+    let mut body_len = 0;
+    let mut head = [0; 9];
+    while body_len < BODY_BYTES {
+        sleep(Duration::from_secs(1)).await;
+        client.read_exact(&mut head).await.expect("the connection stays open");
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        client.read_exact(&mut payload).await.unwrap();
+        if head[3] == DATA {
+            body_len += payload.len();
+        }
+    }
+
+    // The client is frozen now. No write is blocked, so only the ping can close the connection this early.
+    let time_max = PING_INTERVAL + PING_TIME_MAX + Duration::from_secs(1);
+    timeout(time_max, server).await.expect("the ping times out").unwrap();
+}
